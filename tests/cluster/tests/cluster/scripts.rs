@@ -101,7 +101,8 @@ fn a_client_gets_what_its_script_publishes_behind_the_reply() {
             client.call(&["HELLO", "3"])?;
             client.call(&["SUBSCRIBE", "ch"])?;
             for _ in 0..20 {
-                let reply = client.call(&["EVAL", "redis.call('PUBLISH', 'ch', 'a') return 'b'", "1", "k"])?;
+                let reply =
+                    client.call(&["EVAL", "redis.call('PUBLISH', 'ch', 'a') return 'b'", "1", "k"])?;
                 ensure!(reply.as_str() == Some("b"), "{reply:?}");
                 ensure!(message(&mut client)? == ("ch".to_owned(), "a".to_owned()));
             }
