@@ -10,6 +10,7 @@ mod expiry;
 mod faults;
 mod http;
 mod memory;
+mod one_shard;
 mod open_loop;
 mod regions;
 mod stalls;
@@ -19,6 +20,7 @@ mod types;
 
 use std::{
     fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -42,6 +44,8 @@ enum Part {
     Get,
     /// Commands of every data type, scripts and transactions, against redis.
     Types,
+    /// SET without pipelines at the leader of one shard, against a peer.
+    OneShard,
     /// SET over 64 shards against 4.
     Shards,
     /// Latency at 1000 SET/s.
@@ -87,6 +91,8 @@ pub(crate) struct Options {
     /// Also writes the table to this file, as Markdown.
     #[arg(long, value_name = "FILE")]
     write: Option<PathBuf>,
+    #[command(flatten)]
+    peer: one_shard::Peer,
 }
 
 /// How long and how often things are measured.
@@ -97,6 +103,26 @@ struct Effort {
     seconds: f64,
     /// Keys of the memory and restart measurements.
     keys: u64,
+}
+
+impl Effort {
+    /// What both have shown in each round. Who begins changes from round to round.
+    fn in_turns<T>(
+        self,
+        mut ours: impl FnMut() -> Result<T>,
+        mut theirs: impl FnMut() -> Result<T>,
+    ) -> Result<Vec<[T; 2]>> {
+        let mut rounds = Vec::new();
+        for round in 0..self.rounds {
+            rounds.push(if round % 2 == 0 {
+                [ours()?, theirs()?]
+            } else {
+                let first = theirs()?;
+                [ours()?, first]
+            });
+        }
+        Ok(rounds)
+    }
 }
 
 /// Measures, prints the table.
@@ -121,6 +147,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if wanted(Part::Types) {
         types::measure(&binary, options.shards, effort, &mut table)?;
+    }
+    if wanted(Part::OneShard) {
+        table.forwarded("none");
+        one_shard::measure(&binary, &options.peer, effort, &mut table)?;
     }
     if wanted(Part::Memory) {
         table.forwarded("none");
@@ -197,7 +227,8 @@ fn under_load(binary: &Path, effort: Effort, wanted: impl Fn(Part) -> bool, tabl
                 let pair = throughput::compare(&mut ours, &mut redis, goals.workload, effort)?;
                 table.ratio(&goals.workload.to_string(), goals.ratio, &pair);
                 if let Some(goal) = goals.cpu {
-                    table.add(&format!("{}, CPU µs per request", goals.workload), goal, pair.cpu_micros());
+                    let [cpu, _] = pair.cpu_micros();
+                    table.add(&format!("{}, CPU µs per request", goals.workload), goal, cpu);
                 }
             }
         }
@@ -218,6 +249,13 @@ fn under_load(binary: &Path, effort: Effort, wanted: impl Fn(Part) -> bool, tabl
 
 fn setup(binary: &Path, nodes: usize, shards: u32) -> Setup {
     Setup::new(nodes).binary(binary.to_owned()).shards(shards).setting("log = \"warn\"")
+}
+
+/// Where clients reach the leader of a cluster's only shard.
+fn shard_leader(cluster: &Cluster) -> Result<SocketAddr> {
+    // The meta group comes first.
+    let leader = *cluster.leaders()?.get(1).context("the cluster has no shard")?;
+    Ok(cluster.client_addresses()[leader])
 }
 
 /// Clients connect to the first node.

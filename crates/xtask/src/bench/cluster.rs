@@ -33,16 +33,7 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Resul
             };
             let counts =
                 [run(true, PILOT)?, run(false, PILOT)?].map(|run| (run.rate * effort.seconds) as u64);
-            let mut rounds = Vec::new();
-            for round in 0..effort.rounds {
-                let [ours, theirs] = counts;
-                rounds.push(if round % 2 == 0 {
-                    [run(true, ours)?, run(false, theirs)?]
-                } else {
-                    let theirs = run(false, theirs)?;
-                    [run(true, ours)?, theirs]
-                });
-            }
+            let rounds = effort.in_turns(|| run(true, counts[0]), || run(false, counts[1]))?;
             let name = format!(
                 "{} at {pipeline}, client for Redis Cluster against one process",
                 command.to_uppercase()

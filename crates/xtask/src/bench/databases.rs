@@ -53,17 +53,10 @@ pub(super) fn measure(binary: &Path, count: usize, effort: Effort, table: &mut T
     let name = format!("{against}: memory per key");
     table.noted(&name, Goal::at_most(1.2, 1.05), Spread::of(vec![ours / theirs]), note);
 
-    let mut idle = Vec::new();
-    let mut rates = Vec::new();
-    for round in 0..effort.rounds {
-        idle.push(many.idle(effort)? - one.idle(effort)?);
-        rates.push(if round % 2 == 0 {
-            let ours = many.rate(effort)?;
-            ours / one.rate(effort)?
-        } else {
-            1.0 / (one.rate(effort)? / many.rate(effort)?)
-        });
-    }
+    let idle = effort.in_turns(|| many.idle(effort), || one.idle(effort))?;
+    let idle = idle.iter().map(|[ours, theirs]| ours - theirs).collect();
+    let rates = effort.in_turns(|| many.rate(effort), || one.rate(effort))?;
+    let rates = rates.iter().map(|[ours, theirs]| ours / theirs).collect();
     table.add(&format!("{against}: SET at 16"), Goal::at_least(0.9, 0.95), Spread::of(rates));
     let goal = Goal::at_most(0.3, 0.1);
     table.add(&format!("{against}, idle: % of a core more per process"), goal, Spread::of(idle));

@@ -37,28 +37,29 @@ pub(super) struct Answer {
 
 /// Median and 99th percentile in milliseconds, over the rounds.
 pub(super) fn measure(address: SocketAddr, effort: Effort) -> Result<[Spread; 2]> {
-    let mut percentiles = [Vec::new(), Vec::new()];
-    for _ in 0..effort.rounds {
-        let load = Load {
-            connections: 50,
-            interval: Duration::from_secs(1) / RATE,
-            lasts: Duration::from_secs_f64(effort.seconds * 2.0),
-            reply: "+OK\r\n",
-        };
-        let value = "o".repeat(64);
-        let set = || {
-            let key = format!("key:{:012}", rng().random_range(0..KEYS));
-            format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n{value}\r\n", key.len(), value.len())
-        };
-        let mut latencies: Vec<Duration> =
-            load.run(address, set)?.iter().map(|answer| answer.latency).collect();
-        latencies.sort();
-        for (figures, part) in percentiles.iter_mut().zip([50, 99]) {
-            let index = (latencies.len() * part / 100).min(latencies.len() - 1);
-            figures.push(latencies[index].as_secs_f64() * 1e3);
-        }
-    }
-    Ok(percentiles.map(Spread::of))
+    let rounds = (0..effort.rounds).map(|_| round(address, effort)).collect::<Result<Vec<_>>>()?;
+    Ok([0, 1].map(|index| Spread::of(rounds.iter().map(|round| round[index]).collect())))
+}
+
+/// Median and 99th percentile of one round, in milliseconds.
+pub(super) fn round(address: SocketAddr, effort: Effort) -> Result<[f64; 2]> {
+    let load = Load {
+        connections: 50,
+        interval: Duration::from_secs(1) / RATE,
+        lasts: Duration::from_secs_f64(effort.seconds * 2.0),
+        reply: "+OK\r\n",
+    };
+    let value = "o".repeat(64);
+    let set = || {
+        let key = format!("key:{:012}", rng().random_range(0..KEYS));
+        format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n{value}\r\n", key.len(), value.len())
+    };
+    let mut latencies: Vec<Duration> = load.run(address, set)?.iter().map(|answer| answer.latency).collect();
+    latencies.sort();
+    Ok([50, 99].map(|part| {
+        let index = (latencies.len() * part / 100).min(latencies.len() - 1);
+        latencies[index].as_secs_f64() * 1e3
+    }))
 }
 
 impl Load {

@@ -69,35 +69,23 @@ impl Table {
 
     /// Adds a figure, and shows it at once: the rest may take a while.
     pub(super) fn add(&mut self, name: &str, goal: Goal, figure: Spread) {
-        self.row(name, goal, figure, String::new());
-    }
-
-    /// Adds a figure with what has to be known about it.
-    pub(super) fn noted(&mut self, name: &str, goal: Goal, figure: Spread, note: String) {
-        self.row(name, goal, figure, note);
-    }
-
-    /// Adds how fast one server is against another where nothing is demanded.
-    pub(super) fn comparison(&mut self, name: &str, pair: &Pair) {
-        let ([ours, theirs], ratio) = (pair.rates(), pair.ratio());
-        let measured = format!("{} ({}–{})", short(ratio.median), short(ratio.least), short(ratio.most));
-        let note = format!("{ours:.0}/s against {theirs:.0}/s");
-        eprintln!("bench: {name}: {measured} {note}");
-        let none = || "–".to_owned();
-        self.rows.push([name.to_owned(), self.forwarded.to_owned(), measured, none(), none(), none(), note]);
+        self.noted(name, goal, figure, String::new());
     }
 
     /// Adds how fast one server is against another.
-    pub(super) fn ratio(&mut self, name: &str, goal: Goal, pair: &Pair) {
+    pub(super) fn ratio(&mut self, name: &str, goal: impl Into<Option<Goal>>, pair: &Pair) {
         let [ours, theirs] = pair.rates();
-        self.row(name, goal, pair.ratio(), format!("{ours:.0}/s against {theirs:.0}/s"));
+        self.noted(name, goal, pair.ratio(), format!("{ours:.0}/s against {theirs:.0}/s"));
     }
 
-    fn row(&mut self, name: &str, goal: Goal, figure: Spread, note: String) {
+    /// Adds a figure with what has to be known about it. Without a goal, nothing is demanded.
+    pub(super) fn noted(&mut self, name: &str, goal: impl Into<Option<Goal>>, figure: Spread, note: String) {
         let measured = format!("{} ({}–{})", short(figure.median), short(figure.least), short(figure.most));
-        let verdict = goal.verdict(figure.median).to_owned();
+        let [must, want, verdict] = match goal.into() {
+            Some(goal) => [short(goal.must), short(goal.want), goal.verdict(figure.median).to_owned()],
+            None => ["–"; 3].map(str::to_owned),
+        };
         eprintln!("bench: {name}: {measured}, {verdict} {note}");
-        let (must, want) = (short(goal.must), short(goal.want));
         self.rows.push([name.to_owned(), self.forwarded.to_owned(), measured, must, want, verdict, note]);
     }
 

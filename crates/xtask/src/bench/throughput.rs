@@ -214,9 +214,9 @@ impl Pair {
         [0, 1].map(|index| Spread::of(self.rounds.iter().map(|round| round[index].rate).collect()).median)
     }
 
-    /// Microseconds of CPU per request of the first.
-    pub(super) fn cpu_micros(&self) -> Spread {
-        Spread::of(self.rounds.iter().map(|[ours, _]| ours.cpu_micros).collect())
+    /// Microseconds of CPU per request of both.
+    pub(super) fn cpu_micros(&self) -> [Spread; 2] {
+        [0, 1].map(|index| Spread::of(self.rounds.iter().map(|round| round[index].cpu_micros).collect()))
     }
 }
 
@@ -228,16 +228,7 @@ pub(super) fn compare<A, B>(
     effort: Effort,
 ) -> Result<Pair> {
     let counts = [pilot(ours, workload, effort)?, pilot(theirs, workload, effort)?];
-    let mut rounds = Vec::new();
-    for round in 0..effort.rounds {
-        rounds.push(if round % 2 == 0 {
-            let first = ours.run(workload, counts[0])?;
-            [first, theirs.run(workload, counts[1])?]
-        } else {
-            let first = theirs.run(workload, counts[1])?;
-            [ours.run(workload, counts[0])?, first]
-        });
-    }
+    let rounds = effort.in_turns(|| ours.run(workload, counts[0]), || theirs.run(workload, counts[1]))?;
     Ok(Pair { rounds })
 }
 

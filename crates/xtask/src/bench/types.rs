@@ -13,7 +13,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use meridian_testkit::{Client, RedisServer, Value};
 
 use super::{
-    Effort, FORWARDED, setup,
+    Effort, FORWARDED, setup, shard_leader,
     table::{Goal, Table},
     throughput::{Pair, Run, benchmark},
 };
@@ -83,13 +83,11 @@ pub(super) fn exercise(address: SocketAddr) -> Result<()> {
 /// Measures all of them.
 pub(super) fn measure(binary: &Path, shards: u32, effort: Effort, table: &mut Table) -> Result<()> {
     let cluster = setup(binary, 3, shards).start()?;
-    // Clients of a single shard are at its leader, which stands behind that of the meta group.
-    let (node, forwarded) = match shards {
-        1 => (cluster.leaders()?.get(1).copied().unwrap_or_default(), "none"),
-        _ => (0, FORWARDED),
+    let (ours, forwarded) = match shards {
+        1 => (shard_leader(&cluster)?, "none"),
+        _ => (cluster.client_addresses()[0], FORWARDED),
     };
     table.forwarded(forwarded);
-    let ours = cluster.client_addresses()[node];
     let synced = RedisServer::start(&["--appendonly", "yes", "--appendfsync", "always"])?;
     let plain = RedisServer::start(&[])?;
     let (Some(synced), Some(plain)) = (synced, plain) else { bail!("redis-server is not on PATH") };
@@ -121,7 +119,7 @@ fn run(address: SocketAddr, workload: &Workload, depth: u32, requests: u64) -> R
 fn row(table: &mut Table, name: &str, write: bool, depth: u32, pair: &Pair) {
     match (write, depth) {
         (true, 16) => table.ratio(name, Goal::at_least(0.5, 1.0), pair),
-        (true, _) => table.comparison(name, pair),
+        (true, _) => table.ratio(name, None, pair),
         (false, _) => table.ratio(name, Goal::at_least(0.4, 0.8), pair),
     }
 }
@@ -157,19 +155,8 @@ fn compare(
         Ok(((run(address, few)? * effort.seconds) as u64).clamp(few, REQUESTS_MAX))
     };
     let counts = [pilot(ours)?, pilot(theirs)?];
-    let mut rounds = Vec::new();
-    for round in 0..effort.rounds {
-        let ours = || run(ours, counts[0]);
-        let theirs = || run(theirs, counts[1]);
-        let (ours, theirs) = if round % 2 == 0 {
-            let ours = ours()?;
-            (ours, theirs()?)
-        } else {
-            let theirs = theirs()?;
-            (ours()?, theirs)
-        };
-        rounds.push([ours, theirs].map(|rate| Run { rate, cpu_micros: 0.0 }));
-    }
+    let timed = |address, requests| Ok(Run { rate: run(address, requests)?, cpu_micros: 0.0 });
+    let rounds = effort.in_turns(|| timed(ours, counts[0]), || timed(theirs, counts[1]))?;
     Ok(Pair::of(rounds))
 }
 
