@@ -1,5 +1,7 @@
 //! What operators, Prometheus and load balancers see of a process: its numbers, and whether it can serve.
 
+use std::{fs, path::Path};
+
 use anyhow::{Context, Result, anyhow, ensure};
 use meridian_testkit::{Client, Cluster, Dev, HttpClient, HttpReply, Setup, until, within};
 
@@ -99,6 +101,86 @@ fn metrics_agree_with_info() {
             compare(cluster, &mut client).map_err(|error| last = error).ok()
         });
         equal.map_err(|error| error.context(format!("{last:#}")))
+    });
+}
+
+/// What the boards and the alerts ask Prometheus, each with the text that is made of the answer's labels.
+fn queries() -> Result<Vec<String>> {
+    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
+    let mut queries = Vec::new();
+    for board in fs::read_dir(deploy.join("grafana/boards"))? {
+        let board: serde_json::Value = serde_json::from_slice(&fs::read(board?.path())?)?;
+        for panel in board["panels"].as_array().context("a board has panels")? {
+            for target in panel["targets"].as_array().context("a panel has targets")? {
+                let query = target["expr"].as_str().context("a target has a query")?;
+                queries.push(format!("{query} {}", target["legendFormat"].as_str().unwrap_or_default()));
+            }
+        }
+    }
+    let alerts = fs::read_to_string(deploy.join("alerts.yml"))?;
+    queries.extend(alerts.split("- alert:").skip(1).map(str::to_owned));
+    Ok(queries)
+}
+
+fn is_of_a_name(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == '_'
+}
+
+/// The labels that a query selects by, groups by or shows, but for those that Prometheus adds.
+fn labels_in(query: &str) -> Vec<&str> {
+    let behind = |mark| query.split(mark).skip(1);
+    let grouped = behind("by (").flat_map(|rest| rest.split(')').take(1)).flat_map(|list| list.split(", "));
+    let named =
+        behind("{").chain(behind("$labels.")).flat_map(|rest| rest.split(|c| !is_of_a_name(c)).take(1));
+    grouped.chain(named).filter(|label| !["", "instance", "job", "region"].contains(label)).collect()
+}
+
+/// Whether the page has series of all metrics in the query, with the labels that it uses.
+fn check_query(query: &str, page: &str) -> Result<()> {
+    /// They have series only while slots move, or with TLS.
+    const RARE: [&str; 2] = ["meridian_moving_slots", "meridian_node_certificate_expiry_timestamp_seconds"];
+    let is_ours = |word: &&str| word.starts_with("meridian_") || word.starts_with("process_");
+    for name in query.split(|c| !is_of_a_name(c)).filter(is_ours).filter(|name| !RARE.contains(name)) {
+        let is_it = |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));
+        let series = page.lines().find(is_it).with_context(|| format!("no series of {name} for {query}"))?;
+        for label in labels_in(query) {
+            let has = ['{', ','].iter().any(|before| series.contains(&format!("{before}{label}=")));
+            ensure!(has, "{series} has no label {label} for {query}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn boards_and_alerts_ask_for_series_that_a_cluster_has() {
+    Setup::new(3).metrics().run(|cluster| {
+        let mut client = cluster.client(0)?;
+        client.call(&["CONFIG", "SET", "maxmemory", "1gb"])?;
+        write(&mut client, "a", 10)?;
+        ensure!(client.call(&["LPOP", "a:1"]).is_err(), "a string is no list");
+        ensure!(client.call(&["GET"]).is_err(), "the key is missing");
+        client.call(&["CLIENT", "CONSISTENCY", "EVENTUAL"])?;
+        client.call(&["GET", "a:1"])?;
+        let queries = queries()?;
+        ensure!(queries.len() > 40, "only {} queries were found", queries.len());
+        let mut last = anyhow!("nothing was checked");
+        let page = within(WITHIN, "all series", || {
+            let pages = (0..cluster.len()).map(|node| ask(cluster, node, "/metrics").map(|reply| reply.body));
+            let checked = pages.collect::<Result<String>>().and_then(|page| {
+                queries.iter().try_for_each(|query| check_query(query, &page)).map(|()| page)
+            });
+            checked.map_err(|error| last = error).ok()
+        });
+        let page = page.map_err(|error| error.context(format!("{last:#}")))?;
+        for wrong in [
+            "meridian_key",
+            "sum by (node) (meridian_keys)",
+            "meridian_keys{code=\"a\"}",
+            "meridian_keys {{le}}",
+        ] {
+            ensure!(check_query(wrong, &page).is_err(), "{wrong} is taken");
+        }
+        Ok(())
     });
 }
 
