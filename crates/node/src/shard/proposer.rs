@@ -3,14 +3,10 @@
 //! Batching follows the load: with nothing in flight a command is proposed at once; otherwise the queue gathers until it
 //! is worth an entry or an entry completes (Nagle's rule). Where entries take long, the next one leaves sooner ([`pace`]).
 //!
-//! When an entry completes, most of those who were answered send their next command within a moment: the queue waits that
-//! moment for them, but never longer than the entry took, nor than [`GATHER_MAX`], so that clients at work together share
-//! one entry instead of taking turns in two. A client that is alone never waits, and its command is proposed by the task
-//! that brings it.
-//!
-//! Measured with 50 connections without pipelining over 4 shards: 9.8 instead of 6.1 commands per entry, 12 % more
-//! writes, 16 % less CPU for each.
+//! When an entry completes, the queue may wait a moment for those who were answered ([`gather`]). The command of a client that is
+//! alone is proposed by the task that brings it.
 
+mod gather;
 mod pace;
 
 use std::{
@@ -44,6 +40,7 @@ use meridian_topology::{DatabaseId, Format, NodeId, ShardId, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use gather::Gather;
 use pace::{ENTRIES_IN_FLIGHT, Pace};
 
 use super::{
@@ -68,11 +65,6 @@ const _: () = assert!(ENTRY_BYTES <= meridian_storage::ENTRY_BYTES_MAX, "the log
 const _: () = assert!(PART_BYTES + ENTRY_ROOM <= ENTRY_BYTES, "the largest part makes an entry");
 /// The queue refuses more than this.
 const QUEUE_BYTES: usize = 128 << 20;
-/// How long commands wait at most, after an entry has completed, for those that are expected: as long as the entry took,
-/// because whoever was answered needs longer to come back where everything takes longer, within these bounds. Longer ones
-/// (10 and 30 ms, with 64 shards) gave neither more commands per entry nor more writes.
-const GATHER_MIN: Duration = Duration::from_micros(500);
-const GATHER_MAX: Duration = Duration::from_millis(3);
 /// What falls due is reclaimed together, so many milliseconds after the first of it: where keys expire all the time, an entry
 /// for every few of them would take more than all else. Nobody sees a key after its time. 10 and 40 ms make no clear
 /// difference to memory or latency.
@@ -132,10 +124,8 @@ struct Waiting {
     scripts: usize,
     /// The first of them had to wait for an entry of its own, and for nothing else.
     held_back: bool,
-    /// Commands of the last entry, and of those who waited when it completed: about what the next should hold.
-    expected: usize,
-    /// Until when the queue waits for them.
-    gather_until: Option<clock::Instant>,
+    /// Who is waited for after an entry has completed.
+    gather: Gather,
     /// How far apart entries are while others are in flight, and when the last one left.
     pace: Pace,
     left_at: Option<clock::Instant>,
@@ -174,14 +164,8 @@ impl Waiting {
         Some(self.left_at? + self.pace.distance()?)
     }
 
-    fn is_its_turn(&self) -> bool {
-        self.paced_until().is_some_and(|until| until <= clock::Instant::now())
-    }
-
-    /// Whether most of what is expected is still to come, and soon.
-    fn is_gathering(&self) -> bool {
-        self.commands * 4 < self.expected * 3
-            && self.gather_until.is_some_and(|until| clock::Instant::now() < until)
+    fn is_its_turn(&self, now: clock::Instant) -> bool {
+        self.paced_until().is_some_and(|until| until <= now)
     }
 }
 
@@ -504,17 +488,17 @@ impl Queue {
         if waiting.is_held() {
             return None;
         }
+        let (now, commands) = (clock::Instant::now(), waiting.commands);
         let is_time = match in_flight {
             _ if waiting.held_back => true,
-            0 => !waiting.is_gathering(),
-            _ => waiting.is_worth_an_entry() || waiting.is_its_turn(),
+            0 => !waiting.gather.waits(commands, now),
+            _ => waiting.is_worth_an_entry() || waiting.is_its_turn(now),
         };
         if waiting.batches.is_empty() || !is_time {
             return None;
         }
-        waiting.gather_until = None;
+        waiting.gather.end(commands, now);
         waiting.held_back = false;
-        let now = clock::Instant::now();
         waiting.left_at = Some(now);
         if let Some(since) = waiting.since.take() {
             self.times.queue.add(now.saturating_duration_since(since));
@@ -570,7 +554,7 @@ impl Queue {
         }
         match self.in_flight.load(Ordering::Acquire) {
             _ if waiting.batches.is_empty() => None,
-            0 => waiting.gather_until,
+            0 => waiting.gather.until(),
             in_flight => waiting.paced_until().filter(|_| in_flight < ENTRIES_IN_FLIGHT),
         }
     }
@@ -586,13 +570,12 @@ impl Queue {
     /// An entry is applied, or has failed. `is_limited`: there may be more to evict now.
     fn completed(&self, commands: usize, (took, is_applied): (Duration, bool), is_limited: bool) {
         let now = clock::Instant::now();
-        let patience = took.clamp(GATHER_MIN, GATHER_MAX);
         let mut waiting = self.waiting.lock();
         if is_applied {
             waiting.pace.took(took, now);
         }
-        waiting.expected = commands + waiting.commands;
-        waiting.gather_until = Some(now + patience);
+        let expected = commands + waiting.commands;
+        waiting.gather.begin(expected, took, now);
         // Under the lock: whoever adds something either is seen here, or sees that nothing is in flight.
         self.in_flight.fetch_sub(1, Ordering::AcqRel);
         let is_waited_for = waiting.is_waited_for();

@@ -1,0 +1,120 @@
+//! Whether the queue waits a moment for the clients that were just answered.
+//!
+//! When an entry completes, most of those who were answered send their next command within a moment. The queue waits that moment,
+//! so that clients at work together share one entry instead of taking turns in two. A client that is alone never waits.
+//! Measured with 50 connections without pipelining over 4 shards: 9.8 instead of 6.1 commands per entry, 12 % more writes, 16 % less
+//! CPU for each.
+//!
+//! Commands that come at a rate of their own, as those of a web application do, gain nothing by that: nobody comes back, and each
+//! would wait for the next. So for a few commands the queue waits only as long as that has lately been worth it. Many commands are
+//! always waited for: there it saves more entries than it costs time.
+
+use std::time::Duration;
+
+use meridian_rt::clock::Instant;
+
+/// How long commands wait at most: as long as the entry took, because whoever was answered needs longer to come back where
+/// everything takes longer, within these bounds. Longer ones (10 and 30 ms, with 64 shards) gave neither more commands per entry nor
+/// more writes.
+const PATIENCE_MIN: Duration = Duration::from_micros(500);
+const PATIENCE_MAX: Duration = Duration::from_millis(3);
+/// So many commands are a few.
+const FEW: std::ops::Range<usize> = 2..8;
+/// After waits in vain, at most so many are left out before the next try.
+const PAUSE_MAX: u32 = 64;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Gather {
+    /// Commands of the last entry, and of those who waited when it completed: about what the next should hold.
+    expected: usize,
+    /// Until when the queue waits for them.
+    until: Option<Instant>,
+    /// How many waits for a few commands were left out after the last one in vain; it shrinks with each that is not in vain.
+    pause: u32,
+    /// How many of them are still to be left out.
+    left_out: u32,
+}
+
+impl Gather {
+    /// An entry has completed after `took`, and so many commands are `expected` for the next.
+    pub(super) fn begin(&mut self, expected: usize, took: Duration, now: Instant) {
+        self.expected = expected;
+        self.until = if FEW.contains(&expected) && self.left_out > 0 {
+            self.left_out -= 1;
+            None
+        } else {
+            Some(now + took.clamp(PATIENCE_MIN, PATIENCE_MAX))
+        };
+    }
+
+    /// When the wait is over at the latest.
+    pub(super) fn until(&self) -> Option<Instant> {
+        self.until
+    }
+
+    /// Whether so many commands wait for more: most of what is expected is still to come, and soon.
+    pub(super) fn waits(&self, commands: usize, now: Instant) -> bool {
+        !self.are_most(commands) && self.until.is_some_and(|until| now < until)
+    }
+
+    /// An entry leaves with so many commands.
+    pub(super) fn end(&mut self, commands: usize, now: Instant) {
+        let Some(until) = self.until.take().filter(|_| FEW.contains(&self.expected)) else { return };
+        // Timers are late: what has come after the time does not count.
+        if self.are_most(commands) && now < until {
+            self.pause /= 2;
+        } else {
+            self.pause = (self.pause * 4).clamp(1, PAUSE_MAX);
+            self.left_out = self.pause;
+        }
+    }
+
+    fn are_most(&self, commands: usize) -> bool {
+        commands * 4 >= self.expected * 3
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOOK: Duration = Duration::from_millis(1);
+
+    /// Of so many entries after which one command waits and the others come `after` some time: how often the first waited for them.
+    fn waits(gather: &mut Gather, entries: usize, expected: usize, after: Duration) -> usize {
+        let now = Instant::now();
+        let has_waited = |_: &usize| {
+            gather.begin(expected, TOOK, now);
+            let waits = gather.waits(1, now);
+            gather.end(if waits { expected } else { 1 }, if waits { now + after } else { now });
+            waits
+        };
+        (0..entries).filter(has_waited).count()
+    }
+
+    #[test]
+    fn clients_that_come_back_at_once_are_waited_for() {
+        let mut gather = Gather::default();
+        assert_eq!(waits(&mut gather, 100, 1, TOOK / 10), 0, "one is alone");
+        assert_eq!(waits(&mut gather, 100, 2, TOOK / 10), 100);
+        assert_eq!(waits(&mut gather, 1, 2, TOOK * 2), 1);
+        assert_eq!(waits(&mut gather, 100, 2, TOOK / 10), 99, "one that was late once costs one entry");
+    }
+
+    #[test]
+    fn a_few_commands_that_come_when_they_like_hardly_ever_wait() {
+        let mut gather = Gather::default();
+        assert!(waits(&mut gather, 1000, 2, TOOK * 2) <= 20);
+        assert_eq!(waits(&mut gather, 100, 50, TOOK * 2), 100, "many always do");
+        assert!(waits(&mut gather, 1000, 2, TOOK / 10) >= 1000 - PAUSE_MAX as usize, "the load has changed");
+    }
+
+    #[test]
+    fn nothing_waits_once_most_have_come_or_the_time_is_over() {
+        let (mut gather, now) = (Gather::default(), Instant::now());
+        gather.begin(8, Duration::from_secs(1), now);
+        assert_eq!(gather.until(), Some(now + PATIENCE_MAX));
+        assert!(gather.waits(5, now) && !gather.waits(6, now) && !gather.waits(5, now + PATIENCE_MAX));
+    }
+}
