@@ -1,21 +1,52 @@
 //! A client that speaks RESP over a socket.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    io,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Poll, ready},
+};
 
 use meridian_command::ReplyError;
 use meridian_resp::{Limits, Progress, RequestParser};
 use meridian_rt::net::tls::{Accepted, Protocol, Reader};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::{Connection, Output, READ, READ_MAX, requests::Requests};
 use crate::{Entrance, Shared, clients::Registration, gate, session::Session};
 
-/// An input buffer larger than this is given back once it is empty.
-const KEPT: usize = 64 << 10;
+/// An input buffer larger than this is given back once it is empty: most clients say nothing most of the time.
+const KEPT: usize = 1 << 10;
 /// With so many batches under way nothing more is read.
 const BATCHES: usize = 128;
 /// What a client without TLS is told where only TLS is spoken.
 const USE_TLS: &[u8] = b"-ERR this port speaks TLS only: connect with rediss:// or redis-cli --tls\r\n";
+
+thread_local! {
+    /// What a client sends is read into this first, so that no client needs room for what it may send.
+    static ARRIVING: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ].into());
+}
+
+/// Appends what has come to `input`; how much it was.
+async fn read(reader: &mut Reader, input: &mut Vec<u8>, wanted: usize) -> io::Result<usize> {
+    if !input.is_empty() || wanted > READ {
+        if input.capacity() - input.len() < READ {
+            input.reserve(wanted.clamp(READ, READ_MAX));
+        }
+        return reader.read_buf(input).await;
+    }
+    poll_fn(|cx| {
+        ARRIVING.with_borrow_mut(|arriving| {
+            let mut arrived = ReadBuf::new(arriving);
+            ready!(Pin::new(&mut *reader).poll_read(cx, &mut arrived))?;
+            input.extend_from_slice(arrived.filled());
+            Poll::Ready(Ok(arrived.filled().len()))
+        })
+    })
+    .await
+}
 
 /// Serves the client until it leaves, is told to, or is drained.
 pub(crate) async fn run(
@@ -106,9 +137,8 @@ impl Requests for Socket {
     }
 
     async fn more(&mut self) -> usize {
-        self.input.reserve(READ);
         // Whoever cannot be read from sends nothing more.
-        self.reader.read_buf(&mut self.input).await.unwrap_or(0)
+        read(&mut self.reader, &mut self.input, READ).await.unwrap_or(0)
     }
 }
 
@@ -144,13 +174,10 @@ impl Connection {
             let output = &self.output;
             let reads = output.unfinished() < BATCHES;
             let Socket { reader, parser, input, .. } = socket;
-            if reads && input.capacity() - input.len() < READ {
-                let wanted = parser.wanted(input).clamp(READ, READ_MAX);
-                input.reserve(wanted);
-            }
+            let wanted = parser.wanted(input);
             tokio::select! {
                 biased;
-                read = reader.read_buf(input), if reads => match read {
+                read = read(reader, input, wanted), if reads => match read {
                     Ok(length) if length > 0 => {
                         self.received(length);
                         if self.backlog.allows(self.output.waiting_bytes()) {

@@ -489,3 +489,22 @@ fn debug_tells_how_a_value_is_stored() -> Result<()> {
     ensure!(matches!(&absent, Err(CallError::Refused(text)) if text == "ERR no such key"), "{absent:?}");
     Ok(())
 }
+
+#[test]
+fn a_client_that_says_nothing_keeps_no_room_for_what_it_may_send() -> Result<()> {
+    let dev = dev()?;
+    let (mut idle, mut asking) = (dev.client()?, dev.client()?);
+    idle.call(&["CLIENT", "SETNAME", "idle"])?;
+    for length in [1, 5_000, 500_000] {
+        let value = "x".repeat(length);
+        ensure!(text(&mut idle, &["ECHO", &value])? == value, "{length} bytes have changed");
+        until(WITHIN, "a small buffer", || {
+            let list = text(&mut asking, &["CLIENT", "LIST"]).unwrap_or_default();
+            let mut fields =
+                list.lines().filter(|line| line.contains(" name=idle ")).flat_map(str::split_whitespace);
+            let free = fields.find_map(|field| field.strip_prefix("qbuf-free=")?.parse::<usize>().ok());
+            free.is_some_and(|free| free <= 1024)
+        })?;
+    }
+    Ok(())
+}
