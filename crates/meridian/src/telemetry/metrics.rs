@@ -141,7 +141,7 @@ metrics! {
     Memory: Gauge "meridian_memory_bytes" ["database", "shard"];
     /// What one copy of the database takes on disk: its keys in the last snapshot, and its commands in the log since then.
     Storage: Gauge "meridian_storage_bytes" ["database", "shard"];
-    /// Slots of the database that are on their way to the shard.
+    /// Slots of the database that are on their way to the shard. Only while they move.
     Moving: Gauge "meridian_moving_slots" ["database", "shard"];
     /// Keys.
     Keys: Gauge "meridian_keys" ["database", "shard"];
