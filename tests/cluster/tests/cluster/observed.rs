@@ -451,6 +451,8 @@ fn waiting_for_replicas_can_be_ended() -> Result<()> {
     };
     let id = id.to_string();
     client.call(&["SET", "key", "value"])?;
+    // The reply to SET has waited for one follower only.
+    ensure!(client.call(&["WAIT", "2", "0"])? == Value::Integer(2), "both followers get it");
     for (wait, have_it) in [
         (&["WAIT", "9", "0"][..], Value::Integer(2)),
         (&["WAITAOF", "0", "9", "0"], Value::Array(vec![Value::Integer(1), Value::Integer(2)])),
