@@ -18,9 +18,9 @@ use meridian_rt::clock::Instant;
 /// more writes.
 const PATIENCE_MIN: Duration = Duration::from_micros(500);
 const PATIENCE_MAX: Duration = Duration::from_millis(3);
-/// So many commands are a few.
+/// For this many expected commands, waiting is given up when it does not pay.
 const FEW: std::ops::Range<usize> = 2..8;
-/// After waits in vain, at most so many are left out before the next try.
+/// The most waits that are skipped before waiting is tried again.
 const PAUSE_MAX: u32 = 64;
 
 /// See the module.
@@ -30,9 +30,9 @@ pub(super) struct Gather {
     expected: usize,
     /// Until when the queue waits for them.
     until: Option<Instant>,
-    /// How many waits for a few commands were left out after the last one in vain; it shrinks with each that is not in vain.
+    /// How many waits are skipped after one that ran out of time. It grows with each such wait, and shrinks with each that paid.
     pause: u32,
-    /// How many of them are still to be left out.
+    /// How many waits are still to be skipped.
     left_out: u32,
 }
 
