@@ -115,6 +115,7 @@ mod tests {
             command: "ACL SETUSER".into(),
             names: vec!["eve".into()],
             allowed: true,
+            ..Event::default()
         };
         let (mut link, mut text) = (Link::default(), Vec::new());
         let mut links = vec![link.clone()];

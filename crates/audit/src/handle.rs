@@ -142,6 +142,14 @@ impl Audit {
         }
     }
 
+    /// Takes the record of how a command has ended, without waiting. It is written as soon as the disk takes it.
+    pub fn conclude(&self, event: Event) {
+        if let Some(writer) = self.shared.as_ref().and_then(|shared| shared.writer.get()) {
+            // If the thread has ended, the next record that somebody waits for says so.
+            drop(writer.send(Item { events: vec![event], receipt: Receipt::Unwanted(None) }));
+        }
+    }
+
     /// Returns when all that was noted before is on disk, or the disk has refused it.
     pub async fn flush(&self) {
         if self.shared.as_ref().is_some_and(|shared| shared.writer.get().is_some()) {

@@ -26,11 +26,46 @@ pub struct Event {
     pub from: String,
     /// The protocol: `redis`, `http` or `grpc`.
     pub via: &'static str,
+    /// Name of the database; empty if the command is about none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub database: String,
     /// Name of the command.
     pub command: String,
     /// The users, settings or nodes that it is about.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
-    /// Whether it may do that. Nothing is said about what came of it.
+    /// Whether it may do that.
     pub allowed: bool,
+    /// How far the command has come.
+    #[serde(flatten)]
+    pub result: Outcome,
+}
+
+impl Event {
+    /// The record of a command that is not allowed.
+    #[must_use]
+    pub fn denied(self) -> Event {
+        Event { allowed: false, result: Outcome::Denied, ..self }
+    }
+
+    /// The record that follows this one when the command is over, with its error if it has failed.
+    #[must_use]
+    pub fn ended(self, error: Option<String>) -> Event {
+        Event { result: error.map_or(Outcome::Ok, Outcome::Failed), ..self }
+    }
+}
+
+/// How far a command has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(tag = "result", content = "error", rename_all = "lowercase")]
+pub enum Outcome {
+    /// It is about to be executed.
+    #[default]
+    Accepted,
+    /// It is not executed for want of rights.
+    Denied,
+    /// It is over.
+    Ok,
+    /// It has ended with this error.
+    Failed(String),
 }

@@ -3,6 +3,7 @@
 //! An error is one line of bytes, code first: Redis quotes what the client sent, and that need not be UTF-8.
 
 mod arrays;
+mod budget;
 mod outcome;
 mod scripting;
 mod streams;
@@ -263,7 +264,7 @@ impl ReplyError {
     );
     /// Too many of them within a minute.
     pub const TOO_MANY_KEYS: ReplyError = ReplyError::new(
-        "TRYAGAIN not executed: too many commands with idempotency keys within a minute for this shard",
+        "TRYAGAIN not executed: too many commands with idempotency keys within a minute for this database",
     );
     /// The cluster may have nodes that cannot read it.
     pub const KEY_TOO_EARLY: ReplyError = ReplyError::new(

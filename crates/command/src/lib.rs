@@ -25,7 +25,7 @@ pub mod wire;
 pub use acl::Categories;
 pub use args::Args;
 pub use error::ReplyError;
-pub use glob::glob_match;
+pub use glob::{Steps, glob_match};
 pub use keys::{Begin, Find, KeyFlags, KeyParser, KeyPositions, KeySpec, Narrow};
 pub use modules::{MODULES, Module};
 pub use reply::{Protocol, ReplyWriter};

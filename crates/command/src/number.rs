@@ -60,9 +60,12 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let bare = text.strip_prefix(['-', '+']).unwrap_or(text);
     if bare.get(..2).is_some_and(|start| start.eq_ignore_ascii_case("0x")) {
-        let mut decimal = Vec::new();
-        Extended::parse(text.as_bytes())?.write(&mut decimal);
-        return std::str::from_utf8(&decimal).ok()?.parse().ok();
+        let number = Extended::parse(text.as_bytes())?;
+        return number.whole_to_f64().or_else(|| {
+            let mut decimal = Vec::new();
+            number.write(&mut decimal);
+            std::str::from_utf8(&decimal).ok()?.parse().ok()
+        });
     }
     let value: f64 = text.parse().ok()?;
     let digits = bare.split(['e', 'E']).next().unwrap_or_default();

@@ -96,3 +96,30 @@ fn hex(digit: u8) -> u8 {
         _ => (digit | 0x20) - b'a' + 10,
     }
 }
+
+/// A user's text for one line of a log, a table or a terminal. Control characters, characters that reorder or break lines,
+/// and bytes that are not UTF-8 are escaped; everything else stays as it is.
+pub fn printable(text: &[u8]) -> String {
+    let is_harmful = |letter: char| {
+        letter.is_control()
+            || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let mut shown = String::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            if is_harmful(letter) { shown.extend(letter.escape_default()) } else { shown.push(letter) }
+        }
+        shown.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    shown
+}
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printable_text_has_no_control_characters() {
+        assert_eq!(printable("café a\nb\x1b[2J\u{202e}".as_bytes()), r"café a\nb\u{1b}[2J\u{202e}");
+        assert_eq!(printable(b"\xff"), r"\xff");
+    }
+}

@@ -25,26 +25,41 @@ pub struct ReplyWriter<'a> {
     protocol: Protocol,
     /// The buffer is not to grow to this length.
     end: usize,
+    /// At most `end`. `on_long` is called when the buffer grows to this length.
+    long: usize,
+    on_long: fn(),
     lenient: bool,
 }
 
 impl<'a> ReplyWriter<'a> {
     /// Appends to `buffer`.
     pub fn new(buffer: &'a mut Vec<u8>, protocol: Protocol) -> ReplyWriter<'a> {
-        ReplyWriter { buffer, protocol, end: usize::MAX, lenient: false }
+        ReplyWriter::bounded(buffer, protocol, usize::MAX)
     }
 
     /// Appends less than so many bytes to `buffer`. What does not fit is left out, and [`ReplyWriter::is_over`] from
     /// then on: what was written is no reply.
     pub fn bounded(buffer: &'a mut Vec<u8>, protocol: Protocol, bytes: usize) -> ReplyWriter<'a> {
         let end = buffer.len().saturating_add(bytes);
-        ReplyWriter { buffer, protocol, end, lenient: false }
+        ReplyWriter { buffer, protocol, end, long: end, on_long: || {}, lenient: false }
+    }
+
+    /// Has `on_long` called once, before the reply grows by `bytes` or more.
+    pub fn warn_after(&mut self, bytes: usize, on_long: fn()) {
+        (self.long, self.on_long) = (self.buffer.len().saturating_add(bytes).min(self.end), on_long);
+    }
+
+    /// Bytes that may still be written.
+    pub fn room(&self) -> usize {
+        self.end.saturating_sub(self.buffer.len())
     }
 
     /// Writes into a buffer of its own what will stand in this reply, and no more than there is room for here.
     pub fn beside<'b>(&self, buffer: &'b mut Vec<u8>) -> ReplyWriter<'b> {
-        let room = self.end.saturating_sub(self.buffer.len());
-        ReplyWriter { lenient: self.lenient, ..ReplyWriter::bounded(buffer, self.protocol, room) }
+        let mut beside =
+            ReplyWriter { lenient: self.lenient, ..ReplyWriter::bounded(buffer, self.protocol, self.room()) };
+        beside.warn_after(self.long.saturating_sub(self.buffer.len()), self.on_long);
+        beside
     }
 
     /// Makes room for so many bytes at once.
@@ -81,7 +96,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// The same buffer in another protocol.
     pub fn in_protocol(&mut self, protocol: Protocol) -> ReplyWriter<'_> {
-        ReplyWriter { buffer: self.buffer, protocol, end: self.end, lenient: self.lenient }
+        ReplyWriter { buffer: self.buffer, protocol, ..*self }
     }
 
     /// Whether the client wants what [`Manner::lenient`](crate::wire::Manner::lenient) says.
@@ -106,9 +121,24 @@ impl<'a> ReplyWriter<'a> {
 
     /// Appends bytes that already are RESP.
     pub fn raw(&mut self, resp: &[u8]) {
-        if resp.len() < self.end.saturating_sub(self.buffer.len()) {
+        if resp.len() < self.long.saturating_sub(self.buffer.len()) {
             self.buffer.extend_from_slice(resp);
         } else {
+            self.raw_long(resp);
+        }
+    }
+
+    #[cold]
+    fn raw_long(&mut self, resp: &[u8]) {
+        if self.long < self.end {
+            (self.on_long)();
+            self.long = self.end;
+        }
+        if resp.len() < self.room() {
+            self.buffer.extend_from_slice(resp);
+        } else {
+            // Exactly: doubling would take twice the limit.
+            self.buffer.reserve_exact(self.room().saturating_add(self.room().min(LONG_BYTES)));
             self.buffer.resize(self.end, 0);
         }
     }

@@ -13,6 +13,12 @@ use crate::number::{parse_i64, parse_memory};
 /// The values. All of them fit 64 bits with a sign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
+    /// Units of work after which a shard defers the remaining commands of a database to a later log entry or read batch.
+    pub batch_max_work: i64,
+    /// Bytes of the reply and of the temporary memory of one command, script or transaction.
+    pub command_max_memory: i64,
+    /// Units of work of one command or transaction; a unit is an instruction of Lua, about 10 ns.
+    pub command_max_work: i64,
     /// Fields of a hash that is called a listpack.
     pub hash_max_listpack_entries: i64,
     /// Bytes of a field or value in such a hash.
@@ -60,6 +66,9 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
+            batch_max_work: 5_000_000,
+            command_max_memory: 512 << 20,
+            command_max_work: 100_000_000,
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
             hll_sparse_max_bytes: 3000,
@@ -131,6 +140,27 @@ const POSITIVE_INT: Kind = Kind::Number { least: 0, most: i32::MAX as i64 };
 
 /// All of them, by name.
 pub const SETTINGS: &[Setting] = &[
+    Setting {
+        name: "batch-max-work",
+        old_name: None,
+        summary: "Units of work after which the rest of a database's pipelines waits for the other databases of the shard.",
+        kind: Kind::Number { least: 1, most: i64::MAX },
+        field: |settings| &mut settings.batch_max_work,
+    },
+    Setting {
+        name: "command-max-memory",
+        old_name: None,
+        summary: "Bytes of the reply and of the temporary memory of one command, script or transaction; 32 MB at least.",
+        kind: Kind::Memory,
+        field: |settings| &mut settings.command_max_memory,
+    },
+    Setting {
+        name: "command-max-work",
+        old_name: None,
+        summary: "Units of work, about 10 ns each, of one command or transaction.",
+        kind: Kind::Number { least: 1_000_000, most: i64::MAX },
+        field: |settings| &mut settings.command_max_work,
+    },
     Setting {
         name: "hash-max-listpack-entries",
         old_name: Some("hash-max-ziplist-entries"),
@@ -311,6 +341,11 @@ impl Setting {
         }
     }
 
+    /// Whether only replicas that know budgets know this setting.
+    pub fn needs_budgets(&self) -> bool {
+        matches!(self.name, "batch-max-work" | "command-max-memory" | "command-max-work")
+    }
+
     /// Whether only replicas that know arrays can have this value.
     pub fn needs_arrays(&self, text: &[u8]) -> bool {
         matches!(self.kind, Kind::Events) && text.contains(&events::ARRAYS)
@@ -373,8 +408,9 @@ mod tests {
             let own = setting.text(&settings);
             setting.set(&mut settings, own.as_bytes()).expect("its own value");
             assert_eq!(settings, Settings::default(), "{}", setting.name);
-            assert!(setting.put(&mut settings, 7));
-            assert_eq!(setting.get(&settings), 7);
+            let other = if setting.needs_budgets() { 70_000_000 } else { 7 };
+            assert!(setting.put(&mut settings, other));
+            assert_eq!(setting.get(&settings), other);
             assert!(setting.set(&mut settings, b"?").is_err());
         }
         assert!(SETTINGS.is_sorted_by_key(|setting| setting.name));

@@ -305,6 +305,7 @@ commands!(
         MoveSlots = 434 => internal::MOVE_SLOTS,
         WhereSlots = 435 => internal::WHERE_SLOTS,
         HoldSlots = 436 => internal::HOLD_SLOTS,
+        RestorePiece = 488 => internal::RESTORE_PIECE,
 
         // Transactions and blocking: what proxies send to shards.
         ExecuteAll = 380 => transactions::EXECUTE_ALL,

@@ -5,6 +5,7 @@
 //! declared length, and a record that does not add up is [`Unreadable`], never a panic.
 
 mod call;
+pub mod deferred;
 
 use std::fmt;
 
@@ -142,6 +143,17 @@ pub fn commands(batch: &[u8]) -> impl Iterator<Item = EngineCommand> {
         rest = after;
         EngineCommand::from_id(u16::from_le_bytes(*body.first_chunk()?))
     })
+}
+
+/// Bytes of the first `count` records of a batch, or of all that are well-formed.
+pub fn bytes_of_first(batch: &[u8], count: u32) -> usize {
+    let mut rest = batch;
+    for _ in 0..count {
+        let mut next = rest;
+        let Some(behind) = take_u32(&mut next).and_then(|length| next.get(length as usize..)) else { break };
+        rest = behind;
+    }
+    batch.len() - rest.len()
 }
 
 /// The first format of the cluster whose replicas know all commands of a batch, those inside of others included.

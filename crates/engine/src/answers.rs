@@ -4,10 +4,14 @@
 //! through another proxy, and for as long as the command said. It belongs to a database, not to a user or a numbered
 //! database. All of it is replicated state: it depends on the log only, and is part of snapshots.
 //!
-//! Answers go when their time is over, by the time of the log. If there are more than [`COUNT_MAX`] or [`BYTES_MAX`] the oldest
-//! go before, but none within [`SURE_MS`]: then the shard takes no further keys.
+//! Answers go when their time is over, by the time of the log. If a database has more than [`COUNT_MAX`] or [`BYTES_MAX`], its
+//! oldest go before, but none within [`SURE_MS`]: then it gets no further keys. Before format 5 the databases of a shard shared
+//! these limits.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use bytes::Bytes;
 use meridian_command::Protocol;
@@ -18,6 +22,9 @@ use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 const COUNT_MAX: usize = 200_000;
 /// So many bytes of them, and one answer more.
 const BYTES_MAX: usize = 64 << 20;
+/// A database with a memory limit keeps this share of it at most, or [`BYTES_MIN`].
+const QUOTA_SHARE: usize = 4;
+const BYTES_MIN: usize = 256 << 10;
 /// For so long an answer is kept whatever else comes, unless its own time is shorter.
 const SURE_MS: u64 = 60_000;
 /// Of a longer reply it is only kept that there was one.
@@ -65,6 +72,10 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    fn must_stay(&self, now_ms: u64) -> bool {
+        now_ms < self.until_ms.min(self.since_ms.saturating_add(SURE_MS))
+    }
+
     fn bytes(&self, name: &Name) -> usize {
         FRAME + name.key.len() + self.reply.as_ref().map_or(0, Bytes::len)
     }
@@ -78,6 +89,15 @@ pub(crate) struct Answers {
     order: BTreeMap<u64, Name>,
     next: u64,
     bytes: usize,
+    shares: BTreeMap<u32, Share>,
+}
+
+/// The answers of one database.
+#[derive(Debug, Default)]
+struct Share {
+    /// Their numbers, the oldest first.
+    order: BTreeSet<u64>,
+    bytes: usize,
 }
 
 impl Answers {
@@ -86,11 +106,28 @@ impl Answers {
         self.known.get(name).map(|(_, answer)| answer).filter(|answer| answer.until_ms > now_ms)
     }
 
-    /// Sees to it that another one can be kept; false if there are too many that must stay.
+    /// Sees to it that a database can keep another one; false if it has too many that must stay. `quota` is its memory limit
+    /// in bytes, 0 for none.
+    pub(crate) fn make_room_in(&mut self, database: u32, quota: usize, now_ms: u64) -> bool {
+        let bytes_max =
+            if quota == 0 { BYTES_MAX } else { (quota / QUOTA_SHARE).clamp(BYTES_MIN, BYTES_MAX) };
+        while let Some(share) = self.shares.get(&database)
+            && (share.order.len() >= COUNT_MAX || share.bytes >= bytes_max)
+            && let Some(name) = share.order.first().and_then(|number| self.order.get(number)).cloned()
+        {
+            if self.known.get(&name).is_some_and(|(_, oldest)| oldest.must_stay(now_ms)) {
+                return false;
+            }
+            self.remove(&name);
+        }
+        true
+    }
+
+    /// The same for the whole shard, as entries before format 5 do it.
     pub(crate) fn make_room(&mut self, now_ms: u64) -> bool {
         while self.known.len() >= COUNT_MAX || self.bytes >= BYTES_MAX {
             let Some((_, oldest)) = self.oldest() else { return true };
-            if now_ms < oldest.until_ms.min(oldest.since_ms.saturating_add(SURE_MS)) {
+            if oldest.must_stay(now_ms) {
                 return false;
             }
             self.forget_oldest();
@@ -100,24 +137,41 @@ impl Answers {
 
     /// Keeps an answer.
     pub(crate) fn keep(&mut self, name: Name, answer: Answer) {
-        self.bytes += answer.bytes(&name);
-        self.order.insert(self.next, name.clone());
         // One whose time is over may still be there.
-        if let Some((number, before)) = self.known.insert(name.clone(), (self.next, answer)) {
-            self.bytes -= before.bytes(&name);
-            self.order.remove(&number);
-        }
+        self.remove(&name);
+        let (bytes, share) = (answer.bytes(&name), self.shares.entry(name.database).or_default());
+        self.bytes += bytes;
+        share.bytes += bytes;
+        share.order.insert(self.next);
+        self.order.insert(self.next, name.clone());
+        self.known.insert(name, (self.next, answer));
         self.next += 1;
     }
 
-    /// Forgets answers from the oldest on whose time is over.
-    pub(crate) fn sweep(&mut self, now_ms: u64) {
-        for _ in 0..FORGOTTEN_PER_ENTRY {
-            if self.oldest().is_none_or(|(_, oldest)| oldest.until_ms > now_ms) {
-                return;
+    fn remove(&mut self, name: &Name) {
+        let Some((number, answer)) = self.known.remove(name) else { return };
+        self.order.remove(&number);
+        self.bytes -= answer.bytes(name);
+        if let Some(share) = self.shares.get_mut(&name.database) {
+            share.bytes -= answer.bytes(name);
+            share.order.remove(&number);
+            if share.order.is_empty() {
+                self.shares.remove(&name.database);
             }
+        }
+    }
+
+    /// Forgets answers from the oldest on whose time is over. Returns the databases that had them.
+    pub(crate) fn sweep(&mut self, now_ms: u64) -> BTreeSet<u32> {
+        let mut databases = BTreeSet::new();
+        for _ in 0..FORGOTTEN_PER_ENTRY {
+            let Some((name, _)) = self.oldest().filter(|(_, oldest)| oldest.until_ms <= now_ms) else {
+                break;
+            };
+            databases.insert(name.database);
             self.forget_oldest();
         }
+        databases
     }
 
     fn oldest(&self) -> Option<(&Name, &Answer)> {
@@ -126,10 +180,14 @@ impl Answers {
     }
 
     fn forget_oldest(&mut self) {
-        let Some((_, name)) = self.order.pop_first() else { return };
-        if let Some((_, answer)) = self.known.remove(&name) {
-            self.bytes -= answer.bytes(&name);
+        if let Some((_, name)) = self.order.pop_first() {
+            self.remove(&name);
         }
+    }
+
+    /// Bytes that those of a database take, about.
+    pub(crate) fn bytes_of(&self, database: u32) -> usize {
+        self.shares.get(&database).map_or(0, |share| share.bytes)
     }
 
     /// Bytes that they take, about.
@@ -159,6 +217,7 @@ impl Answers {
 
     /// Forgets all answers of a database.
     pub(crate) fn forget(&mut self, database: u32) {
+        self.shares.remove(&database);
         let all = Name::new(database, b"")..;
         for (name, (number, answer)) in self.known.extract_if(all, |name, _| name.database == database) {
             self.bytes -= answer.bytes(&name);

@@ -58,6 +58,12 @@ pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
         part.push(b'm');
         sum = sum.wrapping_add(hasher.hash(&part).as_u128());
     }
+    if !store.shared.throttle.is_empty() {
+        part.clear();
+        part.push(b't');
+        store.shared.throttle.encode(&mut part);
+        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
+    }
     for (name, answer) in store.shared.answers.iter() {
         part.clear();
         part.push(b'i');

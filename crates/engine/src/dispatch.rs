@@ -169,6 +169,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
 
         C::Dump => Read(generic::dump::dump),
         C::Restore => Write(generic::dump::restore),
+        C::RestorePiece => Write(generic::dump::restore_piece),
         C::Sort => Write(generic::sort::sort),
         C::SortRo => Read(generic::sort::sort_ro),
         C::JsonSet => Write(json::set::set),
@@ -285,7 +286,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Setting => Write(internal::setting),
         C::Settings => Read(internal::settings),
 
-        C::ExecuteAll => Write(transactions::exec::execute_all),
+        C::ExecuteAll => ReadOrBlock(transactions::exec::read_all, transactions::exec::execute_all),
         C::ExecuteOnce => Write(transactions::once::execute_once),
         C::WatchKeys => Write(transactions::watch::watch),
         C::UnwatchKeys => Write(transactions::watch::unwatch),

@@ -1,59 +1,49 @@
 //! The only doors into a shard's state: [`Engine::apply`] changes it, [`Engine::read`] looks at it.
 
+pub(crate) mod call;
 mod copies;
 mod effort;
 mod elsewhere;
 mod moves;
+mod read;
+mod section;
 mod serve;
 
-pub use copies::{Copied, Copying};
+pub use copies::{Copied, CopyLost, Copying};
 pub use effort::Effort;
 pub use moves::{Arrival, MoveStep};
+pub use read::{Looked, Moment, ReadError, ReadMode};
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 use bytes::Bytes;
-use meridian_command::{
-    EngineCommand, Flags, ReplyError, ReplyWriter,
-    acl::ScriptReport,
-    wire::Record as Call,
-    wire::{Records, Unreadable, first_keys},
-};
-use meridian_topology::{DatabaseId, Format, Whereabouts};
+use meridian_command::wire::first_keys;
+use meridian_topology::{DatabaseId, Whereabouts};
 
 use crate::{
     attention::Origin,
+    budget::{Limits, Meter},
     digest::digest,
-    dispatch::{Handler, handler},
     effect::Effect,
-    entry::{CorruptEntry, Entry, SectionHead},
+    entry::{CorruptEntry, Entry, FORMAT_OF_BUDGETS},
     eviction::{Evictor, MemoryLimit, Victim},
     family::scripting::place::any_text,
     garbage::Garbage,
-    keyspace::{Database, ExpiryIndex, Keyspace, NUMBERED_COUNT, Reader, Size, Store, Writer, look_ahead},
-    moves::Home,
+    keyspace::{Database, ExpiryIndex, Keyspace, Size, Store, look_ahead},
     observer::Observer,
     random::Random,
     running::RunningScripts,
-    session::{Admission, Block, Sessions},
+    session::Sessions,
     snapshot::{WHOLE, Walk},
     stats::{Stats, stats},
 };
+use section::Run;
 
 /// How many keys and parts of values that are due an entry reclaims at most, for every millisecond since the last: so
 /// reclaiming takes a part of the time whose length is known, whether entries come all the time or seldom.
 const RECLAIM_PER_MS: u64 = 300;
 /// The most that one entry reclaims: commands behind it wait meanwhile.
 const RECLAIM_PER_ENTRY: u64 = 1000;
-
-/// Bytes to reserve for a reply: most are shorter.
-const REPLY_BYTES_GUESS: usize = 16;
-/// A reply is shorter than this: the largest value there may be, and its frame. A longer one would take longer to make
-/// than a leader's lease lasts.
-pub(crate) const REPLY_BYTES_MAX: usize = (512 << 20) + 1024;
 
 /// The state of one shard.
 #[derive(Debug)]
@@ -66,6 +56,8 @@ pub struct Engine {
     reads: AtomicU64,
     seed: u128,
     observer: Option<Arc<dyn Observer>>,
+    /// See [`Engine::on_long`].
+    on_long: Option<fn()>,
 }
 
 /// What an entry did.
@@ -79,6 +71,8 @@ pub struct Applied {
     pub late: Vec<LateReply>,
     /// What takes a while to free.
     pub garbage: Garbage,
+    /// A database has overrun its budget. Its heavy commands are deferred until an entry admits them again.
+    pub overrun: bool,
 }
 
 /// The reply to a command that had to wait.
@@ -103,15 +97,6 @@ pub enum Waiting {
     Unknown,
 }
 
-/// What came of a read besides its replies.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Looked {
-    /// What somebody may have to hear of: events of keys that were not there.
-    pub effects: Vec<Effect>,
-    /// A script was ended by [`RunningScripts`], and its reply says so.
-    pub killed: bool,
-}
-
 /// What became of a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SectionResult {
@@ -131,35 +116,6 @@ pub enum SectionResult {
     Elsewhere(Whereabouts),
 }
 
-/// As of when a read looks, in milliseconds since 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
-    /// Now: a read that meets a key that has fallen due since the last entry is not answered.
-    Now(u64),
-    /// As if an entry of that time had been applied: what is due by then is gone. The answer counts only once there is such
-    /// an entry, or a key could come back.
-    Ahead(u64),
-    /// As the last entry has left the state, in the place of a command of that entry.
-    LastEntry,
-}
-
-/// Why a read was not answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    /// It met a key that expires between the last entry and now: apply an entry of a later time and read again.
-    #[error("a key falls due: an entry must move time first")]
-    NeedsTick,
-    /// The bytes are no command records.
-    #[error("malformed command record")]
-    Malformed,
-    /// It holds a command that may write.
-    #[error("not a read")]
-    NotARead,
-    /// The database is served by another shard, which the log tells whoever asks there.
-    #[error("the database is served by another shard")]
-    Elsewhere,
-}
-
 impl Engine {
     /// An empty state. The seed orders keys inside a slot: the same on all replicas, unknown to clients.
     pub fn new(hash_seed: u128) -> Engine {
@@ -175,7 +131,7 @@ impl Engine {
     ) -> Engine {
         store.settle_all();
         let reads = AtomicU64::new(seed as u64);
-        Engine { store, sessions, time_ms, index, reads, seed, observer: None }
+        Engine { store, sessions, time_ms, index, reads, seed, observer: None, on_long: None }
     }
 
     /// Applies the entry of log index `index`.
@@ -192,18 +148,25 @@ impl Engine {
         self.store.shared.format = entry.format;
         self.sessions.sweep(last_ms, self.time_ms, entry.format);
         self.store.shared.attention.sweep(last_ms, self.time_ms);
-        self.store.shared.answers.sweep(self.time_ms);
+        self.store.shared.throttle.retain_sessions(|session| self.sessions.last(session).is_some());
+        self.store.shared.throttle.admit(entry.admitted);
+        self.store.sweep_answers(self.time_ms);
         self.store.reclaim(self.time_ms, reclaim_budget(self.time_ms - last_ms));
         self.look_ahead_in(&entry);
         let _scripts = meridian_script::Batch::begin();
-        let random = Random::new(entry.header.seed);
+        let mut run =
+            Run::new(entry.format, Random::new(entry.header.seed), Meter::new(Limits::NONE, self.on_long));
         let mut applied = Applied::default();
         self.store.shared.attention.waiters.look_again(self.time_ms);
-        serve::all(&mut self.store, &random, self.time_ms, &mut applied.late);
+        serve::all(&mut self.store, &run, self.time_ms, &mut applied.late);
         let mut sections = entry.sections();
         while let Some((head, commands)) = sections.next()? {
-            let section = self.section((entry.format, head), commands, &random, &mut applied.late)?;
+            let section = self.section(&mut run, &head, commands, &mut applied.late)?;
             applied.sections.push(section);
+        }
+        for database in run.overruns() {
+            self.store.shared.throttle.note_overrun(database, index);
+            applied.overrun = true;
         }
         self.store.settle();
         applied.effects = self.store.shared.effects.take();
@@ -218,154 +181,6 @@ impl Engine {
         let keys = sections
             .flat_map(|(head, commands)| keys_of(self.store.databases.get(&head.database.0), commands));
         look_ahead(&self.store.shared.placing, keys);
-    }
-
-    fn section(
-        &mut self,
-        (format, head): (u8, SectionHead),
-        commands: &[u8],
-        random: &Random,
-        late: &mut Vec<LateReply>,
-    ) -> Result<SectionResult, CorruptEntry> {
-        let remembered = match self.sessions.admit(&head, self.time_ms) {
-            Admission::Execute { remembered } => remembered,
-            Admission::Gap { expected } => return Ok(SectionResult::Gap { expected }),
-            Admission::Expired => return Ok(SectionResult::SessionExpired),
-            Admission::Overtaken => return Ok(SectionResult::Overtaken),
-        };
-        let mut replies = Vec::with_capacity(reply_bytes_guess(commands));
-        for sequence in (head.first_sequence..).take(remembered as usize) {
-            self.sessions.answer(head.session, sequence, &mut replies);
-        }
-        let new_from = replies.len();
-        let database = self.store.databases.entry(head.database.0);
-        let database = database.or_insert_with(|| Database::new(head.database.0));
-        database.storage.log(commands.len());
-        let mut writer = Writer::new(database, &mut self.store.shared, random, self.time_ms);
-        let home = writer.home();
-        let elsewhere = home
-            .refusal(head.slot_version, commands)
-            .filter(|_| elsewhere::is_bound(head.database.0, home, commands));
-        let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));
-        let mut count = 0_u32;
-        for call in Records::new(commands) {
-            let call = call.map_err(|error| match error {
-                Unreadable::Malformed => CorruptEntry::Malformed,
-                Unreadable::Command(command) => CorruptEntry::Command { format, command },
-            })?;
-            if count >= remembered {
-                let sequence = head.first_sequence + u64::from(count);
-                let origin = Origin { session: head.session, sequence };
-                writer.done_by(origin);
-                if let Some(place) = elsewhere {
-                    elsewhere::put(place, &mut replies);
-                } else if refuses(&writer, &call) {
-                    framed(&call, &mut replies, |_| Err(ReplyError::OUT_OF_MEMORY));
-                } else {
-                    let start = replies.len() + 4;
-                    execute(&mut writer, &call, Some(origin).filter(|_| head.session != 0), &mut replies);
-                    observed.iter_mut().for_each(|observed| observed.executed(&call, &replies[start..]));
-                }
-                serve::ready(&mut writer, late);
-            }
-            count += 1;
-        }
-        if count != head.count {
-            return Err(CorruptEntry::Malformed);
-        }
-        if let Some(observed) = observed {
-            observed.end();
-        }
-        let replies = Bytes::from(replies);
-        let block = Block {
-            first: head.first_sequence + u64::from(remembered),
-            count: count - remembered,
-            replies: replies.slice(new_from..),
-        };
-        self.sessions.remember(head.session, block);
-        self.time_ms = self.time_ms.max(self.store.shared.time_min_ms);
-        // What a proxy sends again is all of one section, or of several.
-        let elsewhere = if remembered == 0 { elsewhere } else { elsewhere::read(&replies) };
-        Ok(elsewhere.map_or(SectionResult::Done(replies), SectionResult::Elsewhere))
-    }
-
-    /// Answers command records that only read, at the leader's clock `now_ms`. Appends for every command the length of
-    /// its reply (u32, little endian) and the reply; after an error nothing is appended.
-    pub fn read(
-        &self,
-        database: DatabaseId,
-        now_ms: u64,
-        commands: &[u8],
-        replies: &mut Vec<u8>,
-    ) -> Result<(), ReadError> {
-        self.read_with_effects(database, Moment::Now(now_ms), commands, replies).map(drop)
-    }
-
-    /// As [`Engine::read`]; tells what else came of it.
-    pub fn read_with_effects(
-        &self,
-        database: DatabaseId,
-        moment: Moment,
-        commands: &[u8],
-        replies: &mut Vec<u8>,
-    ) -> Result<Looked, ReadError> {
-        let times_ms = match moment {
-            Moment::Now(now_ms) => (self.time_ms, now_ms),
-            Moment::Ahead(now_ms) => (self.time_ms.max(now_ms), now_ms),
-            Moment::LastEntry => (self.time_ms, self.time_ms),
-        };
-        let start = replies.len();
-        let answered = self.read_all(database, times_ms, moment == Moment::LastEntry, commands, replies);
-        if answered.is_err() {
-            replies.truncate(start);
-        }
-        answered
-    }
-
-    fn read_all(
-        &self,
-        database: DatabaseId,
-        (entry_ms, now_ms): (u64, u64),
-        replaces_log: bool,
-        commands: &[u8],
-        replies: &mut Vec<u8>,
-    ) -> Result<Looked, ReadError> {
-        let random = Random::new(self.reads.fetch_add(1, Ordering::Relaxed));
-        let id = database.0;
-        let database = self.store.databases.get(&id);
-        let is_away = |home: &Home| !home.is_served() && elsewhere::is_bound(id, home, commands);
-        if database.is_some_and(|database| is_away(&database.home)) {
-            return Err(ReadError::Elsewhere);
-        }
-        let now_ms = now_ms.max(entry_ms);
-        let mut reader = Reader::new((id, database), &self.store.shared, &random, entry_ms, now_ms);
-        if replaces_log {
-            reader.in_place_of_log();
-        }
-        look_ahead(&self.store.shared.placing, keys_of(database, commands));
-        let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
-        for call in Records::new(commands) {
-            let call = call.map_err(|_| ReadError::Malformed)?;
-            let (Handler::Read(read) | Handler::ReadOrBlock(read, _)) = handler(call.head.command) else {
-                return Err(ReadError::NotARead);
-            };
-            reader.select(call.head.numbered);
-            reader.leave_untouched(untouched(&call));
-            let start = replies.len();
-            framed(&call, replies, |reply| {
-                reply.set_lenient(call.manner.lenient);
-                read(&reader, call.args(), reply)
-            });
-            tell(&reader.take_script_report(), start, replies);
-            if reader.needs_tick() {
-                return Err(ReadError::NeedsTick);
-            }
-            observed.iter_mut().for_each(|observed| observed.executed(&call, &replies[start + 4..]));
-        }
-        if let Some(observed) = observed {
-            observed.end();
-        }
-        Ok(Looked { effects: reader.take_misses(), killed: reader.was_killed() })
     }
 
     /// Whether a batch calls a script by a text that is not known yet: it becomes so in the log.
@@ -387,6 +202,23 @@ impl Engine {
     /// Has somebody told of every command that is executed from now on.
     pub fn observe(&mut self, observer: Option<Arc<dyn Observer>>) {
         self.observer = observer;
+    }
+
+    /// Has `on_long` called when an entry turns out to take milliseconds, on the thread that applies it.
+    pub fn on_long(&mut self, on_long: fn()) {
+        self.on_long = Some(on_long);
+    }
+
+    /// Tells this replica what the cluster map says of a database: its name for the log of the process, and the bytes of
+    /// its users, which count against its memory limit. Neither is replicated state.
+    pub fn describe(&mut self, database: DatabaseId, name: &str, user_bytes: usize) {
+        self.store.describe(database.0, name, user_bytes);
+    }
+
+    /// Takes over from the engine that this one replaces the state that is not replicated: observer and descriptions.
+    pub fn succeed(&mut self, earlier: &Engine) {
+        self.observer.clone_from(&earlier.observer);
+        self.store.describe_like(&earlier.store);
     }
 
     /// Who is told of the commands that are executed.
@@ -530,13 +362,16 @@ impl Engine {
         self.store.begin_snapshot();
         let contents = (&self.store.databases, &self.store.shared);
         let walk = Walk::begin(self.time_ms, self.index, contents, &self.sessions);
+        let walk = walk.in_pieces(self.store.shared.format >= FORMAT_OF_BUDGETS);
         self.store.shared.walks.begin_whole(walk);
     }
 
     /// The next chunk of the snapshot under way, of about `budget` bytes; `None` after the last, or without one.
     /// Entries may be applied between chunks.
     pub fn snapshot_chunk(&mut self, budget: usize) -> Option<Vec<u8>> {
-        let chunk = self.store.shared.walks.chunk(WHOLE, &self.store.databases, budget);
+        let walk = self.store.shared.walks.get(WHOLE)?;
+        let chunk = walk.chunk(&self.store.databases, budget);
+        walk.take_written().for_each(|value| self.store.shared.garbage.add_frozen(value));
         if chunk.is_none()
             && let Some(walk) = self.store.shared.walks.end(WHOLE)
         {
@@ -564,132 +399,4 @@ fn reclaim_budget(elapsed_ms: u64) -> usize {
     // Time stands still while the clock of a new leader is behind: its ticks must not be for nothing.
     let budget = elapsed_ms.max(1).saturating_mul(RECLAIM_PER_MS).min(RECLAIM_PER_ENTRY);
     usize::try_from(budget).expect("it is small")
-}
-
-/// Whether memory is full and a command may need more. What scripts and transactions hold is looked at by themselves;
-/// those who wait are served in any case, as in Redis.
-fn refuses(writer: &Writer<'_>, call: &Call<'_>) -> bool {
-    writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM)
-}
-
-/// Executes one command of an entry. With an origin it may block.
-fn execute(writer: &mut Writer<'_>, call: &Call<'_>, origin: Option<Origin>, replies: &mut Vec<u8>) {
-    writer.attention().waiters.may_park = origin;
-    let start = replies.len();
-    framed(call, replies, |reply| handle(writer, call, reply));
-    tell(&writer.take_script_report(), start, replies);
-    writer.attention().waiters.may_park = None;
-}
-
-/// Puts what was refused to scripts before the reply, whose length stands at `start`.
-fn tell(told: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
-    if told.is_empty() {
-        return;
-    }
-    let at = start + 4;
-    replies.splice(at..at, told.encode());
-    let length = u32::try_from(replies.len() - at).expect("replies are bounded");
-    replies[start..at].copy_from_slice(&length.to_le_bytes());
-}
-
-/// Executes a command inside another (EXEC, a script), which must have seen to it that nobody blocks, and appends its
-/// reply without a length.
-pub(crate) fn nested(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec<u8>) {
-    let start = replies.len();
-    framed(call, replies, |reply| handle(writer, call, reply));
-    replies.drain(start..start + 4);
-}
-
-fn handle(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    writer.select(call.head.numbered);
-    writer.leave_untouched(untouched(call));
-    // Earlier versions do not know of it, and apply the same entries.
-    reply.set_lenient(call.manner.lenient && u32::from(writer.format()) >= Format::LENIENCE.0);
-    let answered = match handler(call.head.command) {
-        Handler::Read(read) => {
-            let reader = writer.reader();
-            let answered = read(&reader, call.args(), reply);
-            let misses = reader.take_misses();
-            writer.note_misses(misses);
-            answered
-        }
-        Handler::Write(write) | Handler::ReadOrBlock(_, write) => write(writer, call.args(), reply),
-    };
-    writer.count_change();
-    answered?;
-    serve::park(writer, call, reply);
-    Ok(())
-}
-
-/// Whether keys that a call looks at do not count as used: TOUCH uses them whatever its client wants.
-fn untouched(call: &Call<'_>) -> bool {
-    call.manner.untouched && call.head.command != EngineCommand::Touch
-}
-
-/// Writes a reply behind its length. An error replaces whatever was written of the reply.
-fn framed(
-    call: &Call<'_>,
-    replies: &mut Vec<u8>,
-    answer: impl FnOnce(&mut ReplyWriter<'_>) -> Result<(), ReplyError>,
-) {
-    let start = replies.len() + 4;
-    replies.extend_from_slice(&[0; 4]);
-    let mut reply = ReplyWriter::bounded(replies, call.head.protocol, REPLY_BYTES_MAX);
-    let answered = check(call).and_then(|()| answer(&mut reply));
-    let over = reply.is_over();
-    reply.end(start, answered);
-    if over {
-        replies.shrink_to_fit();
-    }
-    let length = u32::try_from(replies.len() - start).expect("replies are bounded");
-    replies[start - 4..start].copy_from_slice(&length.to_le_bytes());
-}
-
-/// How many words of a call are the command's name, by the command's number.
-const NAME_WORDS: [usize; NAME_WORDS_COUNT] = {
-    let mut words = [1; NAME_WORDS_COUNT];
-    let mut n = 0;
-    while n < EngineCommand::ALL.len() {
-        let name = EngineCommand::ALL[n].spec().name.as_bytes();
-        let mut at = 0;
-        while at < name.len() {
-            if name[at] == b'|' {
-                words[EngineCommand::ALL[n].id() as usize] += 1;
-            }
-            at += 1;
-        }
-        n += 1;
-    }
-    words
-};
-
-/// One more than the largest number.
-const NAME_WORDS_COUNT: usize = {
-    let mut count = 0;
-    let mut n = 0;
-    while n < EngineCommand::ALL.len() {
-        let id = EngineCommand::ALL[n].id() as usize;
-        if id >= count {
-            count = id + 1;
-        }
-        n += 1;
-    }
-    count
-};
-
-/// Refuses what handlers may rely on not to happen: the proxy has checked it, but proxies can be wrong.
-fn check(call: &Call<'_>) -> Result<(), ReplyError> {
-    if call.head.numbered >= NUMBERED_COUNT {
-        return Err(ReplyError::DB_OUT_OF_RANGE);
-    }
-    let spec = call.head.command.spec();
-    if !spec.arity.admits(call.args().len() + NAME_WORDS[usize::from(call.head.command.id())]) {
-        return Err(ReplyError::wrong_arity(spec));
-    }
-    Ok(())
-}
-
-fn reply_bytes_guess(commands: &[u8]) -> usize {
-    // A record of a short key takes some 40 bytes.
-    commands.len() / 40 * REPLY_BYTES_GUESS + REPLY_BYTES_GUESS
 }

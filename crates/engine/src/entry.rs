@@ -1,8 +1,9 @@
 //! The bytes of one Raft log entry: a header and sections of command records.
 //!
-//! Layout, little endian: `format u8 | time_ms u64 | seed u64`, then per section `database u32 | session u64 |
+//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64`, then per section `database u32 | session u64 |
 //! first_sequence u64 | watermark u64 | count u32 | slot version u64 | lane u32 | length u32 | command records`; format 1
-//! has no slot version and no lane. An entry without sections is a tick: it only moves time. The bytes are made once, by
+//! has no slot version and no lane, and formats 1 to 4 have no `admitted` (see [`Builder::admit`]).
+//! An entry without sections is a tick: it only moves time. The bytes are made once, by
 //! the leader, and are the same on disk and on every replica.
 //!
 //! The format is that of the cluster when the entry was proposed. It also decides how the entry is applied wherever that
@@ -22,8 +23,22 @@ pub(crate) const NEWEST: u8 = Format::NEWEST.0 as u8;
 /// From this format on there are arrays, and payloads of the versions of Redis that have them.
 pub(crate) const FORMAT_OF_ARRAYS: u8 = EngineCommand::Arset.spec().format;
 
+/// From this format on commands have a budget.
+pub(crate) const FORMAT_OF_BUDGETS: u8 = Format::BUDGETS.0 as u8;
+
+/// From this format on, a shard executes no command for a slot that it has handed over.
+pub(crate) const FORMAT_OF_OWNERSHIP: u8 = FORMAT_OF_BUDGETS;
+
+/// From this format on, moves and ranges by name do not depend on how a replica has laid out its memory.
+pub(crate) const FORMAT_OF_CONTENTS: u8 = FORMAT_OF_BUDGETS;
+
 /// Bytes of format, time and seed: the same in every format.
 const HEADER_BYTES: usize = 17;
+
+/// Bytes in front of the first section.
+fn header_bytes(format: u8) -> usize {
+    if format >= FORMAT_OF_BUDGETS { HEADER_BYTES + 8 } else { HEADER_BYTES }
+}
 
 /// Why the bytes are no entry that this build can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +89,7 @@ pub struct SectionHead {
     pub count: u32,
     /// Version of the database's slot map with which the commands were planned; 0 where it is not known.
     pub slot_version: u64,
-    /// Sections of one connection have the same lane; 0 for none.
+    /// Sections of one connection have the same lane; 0 for none. Since format 5 a section with a lane may be deferred.
     pub lane: u32,
 }
 
@@ -94,11 +109,25 @@ impl Builder {
     /// An entry without sections yet, in the format that the cluster writes.
     pub fn with_format(format: Format, header: Header) -> Builder {
         let format = u8::try_from(format.0).expect("formats are counted by releases");
-        let mut bytes = Vec::with_capacity(HEADER_BYTES);
+        let mut bytes = Vec::with_capacity(header_bytes(format));
         bytes.push(format);
         bytes.extend_from_slice(&header.time_ms.to_le_bytes());
         bytes.extend_from_slice(&header.seed.to_le_bytes());
+        bytes.resize(header_bytes(format), 0xff);
         Builder { bytes, format }
+    }
+
+    /// The format of the entry.
+    pub fn format(&self) -> Format {
+        Format(self.format.into())
+    }
+
+    /// Admits the heavy commands of databases again that have overrun their budget in entries up to this index. Without
+    /// this call the entry admits all.
+    pub fn admit(&mut self, index: u64) {
+        if self.format >= FORMAT_OF_BUDGETS {
+            self.bytes[HEADER_BYTES..HEADER_BYTES + 8].copy_from_slice(&index.to_le_bytes());
+        }
     }
 
     /// Makes room for so many sections with so many bytes of commands, and no more: a log keeps its newest entries in memory,
@@ -143,7 +172,7 @@ impl Builder {
 
 /// Whether an entry is a tick: it has no sections, so nobody waits for its reply.
 pub fn is_tick(entry: &[u8]) -> bool {
-    entry.len() == HEADER_BYTES
+    entry.first().is_some_and(|format| entry.len() == header_bytes(*format))
 }
 
 /// The seed in the header of an entry.
@@ -180,6 +209,8 @@ pub(crate) struct Entry<'a> {
     /// What has changed since an earlier format is done as that format had it.
     pub(crate) format: u8,
     pub(crate) header: Header,
+    /// See [`Builder::admit`].
+    pub(crate) admitted: u64,
     sections: &'a [u8],
 }
 
@@ -195,7 +226,9 @@ impl<'a> Entry<'a> {
             time_ms: u64::from_le_bytes(take(&mut rest)?),
             seed: u64::from_le_bytes(take(&mut rest)?),
         };
-        let entry = Entry { format, header, sections: rest };
+        let admitted =
+            if format >= FORMAT_OF_BUDGETS { u64::from_le_bytes(take(&mut rest)?) } else { u64::MAX };
+        let entry = Entry { format, header, admitted, sections: rest };
         let mut sections = entry.sections();
         while sections.next()?.is_some() {}
         Ok(entry)
@@ -263,18 +296,18 @@ mod tests {
             lane: 8,
         };
         let without_lane = SectionHead { slot_version: 0, lane: 0, ..whole };
-        for (format, head) in [(Format(1), without_lane), (Format(2), whole)] {
+        for (format, head) in [(Format(1), without_lane), (Format(2), whole), (Format(5), whole)] {
             let mut builder = Builder::with_format(format, header);
             assert!(builder.is_empty());
             builder.section(whole, b"abc");
             let bytes = builder.finish();
-            assert_eq!(bytes.len(), HEADER_BYTES + SectionHead::bytes(bytes[0]) + 3);
+            assert_eq!(bytes.len(), header_bytes(bytes[0]) + SectionHead::bytes(bytes[0]) + 3);
             let entry = Entry::parse(&bytes).unwrap();
             assert_eq!((u32::from(entry.format), entry.header), (format.0, header));
             let mut sections = entry.sections();
             assert_eq!(sections.next(), Ok(Some((head, &b"abc"[..]))));
             assert_eq!(sections.next(), Ok(None));
-            for cut in (0..bytes.len()).filter(|cut| *cut != HEADER_BYTES) {
+            for cut in (0..bytes.len()).filter(|cut| *cut != header_bytes(bytes[0])) {
                 assert_eq!(Entry::parse(&bytes[..cut]).err(), Some(CorruptEntry::Malformed), "cut at {cut}");
             }
         }

@@ -5,12 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::keyspace::{ExpiryEntry, Keyspace, Record};
+use crate::{
+    keyspace::{ExpiryEntry, Keyspace, Record},
+    value::Frozen,
+};
 
 /// See the module. Dropping it frees it.
 #[derive(Debug, Default)]
 pub struct Garbage {
     records: Vec<Record>,
+    /// A snapshot has written them, and may have been their last holder.
+    frozen: Vec<Frozen>,
     #[expect(clippy::vec_box, reason = "they come in boxes; unpacking would copy them")]
     keyspaces: Vec<Box<Keyspace>>,
     expiries: Vec<BTreeSet<ExpiryEntry>>,
@@ -19,7 +24,10 @@ pub struct Garbage {
 impl Garbage {
     /// Whether there is nothing to free.
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.keyspaces.is_empty() && self.expiries.is_empty()
+        self.records.is_empty()
+            && self.frozen.is_empty()
+            && self.keyspaces.is_empty()
+            && self.expiries.is_empty()
     }
 
     /// Values in it, as many as keys had them.
@@ -32,6 +40,10 @@ impl Garbage {
         if record.is_large() {
             self.records.push(record);
         }
+    }
+
+    pub(crate) fn add_frozen(&mut self, value: Frozen) {
+        self.frozen.push(value);
     }
 
     pub(crate) fn add_keyspace(&mut self, keyspace: Box<Keyspace>) {

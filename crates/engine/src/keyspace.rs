@@ -27,6 +27,7 @@ use std::{
     },
 };
 
+use meridian_script::LogLimit;
 use meridian_topology::{SLOT_COUNT, Slot, SlotRange, have_slot};
 
 pub(crate) use access::Access;
@@ -44,8 +45,15 @@ pub(crate) use table::{Position, Table};
 pub(crate) use writer::{Key, Writer};
 
 use crate::{
-    answers::Answers, attention::Attention, effect::Effects, garbage::Garbage, moves::Home, scripts::Scripts,
-    settings::Settings, snapshot::Walks,
+    answers::Answers,
+    attention::Attention,
+    budget::{Limits, throttle::Throttle},
+    effect::Effects,
+    garbage::Garbage,
+    moves::Home,
+    scripts::Scripts,
+    settings::Settings,
+    snapshot::Walks,
 };
 
 /// How many numbered databases `SELECT` knows.
@@ -82,6 +90,8 @@ pub(crate) struct Shared {
     pub(crate) scripts: Scripts,
     /// What commands under idempotency keys were answered.
     pub(crate) answers: Answers,
+    /// The databases and sessions whose commands are deferred.
+    pub(crate) throttle: Throttle,
     /// Memory is full for the rest of the entry, as its leader says: what needs more is refused.
     pub(crate) full: bool,
     /// The same for some databases only.
@@ -128,6 +138,12 @@ impl Shared {
         self.access = Arc::new(access);
     }
 
+    /// The limits of a database's commands.
+    pub(crate) fn limits(&self, database: Option<&Database>) -> Limits {
+        let quota = database.and_then(|database| database.settings).map_or(0, |own| own.maxmemory);
+        Limits::of(&self.settings, quota)
+    }
+
     /// Notes that a database may be written to.
     fn note_writer(&mut self, database: u32) {
         if !self.written.contains(&database) {
@@ -148,6 +164,7 @@ impl Store {
             attention: Attention::default(),
             scripts: Scripts::default(),
             answers: Answers::default(),
+            throttle: Throttle::default(),
             full: false,
             full_databases: Vec::new(),
             format: 0,
@@ -197,6 +214,15 @@ impl Store {
     }
 }
 
+/// The memory of a database in relation to its own limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fill {
+    Room,
+    Full,
+    /// Twice the limit or more.
+    FarOver,
+}
+
 /// One database: its 16 numbered ones.
 #[derive(Debug)]
 pub(crate) struct Database {
@@ -205,8 +231,11 @@ pub(crate) struct Database {
     settings: Option<OwnSettings>,
     /// How uses of its keys are noted, if not as in the shard.
     access: Option<Arc<Access>>,
-    /// Its memory is full for the rest of the entry.
-    full: bool,
+    /// Its memory for the rest of the entry, as the leader says.
+    fill: Fill,
+    /// Bytes of its users in the cluster map. Local to this replica, like all sizes.
+    user_bytes: usize,
+    script_log: Arc<LogLimit>,
     pub(crate) counts: Counts,
     /// Whether it is served here.
     pub(crate) home: Home,
@@ -220,7 +249,9 @@ impl Database {
             numbered: Default::default(),
             settings: None,
             access: None,
-            full: false,
+            fill: Fill::Room,
+            user_bytes: 0,
+            script_log: Arc::default(),
             counts: Counts::default(),
             home: Home::default(),
             storage: Storage::default(),

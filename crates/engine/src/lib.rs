@@ -6,6 +6,7 @@
 
 mod answers;
 mod attention;
+mod budget;
 mod digest;
 mod dispatch;
 mod effect;
@@ -30,12 +31,12 @@ mod value;
 
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
-    Applied, Arrival, Copied, Copying, Effort, Engine, LateReply, Looked, Moment, MoveStep, ReadError,
-    SectionResult, Waiting,
+    Applied, Arrival, Copied, CopyLost, Copying, Effort, Engine, LateReply, Looked, Moment, MoveStep,
+    ReadError, ReadMode, SectionResult, Waiting,
 };
 pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
-pub use family::scripting::place::in_place_of_scripts;
+pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use garbage::Garbage;
 pub use keyspace::Size;
 pub use moves::{Answer as MoveAnswer, Lent, NoSuchMove, Order as MoveOrder};

@@ -9,6 +9,7 @@ mod checksum;
 mod export;
 mod file;
 mod input;
+mod large;
 mod listpack;
 mod lzf;
 mod old;
@@ -19,9 +20,10 @@ mod write;
 
 pub(crate) use export::items;
 pub use file::{RdbError, RdbFile, RdbItem, resigned};
+pub(crate) use large::Export;
 pub(crate) use read::read;
 pub(crate) use stream::{PlainConsumer, PlainGroup, PlainPending, PlainStream};
-pub(crate) use value::{NotRestored, plain, restored};
+pub(crate) use value::{NotRestored, extend, plain, restored};
 pub(crate) use write::write;
 
 use crate::value::json::Json;
@@ -67,6 +69,8 @@ pub(crate) enum Corrupt {
     Footer,
     /// What it holds does not add up.
     Value,
+    /// Reading it exceeds the budget of its command.
+    TooLarge,
 }
 
 /// A field of a hash: name, value, and when it expires.

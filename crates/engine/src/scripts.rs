@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use meridian_command::ReplyError;
 use meridian_script::{FunctionInfo, LibraryInfo, Program, ScriptFlags, sha1_hex};
 
 use crate::{
@@ -16,6 +15,9 @@ use crate::{
 
 /// As many scripts as Redis keeps that were run but not loaded.
 const RUN_ONLY_MAX: usize = 500;
+
+/// Bytes that a script or a function takes besides its text.
+const FRAME_BYTES: usize = 256;
 
 /// By database.
 #[derive(Debug, Default)]
@@ -56,6 +58,8 @@ pub(crate) struct Libraries {
     by_name: BTreeMap<String, Library>,
     /// From function to library. Functions are found in any case, and are known here by their names in lower case.
     functions: BTreeMap<String, String>,
+    /// Bytes of their texts.
+    text_bytes: usize,
 }
 
 /// One library.
@@ -100,12 +104,14 @@ impl Libraries {
         for function in &info.functions {
             self.functions.insert(function.name.to_ascii_lowercase(), info.name.clone());
         }
+        self.text_bytes += program.text().len();
         self.by_name.insert(info.name, Library { program, functions: info.functions });
         Ok(())
     }
 
     pub(crate) fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
+        self.text_bytes -= library.program.text().len();
         for function in &library.functions {
             self.functions.remove(&function.name.to_ascii_lowercase());
         }
@@ -114,6 +120,12 @@ impl Libraries {
 }
 
 impl Known {
+    /// Bytes that count against the memory limit of the database.
+    pub(crate) fn bytes(&self) -> usize {
+        let frames = self.scripts.len() + self.libraries.function_count();
+        self.script_bytes + self.libraries.text_bytes + frames * FRAME_BYTES
+    }
+
     pub(crate) fn libraries(&self) -> &Libraries {
         &self.libraries
     }
@@ -143,18 +155,7 @@ impl Known {
     }
 
     /// Notes that a script was loaded, or run by its text.
-    ///
-    /// # Errors
-    /// If it cannot be run: it does not become known.
-    pub(crate) fn learn(&mut self, text: &[u8], loaded: bool) -> Result<Arc<Program>, ReplyError> {
-        let program = match self.by_text(text) {
-            Some(known) => Arc::clone(known),
-            None => {
-                let program = Program::script(text);
-                program.flags()?;
-                Arc::new(program)
-            }
-        };
+    pub(crate) fn learn(&mut self, program: &Arc<Program>, loaded: bool) {
         self.runs += u64::from(!loaded);
         let run = self.runs;
         match self.scripts.get_mut(program.sha()) {
@@ -171,12 +172,11 @@ impl Known {
                 }
             }
             None => {
-                self.insert(Script { program: Arc::clone(&program), loaded, run });
+                self.insert(Script { program: Arc::clone(program), loaded, run });
                 self.forget_oldest();
             }
         }
-        self.latest = Some(Arc::clone(&program));
-        Ok(program)
+        self.latest = Some(Arc::clone(program));
     }
 
     /// Adds a script that is not known yet.
@@ -279,8 +279,7 @@ impl Scripts {
             stats.libraries += known.libraries.by_name.len();
             stats.functions += known.libraries.function_count();
             stats.script_bytes += known.script_bytes;
-            stats.library_bytes +=
-                known.libraries.iter().map(|(_, library)| library.program.text().len()).sum::<usize>();
+            stats.library_bytes += known.libraries.text_bytes;
         }
         stats
     }

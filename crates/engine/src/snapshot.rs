@@ -13,7 +13,7 @@ mod walks;
 pub(crate) use codec::{Input, decode_record, encode_record, put_bytes, put_varint};
 pub(crate) use restore::RunHead;
 pub use restore::{CorruptSnapshot, Restorer};
-pub(crate) use walk::Walk;
+pub(crate) use walk::{LargeRecord, Walk};
 pub(crate) use walks::{WHOLE, Walks};
 
 /// The format that this build writes. It reads the earlier ones too.
@@ -41,3 +41,7 @@ const OWN_SETTINGS: u8 = 7;
 const ANSWERS: u8 = 16;
 /// Where databases are that have moved, or do; left out if none has. Since format 4.
 const HOMES: u8 = 24;
+/// The databases and sessions whose commands are deferred; left out if there are none. Since format 5.
+const THROTTLE: u8 = 32;
+/// A piece of an item with one large record: `is last u8 | bytes`. Other items may stand between pieces. Since format 5.
+const PIECE: u8 = 33;

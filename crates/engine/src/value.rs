@@ -5,6 +5,7 @@
 
 pub(crate) mod array;
 mod dictionary;
+mod frozen;
 mod hash;
 pub(crate) mod hyperloglog;
 mod intset;
@@ -16,6 +17,7 @@ pub(crate) mod stream;
 mod string;
 mod zset;
 
+pub(crate) use frozen::{Cursor, Element, Frozen};
 pub(crate) use hash::{FIELD_EXPIRY_MAX_MS, Field, FieldExpiry, Hash};
 use json::Document;
 pub(crate) use list::{End, List};
@@ -31,6 +33,21 @@ use crate::{
     snapshot::{CorruptSnapshot, Input},
 };
 
+/// The logical size of a value: it follows from the contents, so it is equal on all replicas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Amount {
+    pub(crate) elements: usize,
+    /// Bytes of their texts, about.
+    pub(crate) bytes: usize,
+}
+
+impl Amount {
+    /// About the bytes that a keyspace needs for it.
+    pub(crate) fn stored_bytes(self) -> usize {
+        self.bytes + self.elements * 16
+    }
+}
+
 /// A value that is no string.
 pub(crate) trait Collection: Variant + Clone + Debug {
     /// Whether it holds nothing: its key is then removed.
@@ -38,6 +55,14 @@ pub(crate) trait Collection: Variant + Clone + Debug {
 
     /// Bytes on the heap.
     fn heap_size(&self) -> usize;
+
+    /// Its logical size, without a walk. Types that need a walk for their bytes leave them out.
+    fn amount(&self) -> Amount;
+
+    /// Its logical size, even if that takes a walk.
+    fn whole_amount(&self) -> Amount {
+        self.amount()
+    }
 
     /// As `OBJECT ENCODING` names it.
     fn encoding_name(&self, settings: &Settings) -> &'static str;
@@ -222,6 +247,22 @@ macro_rules! collections {
                 match kind {
                     $($kind => <$type>::from_small_parts(form, bytes).and_then(Seen::copied).map(ValueRef::$variant),)+
                     _ => None,
+                }
+            }
+
+            /// See [`Collection::amount`].
+            pub(crate) fn amount(&self) -> Amount {
+                match self {
+                    ValueRef::Str { bytes, .. } => Amount { elements: 1, bytes: bytes.len() },
+                    $(ValueRef::$variant(collection) => collection.amount()),+
+                }
+            }
+
+            /// See [`Collection::whole_amount`].
+            pub(crate) fn whole_amount(&self) -> Amount {
+                match self {
+                    ValueRef::Str { .. } => self.amount(),
+                    $(ValueRef::$variant(collection) => collection.whole_amount()),+
                 }
             }
 

@@ -1,21 +1,27 @@
 //! Responses, and the headers that all of them have.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use http::{
     HeaderMap, HeaderValue, Response, StatusCode,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
         ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS, ALLOW,
-        CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE,
+        CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE,
     },
 };
 use http_body_util::{BodyExt, Either, Full, StreamBody, combinators::UnsyncBoxBody};
-use hyper::body::Frame;
+use hyper::body::{Body as _, Frame};
 use meridian_command::ReplyError;
+use meridian_proxy::{Allowance, Lease};
 use meridian_rt::clock::wall_ms;
 
-use crate::json::{self, Malformed, Results};
+use crate::{
+    json::{self, Malformed, Results},
+    peer::Peer,
+};
 
 /// What is sent at once, or bit by bit.
 pub(crate) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, Malformed>>;
@@ -106,6 +112,46 @@ pub(crate) fn error_as(status: StatusCode, line: &[u8]) -> Response<Body> {
     response
 }
 
+/// The answer to a request whose body does not come.
+pub(crate) fn stalled() -> Response<Body> {
+    error_as(StatusCode::REQUEST_TIMEOUT, b"ERR the body of the request has stopped arriving")
+}
+
+/// Tells the client of a database with a limit of commands how much of it is left.
+pub(crate) fn allowing(headers: &mut HeaderMap, Allowance { limit, remaining, reset_seconds }: Allowance) {
+    const EXPOSED: &str =
+        "upstash-sync-token, x-ratelimit-limit, x-ratelimit-remaining, x-ratelimit-reset, retry-after";
+    headers.insert("x-ratelimit-limit", limit.into());
+    headers.insert("x-ratelimit-remaining", remaining.into());
+    headers.insert("x-ratelimit-reset", reset_seconds.into());
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
+}
+
+/// Hands a long body over in pieces, so that the connection knows whether its client takes them. `lease` ends with it.
+pub(crate) fn watched(mut response: Response<Body>, peer: &Arc<Peer>, lease: Lease) -> Response<Body> {
+    match response.body().size_hint().exact() {
+        Some(length) if length <= PIECE as u64 => return response,
+        Some(length) => drop(response.headers_mut().insert(CONTENT_LENGTH, length.into())),
+        None => {}
+    }
+    let sending = peer.begin_sending();
+    response.map(|body| {
+        let begin = (body.into_data_stream(), Bytes::new(), sending, lease);
+        let pieces = stream::unfold(begin, |(mut body, mut rest, sending, lease)| async move {
+            sending.advance();
+            if rest.is_empty() {
+                match body.next().await? {
+                    Ok(next) => rest = next,
+                    Err(_) => return Some((Err(Malformed), (body, rest, sending, lease))),
+                }
+            }
+            let piece = rest.split_to(rest.len().min(PIECE));
+            Some((Ok(Frame::data(piece)), (body, rest, sending, lease)))
+        });
+        Either::Right(BodyExt::boxed_unsync(StreamBody::new(pieces)))
+    })
+}
+
 /// After how many seconds it is worth trying again, where a limit is used up.
 pub(crate) fn patience(line: &[u8]) -> Option<u64> {
     const DAY: u64 = 24 * 60 * 60;
@@ -118,7 +164,8 @@ pub(crate) fn patience(line: &[u8]) -> Option<u64> {
         return Some(MEMORY);
     }
     let is_soon = line.starts_with(b"ERR max requests per second")
-        || line.starts_with(b"ERR max concurrent connections");
+        || line.starts_with(b"ERR max concurrent connections")
+        || line.starts_with(b"ERR max client buffers");
     is_soon.then_some(1)
 }
 
@@ -135,6 +182,7 @@ pub(crate) fn patient(mut response: Response<Body>, line: &[u8]) -> Response<Bod
 pub(crate) fn status(line: &[u8]) -> StatusCode {
     match line.split(|byte| *byte == b' ').next() {
         Some(b"CLUSTERDOWN" | b"TRYAGAIN") => StatusCode::SERVICE_UNAVAILABLE,
+        Some(b"NOPERM") if line.ends_with(b"allow-list of the database") => StatusCode::FORBIDDEN,
         Some(b"IDEMPOTENCY") => StatusCode::UNPROCESSABLE_ENTITY,
         Some(b"TIMEOUT") => StatusCode::GATEWAY_TIMEOUT,
         _ if patience(line).is_some() => StatusCode::TOO_MANY_REQUESTS,

@@ -3,14 +3,20 @@
 //! Every credential is a user. So it is revoked by removing the user, which closes its connections at once, and several are
 //! good at the same time while one replaces another. Only hashes of passwords are kept: a credential is shown once.
 
+use std::time::Duration;
+
 use meridian_command::{
     acl::{RuleError, User, password_hash},
     resolve,
 };
 use meridian_proxy::token;
-use meridian_rt::random;
-use meridian_topology::UserChange;
+use meridian_rt::{
+    clock::{rfc3339, wall_ms},
+    random,
+};
+use meridian_topology::{DatabaseId, ListedDatabase, Token, UserChange};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 /// Digits of a password: each is worth 4 bits.
 const PASSWORD: usize = 48;
@@ -21,7 +27,10 @@ const PASSWORD: usize = 48;
 pub enum Access {
     /// Everything in its database.
     Full,
-    /// Read, but for what walks over all keys.
+    /// Everything but administration: in the database `default` that is of the whole cluster.
+    #[serde(rename = "full")]
+    NoAdmin,
+    /// Read keys whose names it knows.
     ReadOnly,
 }
 
@@ -30,6 +39,7 @@ impl Access {
     pub fn rules(self) -> &'static [&'static str] {
         match self {
             Access::Full => &["~*", "&*", "+@all"],
+            Access::NoAdmin => &["~*", "&*", "+@all", "-@admin"],
             Access::ReadOnly => {
                 // Several reads at once are reads as well.
                 &[
@@ -39,6 +49,7 @@ impl Access {
                     "-@write",
                     "-@dangerous",
                     "-scan",
+                    "-randomkey",
                     "+ping",
                     "+echo",
                     "+@transaction",
@@ -49,11 +60,26 @@ impl Access {
 
     /// What the rules of a user come to.
     pub fn of(rules: &[Vec<u8>]) -> Access {
-        let call: [&[u8]; 3] = [b"SET", b"key", b"value"];
-        let writes = User::of_rules(rules.iter().map(Vec::as_slice)).is_ok_and(|user| {
-            resolve(&call).is_ok_and(|(command, name)| user.check(command, &call, name).is_ok())
-        });
-        if writes { Access::Full } else { Access::ReadOnly }
+        let may = |call: [&[u8]; 3]| {
+            let user = User::of_rules(rules.iter().map(Vec::as_slice));
+            user.is_ok_and(|user| {
+                resolve(&call).is_ok_and(|(command, name)| user.check(command, &call, name).is_ok())
+            })
+        };
+        match (may([b"SET", b"key", b"value"]), may([b"ACL", b"SETUSER", b"user"])) {
+            (true, true) => Access::Full,
+            (true, false) => Access::NoAdmin,
+            (false, _) => Access::ReadOnly,
+        }
+    }
+
+    /// The access that the options of a new token ask for.
+    pub fn asked(read_only: bool, no_admin: bool) -> Access {
+        match (read_only, no_admin) {
+            (true, _) => Access::ReadOnly,
+            (false, true) => Access::NoAdmin,
+            (false, false) => Access::Full,
+        }
     }
 }
 
@@ -64,21 +90,21 @@ pub struct Credential {
     pub name: String,
     password: String,
     access: Access,
+    /// Its label and expiry.
+    pub details: Token,
 }
 
 impl Credential {
     /// A new one for a database.
     pub fn draw(database: &str, access: Access) -> Credential {
-        let name = format!("{database}-{:06x}", random::next_u64() & 0xff_ffff);
-        // The hash hides what the numbers of this process are drawn from.
-        let drawn = [random::next_u128(), random::next_u128()].map(u128::to_be_bytes).concat();
-        let password = password_hash(&drawn)[..PASSWORD].to_owned();
-        Credential { name, password, access }
+        let (name, password) =
+            (format!("{database}-{:06x}", random::next_u64() & 0xff_ffff), draw_password());
+        Credential { name, password, access, details: Token::default() }
     }
 
     /// One of a user whose password is known.
     pub fn new(name: &str, password: &str, access: Access) -> Credential {
-        Credential { name: name.to_owned(), password: password.to_owned(), access }
+        Credential { name: name.to_owned(), password: password.to_owned(), access, details: Token::default() }
     }
 
     /// The token for HTTP.
@@ -97,9 +123,17 @@ impl Credential {
     /// Never, as its rules are known.
     pub fn change(&self) -> Result<UserChange, RuleError> {
         let password = format!(">{}", self.password);
-        let rules = ["on", &password].into_iter().chain(self.access.rules().iter().copied());
+        // A token that expires must not make a user that outlives it.
+        let is_limited = self.details.expires_ms.is_some() && self.access == Access::Full;
+        let rules = self.access.rules().iter().copied().chain(is_limited.then_some("-acl|setuser"));
+        let rules = ["on", &password].into_iter().chain(rules);
         let user = User::of_rules(rules.map(str::as_bytes))?;
-        Ok(UserChange { name: self.name.clone().into_bytes(), revision: 0, rules: Some(user.rules()) })
+        Ok(UserChange {
+            name: self.name.clone().into_bytes(),
+            revision: 0,
+            rules: Some(user.rules()),
+            token: self.details.clone(),
+        })
     }
 }
 
@@ -107,6 +141,56 @@ impl std::fmt::Debug for Credential {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Credential").field("name", &self.name).finish_non_exhaustive()
     }
+}
+
+/// A password that nobody guesses.
+pub fn draw_password() -> String {
+    // The hash hides what the numbers of this process are drawn from.
+    let drawn = [random::next_u128(), random::next_u128()].map(u128::to_be_bytes).concat();
+    password_hash(&drawn)[..PASSWORD].to_owned()
+}
+
+/// The description of a token that is made now and is good for `life`, or for ever.
+///
+/// # Errors
+/// If the label is too long, or the life is none or longer than a hundred years.
+pub fn described(label: &str, life: Option<Duration>) -> Result<Token, String> {
+    const LABEL_MAX: usize = 200;
+    const LIFE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+    if label.chars().count() > LABEL_MAX {
+        return Err(format!("a label has at most {LABEL_MAX} characters"));
+    }
+    if life.is_some_and(|life| life.is_zero() || life > LIFE_MAX) {
+        return Err("a token expires after more than 0 seconds and at most 100 years".to_owned());
+    }
+    let expires_ms = life.map(|life| wall_ms() + life.as_millis() as u64);
+    Ok(Token { label: label.to_owned(), created_ms: None, expires_ms })
+}
+
+/// A time in milliseconds since 1970 in RFC 3339, to the second.
+pub fn shown_time(ms: u64) -> String {
+    format!("{}Z", rfc3339(ms.saturating_mul(1000)).split('.').next().unwrap_or_default())
+}
+
+/// The credentials of a database without their secrets, as JSON.
+pub fn shown_tokens(listed: &ListedDatabase) -> Vec<Value> {
+    let tokens = listed.database.users.iter().map(|(name, user)| {
+        let Token { label, created_ms, expires_ms } = &user.token;
+        let access = Access::of(&user.rules);
+        // An earlier user may have had the name. Clocks differ a little.
+        let used_ms =
+            listed.last_used_ms.get(name).filter(|at| at.saturating_add(60_000) >= created_ms.unwrap_or(0));
+        json!({
+            "id": String::from_utf8_lossy(name),
+            "access": access,
+            "admin": listed.id == DatabaseId::DEFAULT && access == Access::Full,
+            "label": label,
+            "created": created_ms.map(shown_time),
+            "last_used": used_ms.copied().map(shown_time),
+            "expires": expires_ms.map(shown_time),
+        })
+    });
+    tokens.collect()
 }
 
 /// The variables that client libraries read, one a line. What is `None` is left out.

@@ -17,6 +17,7 @@ mod request;
 mod server;
 mod service;
 
+pub use credentials::{described, draw_password, shown_time, shown_tokens};
 pub use manage::{checked_eviction, made_like, shown};
 pub use operators::{Operated, serve_operators};
 pub use server::Server;

@@ -2,24 +2,32 @@
 //!
 //! The routes stand once, in [`ROUTES`]: requests are matched with them, and the OpenAPI document is made of them.
 
+mod openapi;
 mod placement;
 
-use std::sync::Arc;
+use openapi::document;
 
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use meridian_audit::Event;
 use meridian_proxy::{ManageError, Shared};
 use meridian_topology::{
-    DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel, Traffic, UserChange, slot_count,
+    AllowList, DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel, Traffic, UserChange, slot_count,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::{
     answer::{self, Body},
     credentials::{Access, Credential},
-    peer::Peer,
+    described,
+    peer::{Peer, STALLED},
+    shown_tokens,
 };
 
 use placement::{WantedPlacement, shown_placement};
@@ -175,12 +183,15 @@ struct WantedLimits {
     burst: Option<u64>,
     request_bytes: Option<u64>,
     commands_per_day: Option<u64>,
+    allowed_ips: Option<Vec<String>>,
 }
 
 impl WantedLimits {
     fn over(self, before: &Limits) -> Result<Limits, Failed> {
         let eviction = self.eviction.unwrap_or_else(|| before.eviction.clone());
+        let allowed = self.allowed_ips.map_or_else(|| Ok(before.allowed.clone()), AllowList::parse);
         Ok(Limits {
+            allowed: allowed.map_err(|error| Failed(StatusCode::BAD_REQUEST, format!("ERR {error}")))?,
             memory_bytes: self.memory_bytes.unwrap_or(before.memory_bytes),
             eviction: checked_eviction(&eviction).map_err(|error| Failed(StatusCode::BAD_REQUEST, error))?,
             connections: self.connections.unwrap_or(before.connections),
@@ -225,6 +236,11 @@ fn read_level(text: &str) -> Result<ReadLevel, Failed> {
 struct NewToken {
     #[serde(default)]
     read_only: bool,
+    #[serde(default)]
+    no_admin: bool,
+    #[serde(default)]
+    label: String,
+    expires_in_seconds: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -243,7 +259,7 @@ impl From<Traffic> for ShownTraffic {
 
 fn shown_limits(limits: &Limits) -> Value {
     let eviction = if limits.eviction.is_empty() { "noeviction" } else { &limits.eviction };
-    json!({
+    let mut shown = json!({
         "memory_bytes": limits.memory_bytes,
         "eviction": eviction,
         "connections": limits.connections,
@@ -251,7 +267,11 @@ fn shown_limits(limits: &Limits) -> Value {
         "burst": limits.burst,
         "request_bytes": limits.request_bytes,
         "commands_per_day": limits.commands_per_day,
-    })
+    });
+    if limits.allowed != AllowList::default() {
+        shown["allowed_ips"] = limits.allowed.networks().into();
+    }
+    shown
 }
 
 /// A database with its limits and what it uses, as JSON.
@@ -304,15 +324,20 @@ pub(crate) async fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> Resp
         Ok(caller) => caller,
         Err(refused) => return *refused,
     };
-    let may = caller.administrates();
+    let (may, event) = (caller.administrates(), caller.audit_event());
     peer.idle.lock().push(caller);
-    if !may {
-        let line = b"NOPERM databases are managed by users of the database default that may change users";
-        return answer::error_as(StatusCode::FORBIDDEN, line);
-    }
     let path = head.uri.path();
     let found: Vec<(&Route, Vec<String>)> =
         ROUTES.iter().filter_map(|route| Some((route, matched(route.path, path)?))).collect();
+    if !may {
+        let route = found.iter().find(|(route, _)| route.method == head.method);
+        let command = format!("{} {}", head.method, route.map_or(PREFIX, |(route, _)| route.path));
+        let names = route.map(|(_, parameters)| parameters.iter().map(|name| shortened(name)).collect());
+        let denied = Event { command: shortened(&command), names: names.unwrap_or_default(), ..event };
+        peer.shared.audit().conclude(denied.denied());
+        let line = b"NOPERM databases are managed by users of the database default that may change users";
+        return answer::error_as(StatusCode::FORBIDDEN, line);
+    }
     let Some((route, parameters)) = found.iter().find(|(route, _)| route.method == head.method) else {
         let (status, line) = match found.is_empty() {
             true => (StatusCode::NOT_FOUND, "ERR there is no such path, /v1/openapi.json lists all"),
@@ -322,16 +347,54 @@ pub(crate) async fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> Resp
         };
         return answer::error_as(status, line.as_bytes());
     };
-    let body = match Limited::new(body, BODY_MAX).collect().await {
-        Ok(body) => body.to_bytes(),
-        Err(_) => return answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large"),
+    let body = match timeout(STALLED, Limited::new(body, BODY_MAX).collect()).await {
+        Ok(Ok(body)) => body.to_bytes(),
+        Ok(Err(_)) => return answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large"),
+        Err(_) => return answer::stalled(),
     };
-    let parameter = |at: usize| parameters.get(at).map_or("", String::as_str);
-    match act(&peer.shared, route.action, [parameter(0), parameter(1)], &body).await {
+    // A task of its own: the change and its record go on if the client goes away.
+    let acted = tokio::spawn(act_audited(Arc::clone(&peer.shared), event, (route, parameters.clone()), body));
+    match acted
+        .await
+        .unwrap_or_else(|error| Err(Failed(StatusCode::INTERNAL_SERVER_ERROR, format!("ERR {error}"))))
+    {
         Ok(Value::Null) => answer::json(route.success, Vec::new()),
         Ok(value) => answer::json(route.success, value.to_string().into_bytes()),
         Err(Failed(status, line)) => answer::error_as(status, line.as_bytes()),
     }
+}
+
+/// Does what a route says. A change has its records in the audit log.
+async fn act_audited(
+    shared: Arc<Shared>,
+    event: Event,
+    (route, parameters): (&Route, Vec<String>),
+    body: Bytes,
+) -> Result<Value, Failed> {
+    let parameter = |at: usize| parameters.get(at).map_or("", String::as_str);
+    let work = act(&shared, route.action, [parameter(0), parameter(1)], &body);
+    if route.method == Method::GET {
+        return work.await;
+    }
+    let created = || parse::<NewDatabase>(&body).map(|new| new.name).unwrap_or_default();
+    let event = Event {
+        command: format!("{} {}", route.method, route.path),
+        database: shortened(&parameters.first().cloned().unwrap_or_else(created)),
+        names: parameters.iter().skip(1).map(|name| shortened(name)).collect(),
+        ..event
+    };
+    let recorded = shared.audit().record(vec![event.clone()]).await;
+    recorded.map_err(|error| Failed(StatusCode::SERVICE_UNAVAILABLE, format!("ERR {error}")))?;
+    let result = work.await;
+    let made = result.as_ref().ok().and_then(|made| made["id"].as_str());
+    let event = Event { names: made.map_or(event.names, |id| vec![id.to_owned()]), ..event };
+    shared.audit().conclude(event.ended(result.as_ref().err().map(|Failed(_, line)| shortened(line))));
+    result
+}
+
+/// A client's text for the audit log.
+fn shortened(text: &str) -> String {
+    text.chars().take(200).collect()
 }
 
 /// The parameters of a path; `None` if it is another.
@@ -435,18 +498,14 @@ async fn act(shared: &Shared, action: Action, [name, id]: [&str; 2], body: &[u8]
             shared.change_database(DatabaseChange::Drop { name: name.to_owned() }).await?;
             Ok(Value::Null)
         }
-        Action::ListTokens => {
-            let users = found(shared, name).await?.database.users;
-            let tokens = users.iter().map(|(name, user)| {
-                json!({ "id": String::from_utf8_lossy(name), "access": Access::of(&user.rules) })
-            });
-            Ok(tokens.collect())
-        }
+        Action::ListTokens => Ok(shown_tokens(&found(shared, name).await?).into()),
         Action::CreateToken => {
-            let NewToken { read_only } = parse(body)?;
-            let access = if read_only { Access::ReadOnly } else { Access::Full };
+            let NewToken { read_only, no_admin, label, expires_in_seconds } = parse(body)?;
+            let access = Access::asked(read_only, no_admin);
             let database = found(shared, name).await?.id;
-            let credential = Credential::draw(name, access);
+            let mut credential = Credential::draw(name, access);
+            credential.details = described(&label, expires_in_seconds.map(Duration::from_secs))
+                .map_err(|error| Failed(StatusCode::BAD_REQUEST, format!("ERR {error}")))?;
             let changes = vec![made(&credential)?];
             shared.change_database(DatabaseChange::Users { database, changes }).await?;
             Ok(shown_credential(&credential, access))
@@ -455,7 +514,7 @@ async fn act(shared: &Shared, action: Action, [name, id]: [&str; 2], body: &[u8]
             let listed = found(shared, name).await?;
             let unknown = || Failed(StatusCode::NOT_FOUND, format!("ERR there is no token \"{id}\""));
             let user = listed.database.users.get(id.as_bytes()).ok_or_else(unknown)?;
-            let change = UserChange { name: id.as_bytes().to_vec(), revision: user.revision, rules: None };
+            let change = UserChange::removal(id.as_bytes(), user);
             let (database, changes) = (listed.id, vec![change]);
             shared.change_database(DatabaseChange::Users { database, changes }).await?;
             Ok(Value::Null)
@@ -468,107 +527,6 @@ async fn found(shared: &Shared, name: &str) -> Result<ListedDatabase, Failed> {
     let listed = shared.list_databases(Some(name)).await?;
     let found = listed.into_iter().find(|listed| listed.database.name == name);
     found.ok_or_else(|| Failed(StatusCode::NOT_FOUND, format!("ERR there is no database \"{name}\"")))
-}
-
-/// The OpenAPI document.
-fn document() -> Value {
-    let mut paths = serde_json::Map::new();
-    for route in ROUTES {
-        let content = |schema: &str| {
-            let reference = format!("#/components/schemas/{schema}");
-            json!({ "application/json": { "schema": { "$ref": reference } } })
-        };
-        let [body, reply] = route.schemas;
-        let mut success = json!({ "description": route.summary });
-        if !reply.is_empty() {
-            success["content"] = content(reply);
-        }
-        let mut operation = json!({
-            "operationId": format!("{:?}", route.action),
-            "summary": route.summary,
-            "responses": {
-                (route.success.as_str()): success,
-                "default": { "description": "It failed", "content": content("Error") },
-            },
-        });
-        let parameters: Vec<Value> = route
-            .path
-            .split('/')
-            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
-            .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))
-            .collect();
-        if !parameters.is_empty() {
-            operation["parameters"] = parameters.into();
-        }
-        if !body.is_empty() {
-            operation["requestBody"] = json!({ "content": content(body) });
-        }
-        let methods = paths.entry(route.path).or_insert_with(|| json!({}));
-        methods[route.method.as_str().to_ascii_lowercase()] = operation;
-    }
-    json!({
-        "openapi": "3.1.0",
-        "info": { "title": "meridian databases", "version": env!("CARGO_PKG_VERSION") },
-        "security": [{ "token": [] }],
-        "paths": paths,
-        "components": {
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
-            "schemas": schemas(),
-        },
-    })
-}
-
-fn schemas() -> Value {
-    let object = |properties: Value| json!({ "type": "object", "properties": properties });
-    let reference = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
-    let (count, text) = (|| json!({ "type": "integer", "minimum": 0 }), || json!({ "type": "string" }));
-    let list = |name: &str| json!({ "type": "array", "items": reference(name) });
-    let traffic = || object(json!({ "commands": count(), "input_bytes": count(), "output_bytes": count() }));
-    let access = json!({ "type": "string", "enum": ["full", "read-only"] });
-    let mut storage = count();
-    storage["description"] = json!(
-        "What one copy takes on disk: the keys in the last snapshot, and the commands in the log since then"
-    );
-    let database = json!({
-        "name": text(),
-        "limits": reference("Limits"),
-        "reads": text(),
-        "placement": reference("Placement"),
-        "slots": object(json!({ "shards": count(), "moving": count() })),
-        "usage": object(json!({
-            "memory_bytes": count(), "storage_bytes": storage, "keys": count(), "connections": count(),
-            "commands_per_second": count(), "today": traffic(), "total": traffic(),
-        })),
-    });
-    let mut created = database.clone();
-    created["tokens"] = list("CreatedToken");
-    let mut new = object(json!({
-        "name": text(), "limits": reference("Limits"), "placement": reference("Placement"), "reads": text(),
-    }));
-    new["required"] = json!(["name"]);
-    let mut limits = object(json!({
-        "memory_bytes": count(), "eviction": text(), "connections": count(), "commands_per_second": count(),
-        "burst": count(), "request_bytes": count(), "commands_per_day": count(),
-    }));
-    limits["description"] = json!("0 is no limit");
-    let mut alteration = limits.clone();
-    alteration["properties"]["placement"] = reference("Placement");
-    alteration["properties"]["reads"] = text();
-    json!({
-        "Databases": list("Database"),
-        "Database": object(database),
-        "NewDatabase": new,
-        "CreatedDatabase": object(created),
-        "Limits": limits,
-        "Alteration": alteration,
-        "Placement": placement::schema(),
-        "Tokens": list("Token"),
-        "Token": object(json!({ "id": text(), "access": access })),
-        "NewToken": object(json!({ "read_only": { "type": "boolean" } })),
-        "CreatedToken": object(json!({ "id": text(), "access": access, "token": text() })),
-        "Document": { "type": "object" },
-        "Error": object(json!({ "error": text() })),
-    })
 }
 
 #[cfg(test)]
@@ -620,6 +578,7 @@ mod tests {
         database.reads = ReadLevel::Session;
         database.placement.home = Some(meridian_topology::Region("iad".into()));
         let listed = ListedDatabase {
+            last_used_ms: [].into(),
             id: meridian_topology::DatabaseId(3),
             database: database.clone(),
             connections: 1,

@@ -1,6 +1,10 @@
 //! One connection of a client, and when it is to end.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use meridian_proxy::{Caller, Shared};
 use meridian_rt::clock::Instant;
@@ -12,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 const IDLE: Duration = Duration::from_secs(600);
 /// How long a new connection may take to send the head of a request.
 const FIRST: Duration = Duration::from_secs(30);
+/// How long a body may make no progress, in either direction.
+pub(crate) const STALLED: Duration = Duration::from_secs(60);
 
 /// One connection of a client. Its requests use the same [`Caller`] one after the other; with HTTP/2 there may be several
 /// at a time.
@@ -28,6 +34,23 @@ pub(crate) struct Peer {
     requests: Mutex<Requests>,
     /// Cancelled when the connection is to be closed, after the requests that are under way: at the end of the server too.
     pub(crate) leaves: CancellationToken,
+    /// Cancelled when it is to be closed at once.
+    pub(crate) is_cut: CancellationToken,
+    /// For every long reply that is being sent, when its client last took a piece.
+    sending: Mutex<Vec<Weak<Mutex<Instant>>>>,
+}
+
+/// A long reply that is being sent.
+pub(crate) struct Sending {
+    advanced: Arc<Mutex<Instant>>,
+    _under_way: UnderWay,
+}
+
+impl Sending {
+    /// The client has room for another piece.
+    pub(crate) fn advance(&self) {
+        *self.advanced.lock() = Instant::now();
+    }
 }
 
 /// What is known of a connection's requests.
@@ -63,6 +86,8 @@ impl Peer {
             idle: Mutex::default(),
             requests: Mutex::new(requests),
             leaves,
+            is_cut: CancellationToken::new(),
+            sending: Mutex::default(),
         })
     }
 
@@ -74,19 +99,37 @@ impl Peer {
         UnderWay(Arc::clone(self))
     }
 
+    /// Notes a long reply, until the result is dropped.
+    pub(crate) fn begin_sending(self: &Arc<Peer>) -> Sending {
+        let advanced = Arc::new(Mutex::new(Instant::now()));
+        self.sending.lock().push(Arc::downgrade(&advanced));
+        Sending { advanced, _under_way: self.begin() }
+    }
+
     /// Whether there was a request.
     pub(crate) fn has_asked(&self) -> bool {
         self.requests.lock().any
     }
 
-    /// Lets go of the clients that were killed, so that others have their places, and has the connection closed if none is
-    /// left or there was no request for long.
+    /// Lets go of the clients that were killed, and of all idle ones but one, so that others have their places. Has the
+    /// connection closed if none is left, there was no request for long, or its client does not take a reply.
     pub(crate) fn tidy(&self, now: Instant) {
         let killed: Vec<Box<Caller>> = self.idle.lock().extract_if(.., |caller| !caller.is_open()).collect();
         let requests = *self.requests.lock();
         let was_killed = !killed.is_empty() && requests.under_way == 0 && self.idle.lock().is_empty();
         if was_killed || requests.are_over(now) {
             self.leaves.cancel();
+        }
+        self.idle.lock().truncate(1);
+        let mut sending = self.sending.lock();
+        sending.retain(|advanced| advanced.strong_count() > 0);
+        let is_stalled = |since: Instant| now.saturating_duration_since(since) >= STALLED;
+        // Short replies wait in the buffers of the library, which would never end the connection.
+        let does_not_leave = requests.are_over(now) && is_stalled(requests.quiet_since + IDLE);
+        if does_not_leave
+            || sending.iter().filter_map(Weak::upgrade).any(|advanced| is_stalled(*advanced.lock()))
+        {
+            self.is_cut.cancel();
         }
     }
 }

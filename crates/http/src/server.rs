@@ -82,7 +82,8 @@ impl Server {
                         Ok((accepted, address)) => match enter(&accepted, address, &shared, &drain) {
                             Ok(peer) => {
                                 peers.push(Arc::downgrade(&peer));
-                                connections.spawn(serve(accepted, peer, drain.clone()));
+                                let is_cut = peer.is_cut.clone();
+                                connections.spawn(is_cut.run_until_cancelled_owned(serve(accepted, peer, drain.clone())));
                             }
                             Err(error) => {
                                 tracing::debug!(%error, %address, "a connection was gone before it was served");
@@ -130,16 +131,16 @@ fn refusal(status: &str, error: &[u8]) -> Vec<u8> {
 }
 
 /// The connection, once it can be used.
-async fn open(accepted: Accepted) -> Option<MaybeTls<TcpStream>> {
+async fn open(accepted: Accepted, protocol: Protocol) -> Option<MaybeTls<TcpStream>> {
     let advice = if accepted.is_tls() { refusal("400 Bad Request", USE_TLS) } else { Vec::new() };
-    accepted.open(Protocol::Http, &advice).await
+    accepted.open(protocol, &advice).await
 }
 
 /// Tells a client that there are too many.
 async fn refuse(accepted: Accepted) {
     let answer = refusal("503 Service Unavailable", ReplyError::MAX_CLIENTS.line());
     let told = async {
-        let mut stream = open(accepted).await.ok_or(io::ErrorKind::ConnectionAborted)?;
+        let mut stream = open(accepted, Protocol::Http1).await.ok_or(io::ErrorKind::ConnectionAborted)?;
         stream.write_all(&answer).await?;
         stream.shutdown().await?;
         // With a request unread the system would reset the connection, and the client might not see the answer.
@@ -155,7 +156,7 @@ async fn serve(accepted: Accepted, peer: Arc<Peer>, drain: CancellationToken) {
     let (address, leaves) = (peer.address, peer.leaves.clone());
     let opened = tokio::select! {
         biased;
-        opened = open(accepted) => opened,
+        opened = open(accepted, Protocol::Http) => opened,
         () = leaves.cancelled() => None,
     };
     let Some(stream) = opened else { return };

@@ -12,9 +12,10 @@ use http::{
 use http_body_util::{BodyExt, Either};
 use hyper::body::Incoming;
 use meridian_command::ReplyError;
-use meridian_proxy::{Caller, Calls, Login, Settings, Unanswered};
+use meridian_proxy::{Caller, Calls, Lease, Login, Settings, Unanswered};
 use meridian_rt::blocking;
 use meridian_topology::ReadLevel;
+use tokio::time::timeout;
 
 use crate::{
     answer::{self, Body, CONSISTENCY, SYNC_TOKEN},
@@ -23,7 +24,7 @@ use crate::{
     json::{self, Others, Results, Strings},
     limits::Answered,
     manage,
-    peer::{Peer, UnderWay},
+    peer::{Peer, STALLED, UnderWay},
     request::{self, Commands, Endpoint},
 };
 
@@ -97,7 +98,7 @@ impl Peer {
     }
 
     async fn execute(
-        &self,
+        self: &Arc<Peer>,
         request: Request<Incoming>,
         under_way: UnderWay,
     ) -> Result<Response<Body>, Box<Response<Body>>> {
@@ -119,6 +120,7 @@ impl Peer {
             Err(error) => Err(refuse(format!("ERR {error}").as_bytes())),
         };
         let token = URL_SAFE_NO_PAD.encode(caller.token());
+        let (allowance, lease) = (caller.allowance(), caller.lease_replies());
         let mut response = match answered {
             Ok(Answer::Events(begun)) => events::events(caller, begun, under_way),
             Ok(Answer::Response(response)) => {
@@ -132,7 +134,10 @@ impl Peer {
         };
         let token = HeaderValue::try_from(token).expect("base64 is text");
         response.headers_mut().insert(SYNC_TOKEN, token);
-        Ok(response)
+        if let Some(allowance) = allowance {
+            answer::allowing(response.headers_mut(), allowance);
+        }
+        Ok(answer::watched(response, self, lease))
     }
 
     /// Keeps a client for the next request, unless it was closed.
@@ -198,7 +203,8 @@ enum Answer {
 async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<Answer, Box<Response<Body>>> {
     let settings = caller.settings();
     let format = Format::of(&head.headers).map_err(refuse)?;
-    let body = read(body, &head.headers, request_limit(&settings)).await?;
+    let mut lease = caller.lease_request();
+    let body = read(body, &head.headers, request_limit(&settings), &mut lease).await?;
     let largest = settings.max_bulk;
     let has_body = matches!(head.method, Method::POST | Method::PUT);
     let malformed = |error: request::Malformed| refuse(error.to_string().as_bytes());
@@ -258,7 +264,12 @@ fn request_limit(settings: &Settings) -> u64 {
 }
 
 /// Reads a body.
-async fn read(mut body: Incoming, headers: &HeaderMap, limit: u64) -> Result<Bytes, Box<Response<Body>>> {
+async fn read(
+    mut body: Incoming,
+    headers: &HeaderMap,
+    limit: u64,
+    lease: &mut Lease,
+) -> Result<Bytes, Box<Response<Body>>> {
     let announced = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     let too_large = |length| {
         let line = format!("ERR max request size exceeded. Limit: {limit} bytes, Actual: {length} bytes");
@@ -271,7 +282,7 @@ async fn read(mut body: Incoming, headers: &HeaderMap, limit: u64) -> Result<Byt
     let mut length = 0;
     let mut whole = Bytes::new();
     let mut parts = BytesMut::new();
-    while let Some(frame) = body.frame().await {
+    while let Some(frame) = timeout(STALLED, body.frame()).await.map_err(|_| Box::new(answer::stalled()))? {
         let frame =
             frame.map_err(|error| refuse(format!("ERR the body was not sent: {error}").as_bytes()))?;
         let Ok(data) = frame.into_data() else { continue };
@@ -287,6 +298,7 @@ async fn read(mut body: Incoming, headers: &HeaderMap, limit: u64) -> Result<Byt
             parts.extend_from_slice(&std::mem::take(&mut whole));
             parts.extend_from_slice(&data);
         }
+        lease.arrived(whole.len() + parts.len()).map_err(|error| refuse(error.line()))?;
     }
     let length = length.max(announced.unwrap_or(0));
     if length > limit {

@@ -3,16 +3,22 @@
 use std::time::Duration;
 
 use meridian_proto::admin::{
-    ListNodesRequest, StatusRequest, StatusResponse, admin_service_client::AdminServiceClient,
+    ChangeDatabaseRequest, ListNodesRequest, StatusRequest, StatusResponse,
+    admin_service_client::AdminServiceClient,
 };
-use meridian_rt::net::Dialer;
-use meridian_topology::{ClusterMap, NodeId};
-use tonic::{Response, Status, transport::Channel};
+use meridian_router::{TOO_EARLY, unconfirmed};
+use meridian_rt::net::{Bearer, Channel, Dialer};
+use meridian_topology::{AdminRole, ClusterMap, DatabaseChange, Format, NodeId};
+use tonic::{Response, Status};
 
-use crate::{failure::Failure, process, tls::Access};
+use crate::{failure::Failure, output, process, tls::Access};
 
 /// A map with thousands of shards fits.
 const MESSAGE_BYTES: usize = 64 << 20;
+/// How long the cluster may take to make a change.
+const CHANGE: Duration = Duration::from_secs(10);
+/// How long processes may take to confirm it.
+const SPREAD: Duration = Duration::from_secs(2);
 
 /// The cluster that a command is for.
 #[derive(Debug, clap::Args)]
@@ -78,6 +84,54 @@ impl Admin {
         let answer = tokio::time::timeout(limit, call(self.client.clone())).await;
         let answer = answer.map_err(|_| Failure::running(format!("{} does not answer", self.address)))?;
         Ok(answer.map_err(|status| process::failed(&self.address, &status))?.into_inner())
+    }
+
+    /// Fails unless this command's credential has the role.
+    pub(crate) async fn require(&self, role: AdminRole, limit: Duration) -> Result<(), Failure> {
+        let mut request = tonic::Request::new(ListNodesRequest::default());
+        request.metadata_mut().insert(Bearer::ROLE_HEADER, role.to_string().parse().expect("it is a word"));
+        self.call(limit, |mut client| async move { client.list_nodes(request).await }).await.map(drop)
+    }
+
+    /// Makes a change, and waits until every process that can be reached knows of it. Notes and returns the others.
+    pub(crate) async fn change(&self, change: DatabaseChange) -> Result<Vec<String>, Failure> {
+        // Before the change, which may revoke the credential of this command.
+        let (map, _) = self.nodes(CHANGE).await?;
+        if change.needs_access_format() && map.format < Format::ACCESS {
+            return Err(Failure::running(TOO_EARLY));
+        }
+        if let DatabaseChange::Users { database, changes } = &change {
+            map.check_users(*database, changes).map_err(Failure::running)?;
+        }
+        let request = ChangeDatabaseRequest { change: Some(change.into()), ..Default::default() };
+        let changed =
+            self.call(CHANGE, |mut client| async move { client.change_database(request).await }).await?;
+        if changed.conflict {
+            return Err(Failure::running("it was changed by somebody else meanwhile: try again"));
+        }
+        let behind =
+            unconfirmed(&map, |node| self.dialer.channel(&node.address).ok(), changed.epoch, SPREAD).await;
+        for process in &behind {
+            output::note(&format!("{process} does not answer: it hears of the change when it is back"));
+        }
+        Ok(behind)
+    }
+
+    /// Makes a change that takes a credential away. It has succeeded only once all processes have confirmed it.
+    pub(crate) async fn revoke(&self, change: DatabaseChange) -> Result<(), Failure> {
+        let behind = self.change(change).await?;
+        if !behind.is_empty() {
+            // They accept the credential until their lease has run out.
+            tokio::time::sleep(SPREAD).await;
+        }
+        match behind.as_slice() {
+            [] => output::print("revoked\n"),
+            behind => Err(Failure::running(format!(
+                "the revocation is made and need not be repeated, but is not confirmed by {}: a process that is cut off from \
+                 all others may accept the credential until it is back",
+                behind.join(", ")
+            ))),
+        }
     }
 
     pub(crate) async fn status(&self, limit: Duration) -> Result<StatusResponse, Failure> {

@@ -12,13 +12,15 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use meridian_rt::net::tls::Certificate;
+use meridian_topology::{AdministratorChange, DatabaseChange};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
 };
 use x509_parser::{extensions::GeneralName, pem::Pem};
 
-use crate::{failure::Failure, output};
+use crate::{admin::Target, failure::Failure, output, process};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Names that a node has besides its own: administrators ask the node of their machine.
@@ -73,6 +75,16 @@ enum Verb {
         #[arg(long, default_value_t = 365, value_parser = days())]
         days: u32,
     },
+    /// Have the cluster refuse a certificate of a node or an administrator, and all renewals of it
+    Revoke {
+        /// The file of the certificate
+        file: PathBuf,
+        /// Accept it again
+        #[arg(long)]
+        undo: bool,
+        #[command(flatten)]
+        target: Target,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -120,7 +132,26 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             let authority = Authority::read(dir)?;
             files.iter().try_for_each(|file| authority.renew(file, *days))
         }
+        Verb::Revoke { file, undo, target } => process::run_client(revoke(file, *undo, target)),
     }
+}
+
+async fn revoke(file: &Path, undo: bool, target: &Target) -> Result<(), Failure> {
+    let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
+    let text = fs::read(file).map_err(|error| wrong(&error))?;
+    let pem = Pem::iter_from_buffer(&text).next().and_then(Result::ok);
+    let pem = pem.ok_or_else(|| wrong(&"there is no certificate in PEM format in it"))?;
+    if pem.parse_x509().map_err(|error| wrong(&error))?.is_ca() {
+        return Err(wrong(&"it is the certificate of an authority: name that of a node or an administrator"));
+    }
+    let Certificate { name, key, .. } =
+        Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"it cannot be read"))?;
+    let admin = target.admin()?;
+    if undo {
+        admin.change(DatabaseChange::Administrators(AdministratorChange::AcceptKey(key))).await?;
+        return output::print("accepted again\n");
+    }
+    admin.revoke(DatabaseChange::Administrators(AdministratorChange::RevokeKey { key, name })).await
 }
 
 /// A certificate of that name, from yesterday on: not all clocks are right.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 
 use crate::{
-    audit, backup, cert, complaint,
+    administrators, audit, backup, cert, complaint,
     config::{self, Config, Settings},
     db, dev, drill,
     failure::Failure,
@@ -45,6 +45,8 @@ enum Verb {
     Backup(backup::Arguments),
     /// Import data from a snapshot file of Redis or Valkey, or from a server that runs
     Import(import::Arguments),
+    /// Give administrators tokens with a role, list them, and revoke them
+    Admin(administrators::Arguments),
     /// Make certificates for TLS: an authority (CA), nodes and administrators
     Cert(cert::Arguments),
     /// Show the settings
@@ -97,8 +99,8 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Start(arguments) => {
             run::wait_to_start();
             let config = Config::load(arguments.settings, arguments.config.as_deref())?;
-            if let Some((arguments, variable)) = config::discreetly(&config, std::env::args_os()) {
-                return Err(run::replace(arguments, Some((&variable, &config.password))));
+            if let Some((arguments, variable, secret)) = config::discreetly(&config, std::env::args_os()) {
+                return Err(run::replace(arguments, Some((&variable, secret))));
             }
             start::run(&config, arguments.config.as_deref())
         }
@@ -110,6 +112,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Recover(arguments) => recover::run(&arguments),
         Verb::Backup(arguments) => backup::run(&arguments),
         Verb::Import(arguments) => import::run(&arguments),
+        Verb::Admin(arguments) => administrators::run(&arguments),
         Verb::Cert(arguments) => cert::run(&arguments),
         Verb::Audit(arguments) => audit::check(&arguments),
         Verb::Completions(CompletionsArguments { shell }) => {

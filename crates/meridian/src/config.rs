@@ -26,7 +26,7 @@ use address::{
 };
 pub(crate) use listener::{CLUSTER, ListenerKind, NamedListener};
 pub(crate) use log_filter::log_filter;
-pub(crate) use secret::discreetly;
+pub(crate) use secret::{cluster_secrets, discreetly, read_cluster_secret};
 pub(crate) use units::{EntryName, Size, Span, count};
 
 /// What a process does.
@@ -235,6 +235,16 @@ settings! {
     #[arg(value_name = "WHEN")]
     node_tls: NodeTls = NodeTls::Require;
 
+    /// Secret of at least 16 characters that all processes of the cluster share. Once all nodes have it, `listen` serves only
+    /// callers with it or with a token of `meridian admin token create`. It is not encrypted on the way without `node_cert`
+    #[arg(value_name = "TEXT", hide_env_values = true)]
+    cluster_secret: String = String::new();
+    /// File that holds the cluster secret. Further lines are secrets that are accepted too, while one replaces another
+    #[arg(value_name = "FILE")]
+    cluster_secret_file: String = String::new();
+    /// Send the cluster secret, but have no node require it: for the time in which a cluster gives it up [default: false]
+    #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
+    cluster_secret_optional: bool = false;
     /// Region of this node. The replicas of a shard are spread over regions first [default: local]
     #[arg(value_name = "NAME")]
     region: String = "local".to_owned();
@@ -367,6 +377,7 @@ const ONLY_FOR: [(Role, &[&str]); 2] = [
             "replace_after",
             "rebalance_after",
             "drills",
+            "cluster_secret_optional",
         ],
     ),
     (
@@ -510,7 +521,7 @@ impl Config {
         Ok(())
     }
 
-    /// The settings in force as a file, without the password.
+    /// The settings in force as a file, without its secrets.
     pub(crate) fn to_toml(&self) -> Result<String, Failure> {
         toml::to_string(&secret::hide(self)).map_err(Failure::running)
     }

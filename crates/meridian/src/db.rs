@@ -9,10 +9,8 @@ mod show;
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_http::checked_eviction;
-use meridian_proto::admin::{
-    AwaitEpochRequest, ChangeDatabaseRequest, ListDatabasesRequest, change_database_request::Change,
-};
-use meridian_topology::{DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel};
+use meridian_proto::admin::ListDatabasesRequest;
+use meridian_topology::{AllowList, DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel};
 
 use crate::{
     admin::{Admin, Target},
@@ -25,8 +23,6 @@ use placement::GivenPlacement;
 
 /// How long the cluster may take to answer.
 const ANSWER: Duration = Duration::from_secs(10);
-/// How long is waited for nodes that do not say whether they know of a change.
-const SPREAD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -102,11 +98,26 @@ struct GivenLimits {
     /// Maximum number of commands per day (UTC)
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     commands_per_day: Option<u64>,
+    /// Serve only clients at these addresses or networks, such as 10.0.0.0/8,2001:db8::/32. Replaces the list; `any` removes it
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    allow_ip: Vec<String>,
 }
 
 impl GivenLimits {
-    fn over(&self, before: &Limits) -> Limits {
-        Limits {
+    fn over(&self, before: &Limits) -> Result<Limits, Failure> {
+        let networks: Vec<&str> =
+            self.allow_ip.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).collect();
+        let allowed = match networks[..] {
+            _ if self.allow_ip.is_empty() => before.allowed.clone(),
+            // An unset variable of a script must not open the database.
+            [] => return Err(Failure::usage("--allow-ip: name networks, or write `any`")),
+            [any] if any.eq_ignore_ascii_case("any") => AllowList::default(),
+            _ => {
+                AllowList::parse(networks).map_err(|error| Failure::usage(format!("--allow-ip: {error}")))?
+            }
+        };
+        Ok(Limits {
+            allowed,
             memory_bytes: self.memory.map_or(before.memory_bytes, |size| size.0),
             eviction: self.eviction.clone().unwrap_or_else(|| before.eviction.clone()),
             connections: self.connections.unwrap_or(before.connections),
@@ -114,7 +125,7 @@ impl GivenLimits {
             burst: self.burst.unwrap_or(before.burst),
             request_bytes: self.request_size.map_or(before.request_bytes, |size| size.0),
             commands_per_day: self.commands_per_day.unwrap_or(before.commands_per_day),
-        }
+        })
     }
 }
 
@@ -174,15 +185,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 async fn create(arguments: &ChangeArguments) -> Result<(), Failure> {
     let (admin, name) = (arguments.target.admin()?, &arguments.name);
-    let limits = arguments.limits.over(&Limits::default());
+    let limits = arguments.limits.over(&Limits::default())?;
     let (placement, spread) = arguments.placement.over(&Placement::default(), 0);
     if arguments.dry_run {
         return explain::dry_run(&admin, name, (&placement, spread)).await;
     }
     let create = DatabaseChange::Create { name: name.clone(), limits, users: Vec::new(), placement, spread };
-    change(&admin, create).await?;
+    admin.change(create).await?;
     if let Some(reads) = arguments.reads {
-        change(&admin, DatabaseChange::SetReads { name: name.clone(), reads }).await?;
+        admin.change(DatabaseChange::SetReads { name: name.clone(), reads }).await?;
     }
     placement::settle(&admin, name).await?;
     output::print(&format!("created. `meridian db env {name}` prints what an application needs\n"))
@@ -191,7 +202,7 @@ async fn create(arguments: &ChangeArguments) -> Result<(), Failure> {
 async fn alter(arguments: &ChangeArguments) -> Result<(), Failure> {
     let admin = arguments.target.admin()?;
     let (name, before) = (&arguments.name, find(&admin, &arguments.name).await?.database);
-    let limits = arguments.limits.over(&before.limits);
+    let limits = arguments.limits.over(&before.limits)?;
     let reads = arguments.reads.filter(|reads| *reads != before.reads);
     let (placement, spread) = arguments.placement.over(&before.placement, before.spread);
     if arguments.dry_run {
@@ -202,13 +213,13 @@ async fn alter(arguments: &ChangeArguments) -> Result<(), Failure> {
         return output::print("nothing to change\n");
     }
     if limits != before.limits {
-        change(&admin, DatabaseChange::SetLimits { name: name.clone(), limits }).await?;
+        admin.change(DatabaseChange::SetLimits { name: name.clone(), limits }).await?;
     }
     if let Some(reads) = reads {
-        change(&admin, DatabaseChange::SetReads { name: name.clone(), reads }).await?;
+        admin.change(DatabaseChange::SetReads { name: name.clone(), reads }).await?;
     }
     if moves {
-        change(&admin, DatabaseChange::SetPlacement { name: name.clone(), placement, spread }).await?;
+        admin.change(DatabaseChange::SetPlacement { name: name.clone(), placement, spread }).await?;
         placement::settle(&admin, name).await?;
     }
     output::print("changed\n")
@@ -223,7 +234,7 @@ async fn delete(arguments: &DropArguments) -> Result<(), Failure> {
             found.keys
         )));
     }
-    change(&admin, DatabaseChange::Drop { name: name.clone() }).await?;
+    admin.change(DatabaseChange::Drop { name: name.clone() }).await?;
     output::print("dropped\n")
 }
 
@@ -240,30 +251,4 @@ async fn find(admin: &Admin, name: &str) -> Result<ListedDatabase, Failure> {
         let names: Vec<&str> = all.keys().map(String::as_str).collect();
         Failure::running(format!("there is no database \"{name}\", only {}", names.join(", ")))
     })
-}
-
-/// Makes a change, and waits until every node that can be reached knows of it.
-async fn change(admin: &Admin, change: DatabaseChange) -> Result<(), Failure> {
-    let request = ChangeDatabaseRequest { change: Some(Change::from(change)), ..Default::default() };
-    let changed =
-        admin.call(ANSWER, |mut client| async move { client.change_database(request).await }).await?;
-    if changed.conflict {
-        return Err(Failure::running("it was changed by somebody else meanwhile: try again"));
-    }
-    let (map, _) = admin.nodes(ANSWER).await?;
-    let asked = map.nodes.values().map(|node| async move {
-        let request = AwaitEpochRequest {
-            cluster: meridian_proto::convert::bytes_of_u128(map.cluster.0),
-            epoch: changed.epoch,
-            timeout_ms: u64::try_from(SPREAD.as_millis()).unwrap_or(u64::MAX),
-        };
-        let node_admin = admin.to(&node.address)?;
-        node_admin.call(SPREAD, |mut client| async move { client.await_epoch(request).await }).await
-    });
-    for (node, answer) in map.nodes.keys().zip(futures_util::future::join_all(asked).await) {
-        if !answer.is_ok_and(|answer| answer.epoch >= changed.epoch) {
-            output::note(&format!("node {node} does not answer: it hears of the change when it is back"));
-        }
-    }
-    Ok(())
 }

@@ -121,6 +121,7 @@ impl Import {
                     self.counts.libraries += 1;
                 }
                 RdbItem::Key { key, payload, expires_at } => self.restore(key, &payload, expires_at)?,
+                RdbItem::Piece { .. } => unreachable!("a source reads whole keys"),
             }
             let keys = self.counts.keys;
             self.progress.show(|| {

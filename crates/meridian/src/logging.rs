@@ -1,9 +1,18 @@
 //! Logs go to standard error, as text or JSON.
 
-use std::io::{self, IsTerminal};
+use std::{
+    fmt,
+    io::{self, IsTerminal},
+};
 
+use meridian_command::quotes::printable;
 use serde::Serialize;
-use tracing_subscriber::EnvFilter;
+use tracing::field::Field;
+use tracing_subscriber::{
+    EnvFilter,
+    field::MakeExt,
+    fmt::format::{Writer, debug_fn},
+};
 
 use crate::failure::Failure;
 
@@ -33,7 +42,9 @@ pub(crate) fn begin(format: LogFormat, filter: &str, default: &str) -> Result<()
     let builder = builder.log_internal_errors(false);
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let begun = match format {
-        LogFormat::Text => builder.with_ansi(colours).try_init(),
+        LogFormat::Text => {
+            builder.with_ansi(colours).fmt_fields(debug_fn(write_field).delimited(" ")).try_init()
+        }
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
     begun.map_err(|error| Failure::running(format!("the log cannot be begun: {error}")))?;
@@ -44,4 +55,10 @@ pub(crate) fn begin(format: LogFormat, filter: &str, default: &str) -> Result<()
         tracing::error!(place, message, "panicked");
     }));
     Ok(())
+}
+
+/// Writes a field so that no text in it can end the line or steer a terminal.
+fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let value = printable(format!("{value:?}").as_bytes());
+    if field.name() == "message" { writer.write_str(&value) } else { write!(writer, "{field}={value}") }
 }

@@ -6,6 +6,7 @@
 //! a setting, an address in use, a directory that belongs to somebody else.
 
 mod admin;
+mod administrators;
 mod audit;
 mod backup;
 mod cert;

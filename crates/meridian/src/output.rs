@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use meridian_command::quotes::printable;
 use tabled::{
     builder::Builder,
     settings::{Padding, Style},
@@ -22,18 +23,20 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
 /// Tells the user why the program ends.
 pub(crate) fn complain(failure: &Failure) {
     // There is nobody left to tell if this fails.
-    let _ = writeln!(io::stderr().lock(), "meridian: {failure}");
+    let _ = writeln!(io::stderr().lock(), "meridian: {}", printable(failure.to_string().as_bytes()));
 }
 
 /// Tells the user what the program is waiting for.
 pub(crate) fn note(line: &str) {
     // As above.
-    let _ = writeln!(io::stderr().lock(), "meridian: {line}");
+    let _ = writeln!(io::stderr().lock(), "meridian: {}", printable(line.as_bytes()));
 }
 
-/// A table as text: columns with two spaces between them.
+/// A table as text: columns with two spaces between them. Control characters in cells are escaped.
 pub(crate) fn columns(table: Builder) -> String {
-    let mut table = table.build();
+    let rows = Vec::<Vec<String>>::from(table).into_iter();
+    let mut table =
+        rows.map(|row| row.into_iter().map(|cell| printable(cell.as_bytes()))).collect::<Builder>().build();
     table.with(Style::empty()).with(Padding::new(0, 2, 0, 0));
     table.to_string().lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }

@@ -5,7 +5,7 @@ mod addresses;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
-use meridian_node::{Breakable, Follower, LogLimits, Node, NodeOptions, StopOrder};
+use meridian_node::{Breakable, Follower, LogLimits, Node, NodeOptions, Secrets, StopOrder};
 use meridian_proxy::{Settings as ClientSettings, ToldTopology};
 use meridian_raft::Timing;
 use meridian_router::local::Replicas;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     audit,
-    config::{ClientTopology, Config, ProtectedMode, Role},
+    config::{ClientTopology, Config, ProtectedMode, Role, cluster_secrets},
     failure::Failure,
     logging, process,
     run::{End, run_server, start_anew},
@@ -108,6 +108,7 @@ async fn run_node(
             .collect(),
         timing: Timing::for_round_trip(config.round_trip.0),
         dialer: tls.dialer.clone(),
+        secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
         limits: LogLimits::default(),
         skipped: config.skip_entries.iter().map(|entry| (ShardId(entry.shard), entry.index)).collect(),
         surplus_delay: config.surplus_delay.0,
@@ -231,11 +232,13 @@ async fn run_proxy(
         () = stop.cancelled() => return Ok(End::Stop),
     }
     check_password(config, &follower.map().borrow());
+    follower.serves_at(listen.first());
     let options = proxy_options(config, tls, (file, audit.clone()), listen, follower.map(), None);
     let proxy = Proxy::start(options).await?;
     telemetry.watch_proxy(&proxy.shared);
     stop.cancelled().await;
     proxy.drain().await;
+    follower.leave().await;
     audit.flush().await;
     Ok(End::Stop)
 }

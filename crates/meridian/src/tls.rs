@@ -11,7 +11,7 @@ use meridian_rt::{
     blocking,
     clock::Instant,
     net::{
-        Dialer,
+        Bearer, Dialer,
         tls::{Credentials, Files, PeerTls},
     },
 };
@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{Config, NodeTls, path},
+    config::{Config, NodeTls, Role, cluster_secrets, path, read_cluster_secret},
     failure::Failure,
 };
 
@@ -55,10 +55,23 @@ impl Tls {
         if !serves && clients.is_some() && !config.tls_cert.as_os_str().is_empty() {
             tracing::warn!("the setting tls_cert has no effect without client_tls_listen or https_listen");
         }
-        Ok(Tls {
-            clients: clients.filter(|_| serves),
-            dialer: dialer([node_ca, node_cert, node_key], config.node_tls, "")?,
-        })
+        let dialer = dialer([node_ca, node_cert, node_key], config.node_tls, "")?;
+        if config.has_role(Role::Node) && dialer.tls().is_some_and(|tls| !tls.credentials().is_for_servers())
+        {
+            return Err(Failure::usage(format!(
+                "node_cert: {} is not for servers, so no other node would connect to this one. It may be an administrator's, \
+                 from MERIDIAN_NODE_CERT; `meridian cert node` makes that of a node",
+                node_cert.display()
+            )));
+        }
+        let text = |path: &Path| std::fs::read(path).ok();
+        if text(&config.tls_client_ca).is_some_and(|clients| Some(clients) == text(node_ca)) {
+            tracing::warn!(
+                "tls_client_ca is the same as node_ca: every client with a certificate can administer the cluster"
+            );
+        }
+        let bearer = cluster_secrets(&config.cluster_secret).first().map(|secret| Bearer::secret(secret));
+        Ok(Tls { clients: clients.filter(|_| serves), dialer: dialer.bearing(bearer.unwrap_or_default()) })
     }
 
     /// Takes over changed files from now on: at once when SIGHUP comes, otherwise within half a minute. Must be called in a
@@ -143,6 +156,46 @@ pub(crate) struct Access {
     /// Whether connections to nodes must use TLS
     #[arg(long, value_name = "WHEN", env = "MERIDIAN_NODE_TLS", hide_env = true, default_value = "require")]
     node_tls: NodeTls,
+    /// Token of this administrator, from `meridian admin token create`. Better set MERIDIAN_ADMIN_TOKEN: others can see flags
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "MERIDIAN_ADMIN_TOKEN",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    admin_token: String,
+    /// File that holds that token
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "MERIDIAN_ADMIN_TOKEN_FILE",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    admin_token_file: String,
+    /// The secret of the cluster, if there is no token. Better set MERIDIAN_CLUSTER_SECRET
+    #[arg(
+        long,
+        value_name = "TEXT",
+        env = "MERIDIAN_CLUSTER_SECRET",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    cluster_secret: String,
+    /// File that holds that secret
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "MERIDIAN_CLUSTER_SECRET_FILE",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    cluster_secret_file: String,
 }
 
 impl Access {
@@ -151,7 +204,18 @@ impl Access {
     /// # Errors
     /// If a file is missing or cannot be used.
     pub(crate) fn dialer(&self) -> Result<Dialer, Failure> {
-        dialer([&self.node_ca, &self.node_cert, &self.node_key], self.node_tls, "--")
+        let dialer = dialer([&self.node_ca, &self.node_cert, &self.node_key], self.node_tls, "--")?;
+        let no_token = || Failure::usage("--admin-token: that is no token of `meridian admin token create`");
+        let token = read_cluster_secret("--admin-token", &self.admin_token, &self.admin_token_file);
+        let token = if self.admin_token_file.is_empty() { token.map_err(|_| no_token()) } else { token }?;
+        if let Some(token) = cluster_secrets(&token).first() {
+            return Ok(dialer.bearing(Bearer::token(token).map_err(|_| no_token())?));
+        }
+        let secret =
+            read_cluster_secret("--cluster-secret", &self.cluster_secret, &self.cluster_secret_file)?;
+        Ok(dialer.bearing(
+            cluster_secrets(&secret).first().map(|secret| Bearer::secret(secret)).unwrap_or_default(),
+        ))
     }
 }
 
@@ -161,6 +225,10 @@ impl fmt::Display for Access {
         let files = [("ca", &self.node_ca), ("cert", &self.node_cert), ("key", &self.node_key)];
         for (name, path) in files.iter().filter(|(_, path)| !path.as_os_str().is_empty()) {
             write!(f, " --node-{name} {}", path.display())?;
+        }
+        let files = [("admin-token", &self.admin_token_file), ("cluster-secret", &self.cluster_secret_file)];
+        for (name, path) in files.iter().filter(|(_, path)| !path.is_empty()) {
+            write!(f, " --{name}-file {path}")?;
         }
         if self.node_tls == NodeTls::Prefer { f.write_str(" --node-tls prefer") } else { Ok(()) }
     }

@@ -230,6 +230,7 @@ mod tests {
                 generation: 1,
                 format: Format::default(),
                 state: NodeState::default(),
+                secret: 0,
                 listeners: BTreeMap::new(),
             };
             (node.id, node)

@@ -7,13 +7,14 @@ use meridian_proto::{
     convert,
     meta::{
         self, BeginMove, Command, DatabaseLoad, ForgetDatabase, GiveUpMove, GroupRecord, RaiseFormat,
-        RecordGroups, RecordUsage, SetNodeState, command::Kind,
+        RecordGroups, RecordUsage, SetNodeState, TokenUse, command::Kind,
     },
 };
 use meridian_raft::{Group, ProposeError};
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, DATABASES, Epoch, Format, NodeId, NodeState, ShardId, SlotRange,
+    ChangeDatabaseError, ClusterMap, DATABASES, DatabaseId, Epoch, Format, NodeId, NodeState, ShardId,
+    SlotRange, UserChange,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -70,6 +71,7 @@ pub enum Error {
 /// The first format whose programs read a change of databases.
 fn needed_format(kind: &Kind) -> Format {
     match kind {
+        Kind::ChangeAdministrators(_) => Format::ACCESS,
         Kind::SetPlacement(_) | Kind::SetDatabaseReads(_) => Format::REGIONS,
         Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => Format::REGIONS,
         _ => DATABASES,
@@ -192,6 +194,10 @@ impl Control {
         if map.format < needed && map.epoch > Epoch(0) {
             return Err(Error::OlderNodes(self.shared.presence.lock().older(&map, needed)));
         }
+        if let Kind::ChangeUsers(change) = &kind {
+            let changes: Vec<UserChange> = change.changes.iter().cloned().map(Into::into).collect();
+            map.check_users(DatabaseId(change.database), &changes).map_err(Refused::from)?;
+        }
         self.propose(self.with_founders(kind, &map)).await
     }
 
@@ -271,6 +277,13 @@ impl Control {
         self.shared.machine.look_at_usage(|usage| loads.of(&map, usage, clock::wall_ms(), limited))
     }
 
+    /// When users were last used. Nothing that is not recorded where the meta group is not led.
+    pub fn uses(&self) -> Vec<TokenUse> {
+        let mut uses = self.shared.machine.look_at_usage(|usage| usage.uses().clone());
+        uses.add(self.shared.loads.lock().uses.list());
+        uses.list()
+    }
+
     /// Says what is wanted of nodes.
     ///
     /// # Errors
@@ -345,13 +358,17 @@ impl Shared {
         if map.format < DATABASES {
             return;
         }
-        let (processes, gone) = {
+        let (processes, uses, gone) = {
             let mut loads = self.loads.lock();
             let due = |usage: &Usage| loads.due(usage, Instant::now(), clock::wall_ms());
             let processes = self.machine.look_at_usage(due);
-            (processes, loads.gone(&map))
+            self.machine.look_at_usage(|usage| loads.uses.keep_news(usage.uses()));
+            loads.uses.prune(&map);
+            let is_due = map.format >= Format::ACCESS && loads.are_uses_due(Instant::now());
+            (processes, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))
         };
-        let record = (!processes.is_empty()).then_some(Kind::RecordUsage(RecordUsage { processes }));
+        let record = (!processes.is_empty() || !uses.is_empty())
+            .then_some(Kind::RecordUsage(RecordUsage { processes, uses }));
         let forget = gone.into_iter().map(|id| Kind::ForgetDatabase(ForgetDatabase { database: id.0 }));
         for kind in record.into_iter().chain(forget) {
             // The next reports say the same again.

@@ -14,7 +14,7 @@ use meridian_topology::{ClusterMap, DatabaseId, Limits, ShardId};
 
 use crate::{
     overload::{Excess, Overload, Strain, who_leaves},
-    state::{Usage, Used},
+    state::{Usage, Used, Uses},
 };
 
 /// A process that was not heard for so long has ended.
@@ -31,7 +31,10 @@ pub(crate) struct Loads {
     /// By database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
     recorded_at: Option<Instant>,
+    uses_recorded_at: Option<Instant>,
     pub(crate) overload: Overload,
+    /// Those that are not recorded yet.
+    pub(crate) uses: Uses,
 }
 
 #[derive(Debug)]
@@ -54,6 +57,7 @@ impl Loads {
     pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) -> bool {
         self.processes.retain(|_, process| now < process.heard_at + ENDED_AFTER);
         for served in &report.served {
+            self.uses.add(served.uses.iter().cloned());
             let Some(number) = served.usage.as_ref().map(|usage| usage.process) else { continue };
             let counted = commands(served);
             let process = self.processes.entry(number).or_insert_with(|| Process {
@@ -118,6 +122,15 @@ impl Loads {
             self.recorded_at = Some(now);
         }
         due
+    }
+
+    /// Whether it is time to write down the uses of tokens.
+    pub(crate) fn are_uses_due(&mut self, now: Instant) -> bool {
+        let is_due = self.uses_recorded_at.is_none_or(|at| now >= at + RECORD_EVERY);
+        if is_due {
+            self.uses_recorded_at = Some(now);
+        }
+        is_due
     }
 
     fn usages(&self) -> Vec<ProcessUsage> {
@@ -185,7 +198,7 @@ mod tests {
         let usage = DatabaseUsage { database: 0, commands, ..DatabaseUsage::default() };
         let usage = Some(ProcessUsage { process, databases: vec![usage] });
         ReportRequest {
-            served: vec![ServedDatabases { usage, connections: vec![3] }],
+            served: vec![ServedDatabases { uses: Vec::new(), usage, connections: vec![3] }],
             ..ReportRequest::default()
         }
     }

@@ -4,6 +4,7 @@
 //! A command that changes the map moves the epoch by one, or far ahead where nodes are declared lost; any other leaves the
 //! state as it was.
 
+mod access;
 mod databases;
 mod nodes;
 mod usage;
@@ -15,16 +16,19 @@ use meridian_proto::{
     meta::{self, command::Kind},
 };
 use meridian_topology::{
-    ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap, DATABASES, Database, DatabaseId, Epoch,
-    Format, MoveError, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap,
-    SlotRange,
+    AdministratorError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap, DATABASES, Database,
+    DatabaseId, Epoch, Format, MoveError, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId,
+    ShardInfo, SlotMap, SlotRange,
 };
 use prost::Message;
 
+pub(crate) use usage::Uses;
 pub use usage::{Usage, Used};
 
 /// The newest version of the snapshot format that is read.
-const SNAPSHOT_VERSION: u32 = 5;
+const SNAPSHOT_VERSION: u32 = 6;
+/// The version that is written while the cluster knows no labels, allow-lists and administrators.
+const WITHOUT_ACCESS: u32 = 5;
 /// The version that is written while the cluster knows no placements.
 const WITHOUT_PLACEMENTS: u32 = 4;
 /// The version that is written while the cluster has one database only.
@@ -120,6 +124,9 @@ pub enum Refused {
     /// A database cannot be changed so.
     #[error(transparent)]
     Databases(#[from] ChangeDatabaseError),
+    /// Administrators cannot be changed so.
+    #[error(transparent)]
+    Administrators(#[from] AdministratorError),
     /// A database cannot move so.
     #[error(transparent)]
     Moves(#[from] MoveError),
@@ -158,13 +165,14 @@ impl State {
     /// # Errors
     /// If it is refused; nothing has changed then.
     pub fn apply(&mut self, command: meta::Command) -> Result<Applied, Refused> {
-        let kind = command.kind.ok_or(Refused::Invalid("the command has no kind"))?;
+        let mut kind = command.kind.ok_or(Refused::Invalid("the command has no kind"))?;
         let initialises = matches!(kind, Kind::Initialise(_));
         if !initialises && self.map.epoch == Epoch(0) {
             return Err(Refused::NotInitialised);
         }
         let before = self.map.clone();
         let time_ms = self.time_ms.max(command.time_ms);
+        self.fit_to_format(&mut kind, time_ms);
         let node = match kind {
             Kind::Initialise(command) => Some(self.initialise(command)?),
             Kind::AddNode(command) => Some(self.add_node(command)?),
@@ -210,8 +218,7 @@ impl State {
                 self.create_database(command)?;
             }
             Kind::SetDatabaseLimits(command) => {
-                let limits = command.limits.map(Into::into).unwrap_or_default();
-                self.map.set_limits(&command.name, limits)?;
+                self.set_limits(command)?;
             }
             Kind::SetDatabaseReads(command) => {
                 let reads = command.reads.map(Into::into).unwrap_or_default();
@@ -245,6 +252,11 @@ impl State {
             }
             Kind::RecordUsage(command) => {
                 self.usage.record(command.processes, time_ms);
+                self.usage.record_uses(command.uses, &self.map);
+            }
+            Kind::ChangeAdministrators(command) => {
+                let change = command.change.ok_or(Refused::Invalid("the command changes nothing"))?;
+                self.map.administrators.change(change.into())?;
             }
         }
         Ok(())
@@ -402,6 +414,7 @@ impl State {
             (Format::FIRST, true) => FIRST_FORMAT,
             (format, _) if format < DATABASES => ONE_DATABASE,
             (format, _) if format < Format::REGIONS => WITHOUT_PLACEMENTS,
+            (format, _) if format < Format::ACCESS => WITHOUT_ACCESS,
             _ => SNAPSHOT_VERSION,
         };
         let snapshot = meta::Snapshot {

@@ -16,18 +16,21 @@ use meridian_proto::{
         ChangeReplicasResponse, ChangeUsersRequest, ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse,
         HealRequest, HealResponse, InitRequest, InitResponse, JoinRequest, JoinResponse,
         ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest, ListNodesResponse,
-        ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest, MoveDatabaseResponse, ReportRequest,
-        ReportResponse, SetNodeStateRequest, SetNodeStateResponse, StatusRequest, StatusResponse,
-        TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
-        admin_service_server::AdminService,
+        ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest, MoveDatabaseResponse,
+        RecordRestoreRequest, RecordRestoreResponse, ReportRequest, ReportResponse, SetNodeStateRequest,
+        SetNodeStateResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
     },
     convert::{bytes_of_u128, u128_of_bytes},
     meta::{self, command::Kind},
 };
+use meridian_rt::blocking;
 use meridian_topology::{ChangeUsersError, ClusterId, Epoch, NodeId, NodeInfo, ShardId};
 use tonic::{Request, Response, Status};
 
-use crate::{InitError, dismissal, drills, member::Member, node::Process, regroup, report, status};
+use crate::{
+    InitError, access::Caller, dismissal, drills, member::Member, node::Process, regroup, report, status,
+};
 
 /// How long anybody may wait here for a map.
 const AWAIT_EPOCH_MAX: Duration = Duration::from_secs(10);
@@ -41,29 +44,32 @@ impl Admin {
         member.ok_or_else(|| Status::unavailable("this process belongs to no cluster yet"))
     }
 
-    async fn record<T>(&self, request: &Request<T>, command: &str, names: Vec<String>) -> Result<(), Status> {
-        record(&self.0.options.audit, request, command, names).await
+    /// Does something once the audit log says so, and has it say how that has ended.
+    async fn audited<T>(
+        &self,
+        event: Event,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<Response<T>, Status> {
+        audited(&self.0.options.audit, event, work).await.map(Response::new)
     }
 }
 
-/// Has the audit log say what somebody wants to do, and with what.
+/// Does something once the audit log says who wants it, and has it say how that has ended.
 ///
 /// # Errors
-/// If it cannot: then it must not be done.
-pub(crate) async fn record<T>(
+/// Those of `work`, and if the log cannot be written: nothing is done then.
+pub(crate) async fn audited<T>(
     audit: &Audit,
-    request: &Request<T>,
-    command: &str,
-    names: Vec<String>,
-) -> Result<(), Status> {
-    let event = Event {
-        from: request.remote_addr().map_or_else(String::new, |address| address.to_string()),
-        via: "grpc",
-        command: command.to_owned(),
-        names,
-        allowed: true,
-        ..Event::default()
-    };
+    event: Event,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    record(audit, event.clone()).await?;
+    let result = work.await;
+    audit.conclude(event.ended(result.as_ref().err().map(|status| status.message().to_owned())));
+    result
+}
+
+async fn record(audit: &Audit, event: Event) -> Result<(), Status> {
     audit.record(vec![event]).await.map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
@@ -91,7 +97,8 @@ impl AdminService for Admin {
         let made = self.0.init(shards, replication).await;
         if made.is_ok() {
             // Whoever waits for other nodes asks again and again.
-            self.record(&request, "init", Vec::new()).await?;
+            record(&self.0.options.audit, Caller::of(&request).event("init", "", Vec::new()).ended(None))
+                .await?;
         }
         Ok(Response::new(match made {
             Ok((cluster, node)) => {
@@ -166,6 +173,7 @@ impl AdminService for Admin {
         request: Request<WatchMapRequest>,
     ) -> Result<Response<Self::WatchMapStream>, Status> {
         let member = self.member()?;
+        let caller = Caller::of(&request);
         let claimed = request.into_inner().cluster;
         if !claimed.is_empty() {
             known_cluster(&member, &claimed)?;
@@ -184,12 +192,19 @@ impl AdminService for Admin {
                 }
             }
         });
-        let maps = maps.take_until(ended);
+        let maps = maps.take_until(ended).map(move |mut next: Result<WatchMapResponse, Status>| {
+            caller.redact(next.iter_mut().flat_map(|next| &mut next.map).flat_map(|map| &mut map.databases));
+            next
+        });
         Ok(Response::new(Box::pin(maps)))
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        Ok(Response::new(status::of(&self.0)))
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        // It waits for the replicas, each of which may be applying a long entry.
+        let process = Arc::clone(&self.0);
+        let mut status = blocking::offload(move || status::of(&process)).await;
+        Caller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
+        Ok(Response::new(status))
     }
 
     async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
@@ -238,15 +253,39 @@ impl AdminService for Admin {
         request: Request<AwaitEpochRequest>,
     ) -> Result<Response<AwaitEpochResponse>, Status> {
         let member = self.member()?;
-        let request = request.into_inner();
+        let (caller, request) = (Caller::of(&request), request.into_inner());
         known_cluster(&member, &request.cluster)?;
+        if let Some(proxy) = request.proxy.filter(|_| caller.may_change()) {
+            member.proxies.hear(proxy, caller.remote().address);
+        }
         let mut maps = member.known.watch();
         let limit = Duration::from_millis(request.timeout_ms).min(AWAIT_EPOCH_MAX);
-        let there = maps.wait_for(|map| map.epoch.0 >= request.epoch);
-        // In time or not, the answer says which epoch there is.
+        let there = async {
+            // The sender lives as long as the member.
+            drop(maps.wait_for(|map| map.epoch.0 >= request.epoch).await);
+            if request.with_proxies {
+                member.proxies.confirmed(request.epoch).await;
+            }
+        };
+        // In time or not, the answer says which epochs there are.
         let _ = tokio::time::timeout(limit, there).await;
-        let epoch = member.known.map().epoch.0;
-        Ok(Response::new(AwaitEpochResponse { epoch, node: member.id.0 }))
+        let proxies = if request.with_proxies { member.proxies.all() } else { Vec::new() };
+        Ok(Response::new(AwaitEpochResponse {
+            epoch: member.known.map().epoch.0,
+            node: member.id.0,
+            proxies,
+        }))
+    }
+
+    async fn record_restore(
+        &self,
+        request: Request<RecordRestoreRequest>,
+    ) -> Result<Response<RecordRestoreResponse>, Status> {
+        let caller = Caller::of(&request);
+        let RecordRestoreRequest { backup, database, ended, error } = request.into_inner();
+        let event = caller.event("backup restore", &database, vec![backup]);
+        record(&self.0.options.audit, if ended { event.ended(error) } else { event }).await?;
+        Ok(Response::new(RecordRestoreResponse {}))
     }
 
     async fn change_database(
@@ -254,16 +293,18 @@ impl AdminService for Admin {
         request: Request<ChangeDatabaseRequest>,
     ) -> Result<Response<ChangeDatabaseResponse>, Status> {
         let member = self.member()?;
-        let (command, names) = databases::describe(&member.known.map(), request.get_ref());
-        self.record(&request, command, names).await?;
-        databases::change(&member, request.into_inner()).await.map(Response::new)
+        let event = databases::describe(&member.known.map(), &Caller::of(&request), request.get_ref());
+        self.audited(event, databases::change(&member, request.into_inner())).await
     }
 
     async fn list_databases(
         &self,
         request: Request<ListDatabasesRequest>,
     ) -> Result<Response<ListDatabasesResponse>, Status> {
-        databases::list(&*self.member()?, request.into_inner()).await.map(Response::new)
+        let caller = Caller::of(&request);
+        let mut listed = databases::list(&*self.member()?, request.into_inner()).await?;
+        caller.redact(&mut listed.databases);
+        Ok(Response::new(listed))
     }
 
     async fn move_database(
@@ -276,8 +317,8 @@ impl AdminService for Admin {
             true => ("db move --give-up", vec![name.clone()]),
             false => ("db move", vec![name.clone(), format!("shard {to}")]),
         };
-        self.record(&request, command, about).await?;
-        databases::relocate(&member, request.into_inner()).await.map(Response::new)
+        let event = Caller::of(&request).event(command, name, about);
+        self.audited(event, databases::relocate(&member, request.into_inner())).await
     }
 
     async fn set_node_state(
@@ -287,15 +328,18 @@ impl AdminService for Admin {
         let member = self.member()?;
         let named = request.get_ref();
         let names = named.nodes.iter().map(|node| format!("node {node}")).collect();
-        self.record(&request, nodes::command(named.state().into()), names).await?;
-        nodes::set_state(&member, request.into_inner()).await.map(Response::new)
+        let event = Caller::of(&request).event(nodes::command(named.state().into()), "", names);
+        self.audited(event, nodes::set_state(&member, request.into_inner())).await
     }
 
     async fn list_nodes(
         &self,
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
-        nodes::list(&*self.member()?, request.into_inner()).await.map(Response::new)
+        let caller = Caller::of(&request);
+        let mut listed = nodes::list(&*self.member()?, request.into_inner()).await?;
+        caller.redact(listed.map.iter_mut().flat_map(|map| &mut map.databases));
+        Ok(Response::new(listed))
     }
 
     async fn list_replicas(
@@ -314,9 +358,8 @@ impl AdminService for Admin {
         let member = self.member()?;
         known_cluster(&member, &request.get_ref().cluster)?;
         let names = vec![format!("shard {}", request.get_ref().shard)];
-        self.record(&request, "recover", names).await?;
-        let request = request.into_inner();
-        recovery::go_on_alone(&member, request).await.map(Response::new)
+        let event = Caller::of(&request).event("recover", "", names);
+        self.audited(event, recovery::go_on_alone(&member, request.into_inner())).await
     }
 
     async fn change_replicas(
@@ -356,11 +399,17 @@ impl AdminService for Admin {
         known_cluster(&member, &asked.cluster)?;
         let breakable = drills::allowed(&self.0, member.id, asked.node)?;
         if let Some(fault) = &asked.fault {
+            if !Caller::of(&request).may_change() {
+                self.0.options.audit.conclude(Caller::of(&request).event("drill", "", Vec::new()).denied());
+                return Err(Status::unauthenticated("this needs the role admin"));
+            }
             let lasts = drills::duration(asked.for_ms)?;
             let (command, names) = drills::describe(fault, member.id);
-            self.record(&request, command, names).await?;
-            tracing::warn!(node = %member.id, ?fault, ?lasts, "broken for a drill");
-            drills::begin(&member, breakable, &self.0.faults, fault, lasts)?;
+            let begin = async {
+                tracing::warn!(node = %member.id, ?fault, ?lasts, "broken for a drill");
+                drills::begin(&member, breakable, &self.0.faults, fault, lasts)
+            };
+            self.audited(Caller::of(&request).event(command, "", names), begin).await?;
         }
         Ok(Response::new(BreakResponse { by_setting: breakable.by_setting }))
     }
@@ -370,9 +419,12 @@ impl AdminService for Admin {
         let asked = request.get_ref();
         known_cluster(&member, &asked.cluster)?;
         drills::allowed(&self.0, member.id, asked.node)?;
-        self.record(&request, "drill heal", vec![format!("node {}", member.id)]).await?;
-        self.0.faults.heal();
-        Ok(Response::new(HealResponse {}))
+        let event = Caller::of(&request).event("drill heal", "", vec![format!("node {}", member.id)]);
+        let heal = async {
+            self.0.faults.heal();
+            Ok(HealResponse {})
+        };
+        self.audited(event, heal).await
     }
 }
 

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use meridian_proto::meta;
 use meridian_rt::disk::Disk;
-use meridian_topology::ClusterMap;
+use meridian_topology::{ClusterMap, Database};
 use prost::Message;
 
 use crate::durable;
@@ -72,9 +72,13 @@ impl Worth {
 
 /// Whether a user was changed or removed: after a restart nobody may get in with what was revoked.
 fn differs_in_users(before: &ClusterMap, after: &ClusterMap) -> bool {
-    before.databases.iter().any(|(id, known)| {
-        after.databases.get(id).is_none_or(|next| next != known && next.users != known.users)
-    })
+    let differs = |one: &Database, other: &Database| {
+        one.users != other.users || one.limits.allowed != other.limits.allowed
+    };
+    before.administrators != after.administrators
+        || before.databases.iter().any(|(id, known)| {
+            after.databases.get(id).is_none_or(|next| next != known && differs(next, known))
+        })
 }
 
 fn differs_in_replicas(before: &ClusterMap, after: &ClusterMap) -> bool {

@@ -19,7 +19,8 @@ use meridian_topology::{ClusterId, DatabaseId, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    admin::record,
+    access::Caller,
+    admin::audited,
     member::Member,
     shard::copies::{Copy, NotCopied},
 };
@@ -46,12 +47,18 @@ impl Copies for Service {
         request: Request<Streaming<CopyRequest>>,
     ) -> Result<Response<Self::CopyStream>, Status> {
         let member = self.member.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))?;
-        let (metadata, extensions, mut requests) = request.into_parts();
+        let (caller, mut requests) = (Caller::of(&request), request.into_inner());
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the request names no database"))?;
         let names = vec![format!("database {}", first.database), format!("shard {}", first.shard)];
-        record(&self.audit, &Request::from_parts(metadata, extensions, ()), "copy database", names).await?;
-        let mut copy = begin(&member, first).await?;
+        let name = member
+            .known
+            .map()
+            .databases
+            .get(&DatabaseId(first.database))
+            .map(|database| database.name.clone());
+        let event = caller.event("copy database", &name.unwrap_or_default(), names);
+        let mut copy = audited(&self.audit, event, begin(&member, first)).await?;
         let begun = CopyResponse {
             libraries: copy.take_libraries().into_iter().map(Into::into).collect(),
             ..CopyResponse::default()
@@ -80,6 +87,7 @@ async fn begin(member: &Member, request: CopyRequest) -> Result<Copy, Status> {
 fn status(reason: NotCopied) -> Status {
     match reason {
         NotCopied::NotLeader => Status::unavailable(reason.to_string()),
+        NotCopied::Unreadable => Status::internal(reason.to_string()),
         NotCopied::Again | NotCopied::TooLate | NotCopied::Lost => Status::aborted(reason.to_string()),
     }
 }
@@ -104,13 +112,12 @@ async fn step(step: Step) -> Result<Option<(CopyResponse, Step)>, Status> {
             let piece = items.split_to(items.len().min(PIECE_BYTES));
             Ok(Some((CopyResponse { items: piece, ..CopyResponse::default() }, Step::Reads(copy, items))))
         }
-        Step::Reads(copy, _) => {
+        Step::Reads(mut copy, _) => {
             // Writing values in another form takes longer than other tasks of this thread may wait.
             let read = tokio::task::spawn_blocking(move || (copy.next(), copy)).await;
             let (next, copy) = read.map_err(|error| Status::internal(error.to_string()))?;
             copy.check().map_err(status)?;
-            let Some(next) = next else { return Ok(None) };
-            let (items, keys) = next.map_err(|error| Status::internal(error.to_string()))?;
+            let Some((items, keys)) = next.map_err(status)? else { return Ok(None) };
             let mut items = Bytes::from(items);
             let piece = items.split_to(items.len().min(PIECE_BYTES));
             let response = CopyResponse { items: piece, keys, ..CopyResponse::default() };

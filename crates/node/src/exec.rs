@@ -21,7 +21,8 @@ use meridian_proto::exec::{
     AwaitReplicasRequest, AwaitReplicasResponse, CommandCalls, DatabaseStatistics, EndScriptsRequest,
     EndScriptsResponse, ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus,
     FollowerStatistics, HotKeysRequest, HotKeysResponse, KeyspaceStatistics, ScriptStatistics,
-    ShardStatistics, StatisticsRequest, StatisticsResponse, TrackingAsked,
+    ShardStatistics, ShareRatesRequest, ShareRatesResponse, StatisticsRequest, StatisticsResponse,
+    TrackingAsked,
     exec_service_server::{ExecService, ExecServiceServer},
 };
 use meridian_router::{
@@ -34,7 +35,10 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::shard::{Shard, Shards};
+use crate::{
+    access::Caller,
+    shard::{Shard, Shards},
+};
 use arriving::Arriving;
 use tracking::Tracked;
 
@@ -42,6 +46,8 @@ use tracking::Tracked;
 const RESPONSE_BYTES: usize = 1 << 20;
 /// With so many bytes of large responses waiting, no request is taken.
 const LARGE_BYTES: usize = 64 << 20;
+/// A stream lets other tasks run after it has answered reads for so long.
+const POLL_TIME: Duration = Duration::from_millis(5);
 /// How often the leader looks whether enough replicas have an entry.
 const REPLICA_POLL: Duration = Duration::from_millis(1);
 
@@ -64,10 +70,14 @@ impl ExecService for Service {
     async fn exec(&self, request: Request<Streaming<ExecRequests>>) -> Result<Response<Execution>, Status> {
         let (sender, completions) = mpsc::unbounded_channel();
         let sink = Arc::new(StreamSink { sender, pending: Mutex::default() });
+        let probes_only = !Caller::of(&request).may_change();
         let requests = request.into_inner();
         Ok(Response::new(Execution {
             shards: Arc::clone(&self.shards),
             requests,
+            taken: Vec::new().into_iter(),
+            pauses: false,
+            probes_only,
             arriving: Arriving::default(),
             completions,
             sink,
@@ -124,6 +134,13 @@ impl ExecService for Service {
         let EndScriptsRequest { database, functions } = request.into_inner();
         let ended = self.shards.end_scripts(DatabaseId(database), functions);
         Ok(Response::new(EndScriptsResponse { ended }))
+    }
+
+    async fn share_rates(
+        &self,
+        request: Request<ShareRatesRequest>,
+    ) -> Result<Response<ShareRatesResponse>, Status> {
+        Ok(Response::new(self.shards.served().rates().share(request.get_ref())))
     }
 
     async fn hot_keys(&self, request: Request<HotKeysRequest>) -> Result<Response<HotKeysResponse>, Status> {
@@ -243,6 +260,12 @@ fn command_calls(calls: &BTreeMap<&'static str, CallCount>) -> Vec<CommandCalls>
 pub struct Execution {
     shards: Arc<Shards>,
     requests: Streaming<ExecRequests>,
+    /// The rest of the newest message.
+    taken: std::vec::IntoIter<ExecRequest>,
+    /// The next poll lets other tasks run.
+    pauses: bool,
+    /// The caller makes backups: it may ask who leads, and nothing else.
+    probes_only: bool,
     arriving: Arriving,
     completions: mpsc::UnboundedReceiver<ExecResponse>,
     sink: Arc<StreamSink>,
@@ -252,11 +275,28 @@ pub struct Execution {
     ended: bool,
 }
 
+impl Execution {
+    fn next_request(&mut self, cx: &mut Context<'_>) -> Option<ExecRequest> {
+        while self.taken.len() == 0 && !self.ended {
+            match Pin::new(&mut self.requests).poll_next(cx) {
+                Poll::Pending => break,
+                Poll::Ready(Some(Ok(message))) => self.taken = message.requests.into_iter(),
+                Poll::Ready(Some(Err(_)) | None) => self.ended = true,
+            }
+        }
+        self.taken.next()
+    }
+}
+
 impl Stream for Execution {
     type Item = Result<ExecResponses, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
+        if std::mem::take(&mut this.pauses) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let mut responses = Vec::new();
         let mut bytes = 0;
         while bytes < RESPONSE_BYTES {
@@ -264,26 +304,31 @@ impl Stream for Execution {
             bytes += this.tracked.taken(&response);
             bytes += this.large.sort(response, &mut responses);
         }
-        while !this.ended && bytes < RESPONSE_BYTES && this.large.bytes < LARGE_BYTES {
-            match Pin::new(&mut this.requests).poll_next(cx) {
-                Poll::Pending => break,
-                Poll::Ready(Some(Ok(message))) => {
-                    for request in message.requests {
-                        if request.rest > 0 {
-                            bytes += request.commands.len();
-                        }
-                        let Some(request) = this.arriving.join(request) else { continue };
-                        let answer = match request.tracking() {
-                            TrackingAsked::Unspecified => execute(&this.shards, &this.sink, request),
-                            asked => this.tracked.asked(&this.shards, &this.sink.sender, asked, &request),
-                        };
-                        if let Some(response) = answer {
-                            bytes += this.large.sort(response, &mut responses);
-                        }
-                    }
-                }
-                Poll::Ready(Some(Err(_)) | None) => this.ended = true,
+        let (mut begun, mut is_tired) = (None, false);
+        while bytes < RESPONSE_BYTES && this.large.bytes < LARGE_BYTES && !is_tired {
+            let Some(request) = this.next_request(cx) else { break };
+            if this.probes_only && (request.count > 0 || request.awaits || request.tracking != 0) {
+                return Poll::Ready(Some(Err(Status::unauthenticated(
+                    "the role backup executes no commands",
+                ))));
             }
+            if request.rest > 0 {
+                bytes += request.commands.len();
+            }
+            let Some(request) = this.arriving.join(request) else { continue };
+            let (begun, reads) = (*begun.get_or_insert_with(clock::Instant::now), request.session == 0);
+            let answer = match request.tracking() {
+                TrackingAsked::Unspecified => execute(&this.shards, &this.sink, request),
+                asked => this.tracked.asked(&this.shards, &this.sink.sender, asked, &request),
+            };
+            if let Some(response) = answer {
+                bytes += this.large.sort(response, &mut responses);
+            }
+            is_tired = reads && begun.elapsed() > POLL_TIME;
+        }
+        if is_tired {
+            // The transport polls again at once after a message, without letting other tasks run.
+            this.pauses = !responses.is_empty();
         }
         responses.extend(this.large.pieces(RESPONSE_BYTES.saturating_sub(bytes)));
         if !responses.is_empty() {
@@ -297,7 +342,7 @@ impl Stream for Execution {
         } else if this.ended {
             // Nobody is left to read what still completes.
             Poll::Ready(None)
-        } else if bytes >= RESPONSE_BYTES {
+        } else if bytes >= RESPONSE_BYTES || is_tired {
             // Pieces of large requests, and there may be more: others run first.
             cx.waker().wake_by_ref();
             Poll::Pending
@@ -399,7 +444,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         watermark: request.watermark,
         count: request.count,
         commands: request.commands,
-        lane: request.lane,
+        lane: if request.takes_deferrals { request.lane } else { 0 },
         slot_version: request.slot_version,
         ticket: Ticket { sink: Arc::clone(sink) as Arc<dyn Sink>, number: local },
     };

@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_proto::{admin::WatchMapRequest, convert::bytes_of_u128};
+use meridian_proto::{
+    admin::{WatchMapRequest, WatchMapResponse},
+    convert::bytes_of_u128,
+};
 use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
-use tonic::Status;
+use tonic::{Code, Status, Streaming};
 
 use crate::{
     known::Known,
@@ -21,11 +24,19 @@ const FIRST_MAP: Duration = Duration::from_secs(2);
 ///
 /// `seeds` are asked when no node of the map can be reached.
 pub(crate) async fn follow(known: &Known, peers: &Peers, this: Option<NodeId>, seeds: &[String]) {
-    let mut pause = PAUSE_FIRST;
+    let (mut pause, mut has_warned) = (PAUSE_FIRST, false);
     loop {
         for source in sources(&known.map(), this, seeds) {
             match watch(known, peers, this, &source).await {
                 Ok(()) => pause = PAUSE_FIRST,
+                Err(status) if status.code() == Code::Unauthenticated && !has_warned => {
+                    has_warned = true;
+                    tracing::warn!(
+                        source,
+                        reason = status.message(),
+                        "this process is refused: see cluster_secret and node_cert"
+                    );
+                }
                 Err(status) => {
                     tracing::debug!(source, status = status.message(), "cannot follow the map here")
                 }
@@ -50,8 +61,12 @@ fn sources(map: &ClusterMap, this: Option<NodeId>, seeds: &[String]) -> Vec<Stri
     sources
 }
 
-/// Follows one source until it ends; an error only if it gave no map at all.
-async fn watch(known: &Known, peers: &Peers, this: Option<NodeId>, source: &str) -> Result<(), Status> {
+/// Takes the map of a source. Returns the stream of its later ones.
+pub(crate) async fn begin(
+    known: &Known,
+    peers: &Peers,
+    source: &str,
+) -> Result<Streaming<WatchMapResponse>, Status> {
     let cluster = known.map().cluster;
     let cluster =
         if cluster == ClusterId::default() { bytes::Bytes::new() } else { bytes_of_u128(cluster.0) };
@@ -60,6 +75,12 @@ async fn watch(known: &Known, peers: &Peers, this: Option<NodeId>, source: &str)
     let first = tokio::time::timeout(FIRST_MAP, maps.message());
     let first = first.await.map_err(|_| Status::deadline_exceeded("no map arrived"))??;
     take(known, first)?;
+    Ok(maps)
+}
+
+/// Follows one source until it ends; an error only if it gave no map at all.
+async fn watch(known: &Known, peers: &Peers, this: Option<NodeId>, source: &str) -> Result<(), Status> {
+    let mut maps = begin(known, peers, source).await?;
     if this.is_none() {
         known.note_fresh();
     }
@@ -77,7 +98,7 @@ async fn watch(known: &Known, peers: &Peers, this: Option<NodeId>, source: &str)
     }
 }
 
-fn take(known: &Known, message: Option<meridian_proto::admin::WatchMapResponse>) -> Result<(), Status> {
+fn take(known: &Known, message: Option<WatchMapResponse>) -> Result<(), Status> {
     let map = message.and_then(|message| message.map).ok_or_else(|| Status::unavailable("no map yet"))?;
     let map = ClusterMap::try_from(map).map_err(|error| Status::internal(error.to_string()))?;
     let cluster = known.map().cluster;

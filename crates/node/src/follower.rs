@@ -1,9 +1,10 @@
 //! A process without replicas that follows the cluster map: what a proxy on its own needs.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
-use meridian_rt::{blocking, disk::Disk, net::Dialer};
+use meridian_proto::admin::ProxyState;
+use meridian_rt::{blocking, disk::Disk, net::Dialer, random};
 use meridian_topology::{ClusterMap, Epoch};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -12,6 +13,7 @@ use crate::{
     cache::{MapCache, SAVED_WITHIN, Worth},
     follow::follow,
     known::{Known, MAP_WITHIN},
+    newest::{self, Asker},
     node::StartError,
     peers::Peers,
 };
@@ -22,6 +24,8 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Follows the map until it is dropped.
 pub struct Follower {
     known: Arc<Known>,
+    peers: Arc<Peers>,
+    asker: watch::Sender<Asker>,
     _stop: DropGuard,
 }
 
@@ -45,20 +49,40 @@ impl Follower {
                 opened.load()
             });
             let known = Arc::new(Known::new(map.await.map_err(StartError::Disk)?));
-            let peers = Peers::new(Arc::clone(&known), dialer);
+            let peers = Arc::new(Peers::new(Arc::clone(&known), dialer));
+            let (asker, askers) = watch::channel(Asker::Other);
+            let nodes = Arc::clone(&peers);
             let stop = CancellationToken::new();
             let (following, saving) = (Arc::clone(&known), known.watch());
             let stopped = stop.clone();
             tokio::spawn(async move {
                 stopped
                     .run_until_cancelled(async {
-                        tokio::join!(follow(&following, &peers, None, &seeds), save(saving, cache));
+                        tokio::join!(
+                            follow(&following, &nodes, None, &seeds),
+                            ask_all(&following, &nodes, askers),
+                            save(saving, cache)
+                        );
                     })
                     .await
             });
-            Ok(Follower { known, _stop: stop.drop_guard() })
+            Ok(Follower { known, peers, asker, _stop: stop.drop_guard() })
         }
         .boxed()
+    }
+
+    /// Tells the nodes that this process serves clients at an address: a revocation waits for it from now on.
+    pub fn serves_at(&self, address: SocketAddr) {
+        let proxy =
+            ProxyState { process: random::next_u64(), address: address.to_string(), ..ProxyState::default() };
+        self.asker.send_replace(Asker::Proxy(proxy));
+    }
+
+    /// Tells them that it does no more.
+    pub async fn leave(&self) {
+        if let Asker::Proxy(proxy) = self.asker.send_replace(Asker::Other) {
+            newest::leave(&self.known, &self.peers, proxy).await;
+        }
     }
 
     /// The map and its changes.
@@ -72,6 +96,17 @@ impl Follower {
         // The sender lives as long as this does.
         let _ = map.wait_for(|map| map.epoch > Epoch(0)).await;
         self.known.fresh(MAP_WITHIN).await;
+    }
+}
+
+async fn ask_all(known: &Known, peers: &Peers, mut askers: watch::Receiver<Asker>) {
+    loop {
+        let asker = askers.borrow_and_update().clone();
+        tokio::select! {
+            biased;
+            changed = askers.changed() => if changed.is_err() { return },
+            () = newest::follow(known, peers, asker) => {}
+        }
     }
 }
 

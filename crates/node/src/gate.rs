@@ -17,6 +17,8 @@ use tonic::{
     service::Routes,
 };
 
+use crate::guard::Guard;
+
 /// Routes requests to services that come into being one after the other.
 #[derive(Clone)]
 pub(crate) struct Gate {
@@ -24,6 +26,13 @@ pub(crate) struct Gate {
     /// Path prefix of what `first` serves.
     prefix: &'static str,
     rest: Door,
+}
+
+/// The gate with its guard: the service of the listener.
+#[derive(Clone)]
+pub(crate) struct Guarded {
+    pub(crate) gate: Gate,
+    pub(crate) guard: Arc<Guard>,
 }
 
 /// Behind it is what is served once the process is a node. Clones share it.
@@ -51,7 +60,7 @@ impl Door {
     }
 }
 
-impl Service<http::Request<Body>> for Gate {
+impl Service<http::Request<Body>> for Guarded {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
@@ -60,9 +69,14 @@ impl Service<http::Request<Body>> for Gate {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        match self.routes(&request) {
-            Ok(mut routes) => Box::pin(async move { routes.call(request).await }),
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        match self.guard.admit(&mut request).and_then(|pass| Ok((pass, self.gate.routes(&request)?))) {
+            Ok((pass, mut routes)) => Box::pin(async move {
+                let response = routes.call(request).await?;
+                // The status of a refusal is in its headers, which must end the stream.
+                let has_ended = response.headers().contains_key("grpc-status");
+                Ok(if has_ended { response } else { response.map(|body| pass.follow(body)) })
+            }),
             Err(refused) => Box::pin(std::future::ready(Ok(refused.into_http()))),
         }
     }

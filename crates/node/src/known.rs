@@ -144,6 +144,7 @@ mod tests {
             generation,
             format: Format::FIRST,
             state: NodeState::Active,
+            secret: 0,
             listeners: BTreeMap::new(),
         }
     }

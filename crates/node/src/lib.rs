@@ -4,6 +4,7 @@
 //! process from an empty directory into a cluster and down again; a [`Member`] follows the map, opens and closes replicas
 //! as it says, announces where it is and reports what it leads. A [`Follower`] only follows the map.
 
+mod access;
 mod admin;
 mod cache;
 mod clock;
@@ -18,15 +19,18 @@ mod follower;
 mod format;
 mod founding;
 mod gate;
+mod guard;
 mod hosting;
 mod hot_keys;
 mod known;
 mod losses;
 mod member;
 mod moves;
+mod newest;
 mod node;
 mod notify;
 mod peers;
+mod proxies;
 mod pubsub;
 mod regroup;
 mod report;
@@ -35,6 +39,7 @@ pub mod shard;
 mod status;
 mod tasks;
 
+pub use access::Secrets;
 pub use clock::{NodeClock, Standing};
 pub use drills::{Breakable, StopOrder};
 pub use follower::Follower;

@@ -14,7 +14,7 @@ use std::{
 };
 
 use meridian_meta::{Control, control};
-use meridian_raft::{Host, HostOptions};
+use meridian_raft::{Applying, Host, HostOptions};
 use meridian_rt::{blocking, clock, disk::Disk};
 use meridian_storage::{Completions, DataDir, Log, LogOptions, Snapshots};
 use meridian_topology::{
@@ -33,8 +33,10 @@ use crate::{
     hosting::Hosting,
     known::{Addresses, Known, MAP_WITHIN},
     losses, moves,
+    newest::{self, Asker},
     node::{LogLimits, NodeOptions, StartError},
     peers::Peers,
+    proxies::Proxies,
     regroup::{Fences, Messenger},
     report::Reporter,
     shard::{Shards, WritePart},
@@ -72,6 +74,10 @@ pub struct Member {
     /// Says which other cluster the node that was reached at a given address belongs to.
     stranger: watch::Sender<Option<String>>,
     generation: u64,
+    /// See [`NodeInfo::secret`].
+    secret: u32,
+    /// The proxies without a node that it hears of.
+    pub(crate) proxies: Proxies,
     /// Where it serves clients, once it does.
     client_listeners: watch::Sender<Option<ClientListeners>>,
 }
@@ -104,6 +110,7 @@ impl Member {
             dialer: options.dialer.clone(),
             snapshot_log_bytes: options.limits.snapshot_log_bytes,
             skipped: options.skipped.clone(),
+            applying: open_marks(options),
             surplus_delay: options.surplus_delay,
             ..HostOptions::new(cluster, id, log.clone(), snapshots.clone(), addresses)
         });
@@ -150,6 +157,8 @@ impl Member {
             format,
             stranger: watch::Sender::new(None),
             generation,
+            secret: options.secrets.fingerprint(),
+            proxies: Proxies::default(),
             client_listeners: watch::Sender::new(None),
         });
         let found = member.raft.remains().map_err(StartError::Disk)?;
@@ -170,6 +179,9 @@ impl Member {
         self.tasks.spawn("hosting", Arc::clone(&self.hosting).run(found, saved));
         self.tasks.spawn("reporter", reporter.run());
         self.tasks.spawn("follower", follow_map(Arc::clone(self), options.join.clone()));
+        let (known, peers, this) = (Arc::clone(&self.known), Arc::clone(&self.peers), self.id);
+        self.tasks
+            .spawn("newest map", async move { newest::follow(&known, &peers, Asker::Node(this)).await });
         self.tasks.spawn("disk", disk_space::watch(Arc::clone(self)));
         self.tasks.spawn("losses", losses::watch(self.hosting.conditions.watch(), self.known.watch()));
         self.tasks.spawn("clock", wrong_clock::watch(Arc::clone(self)));
@@ -364,5 +376,27 @@ fn log_options(limits: LogLimits) -> LogOptions {
         segment_bytes: limits.segment_bytes,
         cache_bytes: limits.cache_bytes,
         runner: Some(Arc::new(runner)),
+    }
+}
+
+/// Opens the file in which replicas note the entry that they apply, and names those in which the last process has ended.
+fn open_marks(options: &NodeOptions) -> Applying {
+    match Applying::open(&*options.disk, &options.data.join("applying")) {
+        Ok((applying, interrupted)) => {
+            for (shard, index) in interrupted {
+                tracing::warn!(
+                    %shard,
+                    index,
+                    "the last process ended while it applied this entry; if that happens at every start, \
+                     set skip_entries to \"{shard}:{index}\" on all nodes",
+                );
+            }
+            applying
+        }
+        // A full disk must not keep the node from serving reads.
+        Err(error) => {
+            tracing::warn!(%error, "after a crash this node cannot name the entry that it was applying");
+            Applying::default()
+        }
     }
 }

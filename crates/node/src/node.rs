@@ -42,13 +42,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, service::Routes};
 
 use crate::{
-    VERSION,
+    Secrets, VERSION,
     admin::Admin,
     cache::MapCache,
     copies,
     drills::{Breakable, Faults},
     durable, exec, founding,
-    gate::{Door, Gate},
+    gate::{Door, Gate, Guarded},
+    guard::Guard,
     known::Known,
     member::Member,
     moves,
@@ -93,6 +94,8 @@ pub struct NodeOptions {
     pub timing: Timing,
     /// How it reaches others.
     pub dialer: Dialer,
+    /// The cluster secrets that it accepts; `dialer` sends the first of them.
+    pub secrets: Secrets,
     /// What its log may take.
     pub limits: LogLimits,
     /// Entries that are not applied, by shard and index; the same on every node.
@@ -151,6 +154,7 @@ impl NodeOptions {
             state: NodeState::Active,
             // They are announced when clients can connect.
             listeners: BTreeMap::new(),
+            secret: self.secrets.fingerprint(),
         }
     }
 }
@@ -190,6 +194,8 @@ pub enum InitError {
 pub(crate) struct Process {
     pub(crate) options: NodeOptions,
     pub(crate) started: Instant,
+    /// Other machines can connect to its listener.
+    pub(crate) is_reachable: bool,
     pub(crate) member: watch::Sender<Option<Arc<Member>>>,
     /// Given up when the process stops, so that another may have it.
     directory: Arc<Mutex<Option<DataDir>>>,
@@ -224,6 +230,9 @@ impl Node {
             let process = Arc::new(Process {
                 options,
                 started: Instant::now(),
+                is_reachable: !listener
+                    .local_addr()
+                    .is_ok_and(|local| local.ip().to_canonical().is_loopback()),
                 member: watch::Sender::new(None),
                 directory: Arc::new(Mutex::new(Some(opened.map_err(StartError::Storage)?))),
                 door: Door::default(),
@@ -233,6 +242,7 @@ impl Node {
             });
             let admin = Routes::new(AdminServiceServer::new(Admin(Arc::clone(&process))));
             let gate = Gate::new(admin, ADMIN_PREFIX, process.door.clone());
+            let gate = Guarded { gate, guard: Guard::new(Arc::clone(&process)) };
             debug_assert!(ADMIN_PREFIX.contains(SERVICE_NAME));
             let stop = CancellationToken::new();
             if let Some((cluster, node)) = process.identity() {
@@ -243,6 +253,10 @@ impl Node {
                 let joining = Arc::clone(&process);
                 let stop = stop.clone();
                 tokio::spawn(async move { stop.run_until_cancelled(joining.join()).await });
+            }
+            if process.is_reachable {
+                let (process, stop) = (Arc::clone(&process), stop.clone());
+                tokio::spawn(async move { stop.run_until_cancelled(process.warn_while_unprotected()).await });
             }
             let dialer = process.options.dialer.clone();
             let server = tokio::spawn(serve(gate, listener, dialer, stop.clone()));
@@ -312,7 +326,7 @@ impl Node {
     }
 }
 
-async fn serve(gate: Gate, listener: TcpListener, dialer: Dialer, stop: CancellationToken) {
+async fn serve(gate: Guarded, listener: TcpListener, dialer: Dialer, stop: CancellationToken) {
     let incoming = dialer.incoming(listener);
     let served = net::server().serve_with_incoming_shutdown(gate, incoming, stop.cancelled()).await;
     if let Err(error) = served {

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_proto::{admin::admin_service_client::AdminServiceClient, slots::slots_client::SlotsClient};
 use meridian_router::limits::MESSAGE_BYTES as LARGE_MESSAGE_BYTES;
-use meridian_rt::net::Dialer;
+use meridian_rt::net::{Channel, Dialer};
 use meridian_topology::NodeId;
 use parking_lot::Mutex;
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 use crate::known::Known;
 
@@ -27,6 +27,10 @@ pub(crate) type Client = AdminServiceClient<Channel>;
 impl Peers {
     pub(crate) fn new(known: Arc<Known>, dialer: Dialer) -> Peers {
         Peers { known, dialer, channels: Mutex::default() }
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
     }
 
     /// The admin service of a node.

@@ -228,7 +228,12 @@ impl Leaders for Messenger {
         }
         let address = self.peers.address(node).unwrap_or_default();
         let client = self.peers.node(node);
-        let request = AwaitEpochRequest { cluster: bytes_of_u128(self.cluster.0), epoch: 0, timeout_ms: 0 };
+        let request = AwaitEpochRequest {
+            cluster: bytes_of_u128(self.cluster.0),
+            epoch: 0,
+            timeout_ms: 0,
+            ..AwaitEpochRequest::default()
+        };
         Box::pin(async move {
             let wrong = |status: Status| format!("{address}: {}", status.message());
             let answer = within(REACH, client.map_err(wrong)?.await_epoch(request)).await.map_err(wrong)?;

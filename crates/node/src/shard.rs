@@ -6,10 +6,12 @@
 //! queued before it, so that the order in which a proxy sends is the order in which commands are executed. Reads that take
 //! long have a thread of their own.
 
+mod aside;
 mod clock;
 pub(crate) mod copies;
 pub(crate) mod databases;
 mod evictions;
+mod fairness;
 mod freeing;
 pub(crate) mod load;
 mod memory;
@@ -33,7 +35,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{EngineCommand, Flags, Route, wire};
-use meridian_engine::{Moment, ReadError, Stats};
+use meridian_engine::{ReadError, Stats};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
 use meridian_router::{
@@ -232,8 +234,12 @@ impl Replica for Shard {
             Read::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Elsewhere))
             | Read::Busy
             | Read::Learns => ReadAnswer::Queue,
-            Read::Long if self.needs_tick.swap(false, Ordering::Relaxed) => ReadAnswer::Queue,
-            Read::Long => ReadAnswer::Aside,
+            Read::Long | Read::Answered(Err(ReadError::Long))
+                if self.needs_tick.swap(false, Ordering::Relaxed) =>
+            {
+                ReadAnswer::Queue
+            }
+            Read::Long | Read::Answered(Err(ReadError::Long)) => ReadAnswer::Aside,
         };
         if answer != ReadAnswer::Done {
             replies.truncate(start);
@@ -247,38 +253,7 @@ impl Replica for Shard {
         }
         // Taken before anything that comes later is queued: so that does not see an older state than this does.
         let Some(turn) = self.state.read_aside() else { return self.enqueue(batch) };
-        let (group, hub, needs_tick) =
-            (self.group.clone(), Arc::clone(&self.hub), Arc::clone(&self.needs_tick));
-        let state = Arc::clone(&self.state);
-        // What is queued behind it may be executed before it is done: it must not have to begin again for a key that falls
-        // due. So it sees none that is, and is answered when the log has come to that time.
-        let now_ms = self.state.clock().fix_ms();
-        let proposer = turn.may_be_due(now_ms).then(|| Arc::clone(&self.proposer));
-        tokio::task::spawn_blocking(move || {
-            let mut replies = Vec::new();
-            let planned = (batch.database, batch.slot_version);
-            let read = || turn.read(planned, Moment::Ahead(now_ms), &batch.commands, &mut replies);
-            let read = state.scripts().unless_given_up(read);
-            drop(turn);
-            let outcome = match read {
-                // Whoever has ended it does not want another leader to begin it anew.
-                Some(Ok(looked)) if group.can_read() || looked.killed && batch.count == 1 => {
-                    notify::publish(&hub, &looked.effects);
-                    let done = Outcome::Done(replies.into());
-                    match proposer.filter(|_| !looked.killed) {
-                        Some(proposer) => return proposer.answer_after_next(batch.ticket, done),
-                        None => done,
-                    }
-                }
-                Some(Err(ReadError::Malformed | ReadError::NotARead)) => Outcome::Malformed,
-                Some(Ok(_)) | None => Outcome::NotLeader(None),
-                Some(Err(ReadError::NeedsTick | ReadError::Elsewhere)) => {
-                    needs_tick.store(true, Ordering::Relaxed);
-                    Outcome::NotLeader(None)
-                }
-            };
-            batch.ticket.sink.complete(batch.ticket.number, outcome);
-        });
+        tokio::spawn(aside::LongRead::new(self, batch, turn).run());
         Ok(())
     }
 

@@ -44,6 +44,7 @@ pub(crate) fn of(process: &Process) -> StatusResponse {
         version: VERSION.to_owned(),
         format: Format::NEWEST.0,
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
+        unprotected: process.is_unprotected(),
         founding: process.founding.lock().map(bytes_of_u128).unwrap_or_default(),
         certificate_expires_s: process.options.dialer.tls().map(|tls| tls.credentials().expires()),
         ..StatusResponse::default()

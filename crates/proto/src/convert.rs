@@ -3,6 +3,7 @@
 //! Into a message always succeeds. Out of a message fails with [`Error`] where a field holds what it must not: nothing
 //! that came over a socket or from a disk is trusted.
 
+mod access;
 mod cluster_map;
 mod database;
 mod manage;

@@ -133,25 +133,43 @@ pub(crate) async fn write(shared: &Shared, record: Record) -> Result<(), ReplyEr
 
 /// Somebody has tried to become a user, and is not let in. What is no name of a user may be a password.
 pub(crate) fn failed_login(client: &Client, shared: &Shared, user: &[u8], called: &[u8]) -> Event {
-    let user = if shared.databases.have_user(user) { text(user) } else { String::new() };
-    Event { user, command: text(&called.to_ascii_uppercase()), ..of(client) }
+    let home = shared.databases.of_user(user);
+    let (user, database) = home.map(|home| (text(user), home.name.clone())).unwrap_or_default();
+    Event { user, database, command: text(&called.to_ascii_uppercase()), ..of(shared, client) }.denied()
+}
+
+/// Writes down how a command has ended: always for administration, and for commands with data if they have failed.
+#[inline]
+pub(crate) fn outcome(shared: &Shared, client: &Client, command: Command, reply: &[u8]) {
+    let Some(scope) = shared.audit.scope() else { return };
+    let error = reply.strip_prefix(b"-");
+    if command.spec().is_administration() || error.is_some() && covers(scope, command) {
+        // The rest of an error may quote a value.
+        let code = error.and_then(|line| line.split(u8::is_ascii_whitespace).next()).map(text);
+        shared.audit.conclude(
+            Event { command: command.spec().name.replace('|', " "), ..of(shared, client) }.ended(code),
+        );
+    }
 }
 
 fn event(session: &Session, shared: &Shared, command: Command, words: &[&[u8]], allowed: bool) -> Event {
     let spec = command.spec();
     let args = words.get(if spec.parent().is_some() { 2 } else { 1 }..).unwrap_or_default();
-    Event {
-        user: text(&session.account().name),
-        command: spec.name.replace('|', " "),
-        names: names(shared, command, args),
-        allowed,
-        ..of(session.client())
-    }
+    let (command, names) = (spec.name.replace('|', " "), names(shared, command, args));
+    let event = Event { command, names, ..of(shared, session.client()) };
+    if allowed { event } else { event.denied() }
 }
 
-fn of(client: &Client) -> Event {
-    let via = if client.has_socket() { "redis" } else { "http" };
-    Event { from: client.address.to_string(), via, ..Event::default() }
+/// A record of a client, without a command yet.
+pub(crate) fn of(shared: &Shared, client: &Client) -> Event {
+    Event {
+        user: text(&client.account().name),
+        from: client.address.to_string(),
+        via: if client.has_socket() { "redis" } else { "http" },
+        database: shared.name.clone(),
+        allowed: true,
+        ..Event::default()
+    }
 }
 
 /// The users and settings that a command is about.

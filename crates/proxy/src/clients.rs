@@ -54,6 +54,8 @@ bitflags! {
         const CHANGES_USERS = 1 << 12;
         /// Its connection is encrypted.
         const TLS = 1 << 13;
+        /// It has passed a check of credentials.
+        const PROVEN = 1 << 14;
     }
 }
 

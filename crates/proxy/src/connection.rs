@@ -7,6 +7,7 @@
 //! than one step (WAIT, INFO, FLUSHDB over shards) waits for all before it and holds up all behind it.
 
 mod all_shards;
+mod assembly;
 mod backlog;
 mod batch;
 mod blocking;
@@ -24,8 +25,12 @@ mod requests;
 mod scan;
 mod script_report;
 mod socket;
+mod unconfirmed;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -40,14 +45,15 @@ use crate::{
     audit::{self, Record},
     clients::{Buffers, ClientFlags, Registration},
     gate::{self, Call, Refusal},
+    limiter::Role,
     local::{self, Outcome},
     observe::{Observed, Place, Reason, Subject},
     output_limit::OutputGuard,
     session::{Move, Session},
     transaction::{Prepared, unwatch},
 };
+pub(crate) use assembly::split_reply;
 use backlog::{Backlog, Verdict};
-pub(crate) use batch::split_reply;
 use blocking::Blocking;
 use building::{Building, Terms};
 pub use caller::{Caller, Calls, Login, Unanswered};
@@ -86,6 +92,27 @@ struct Connection {
     was_held: bool,
     /// The command at hand is in the audit log, or refused because it cannot be.
     recorded: Option<Result<(), ReplyError>>,
+    /// Until when commands wait for the users to be confirmed, if they are not.
+    unconfirmed: Option<Instant>,
+}
+
+/// Tells when a connection has kept its thread for long enough.
+#[derive(Default)]
+struct TimeSlice {
+    commands: u32,
+    since: Option<Instant>,
+}
+
+impl TimeSlice {
+    const LENGTH: Duration = Duration::from_millis(5);
+    /// The clock is read once in so many commands.
+    const STRIDE: u32 = 8;
+
+    fn is_over(&mut self) -> bool {
+        self.commands += 1;
+        self.commands.is_multiple_of(Self::STRIDE)
+            && self.since.get_or_insert_with(Instant::now).elapsed() > Self::LENGTH
+    }
 }
 
 /// What came of one command.
@@ -114,6 +141,8 @@ enum Step {
     Move(Move),
     /// The command at hand has to be in the audit log first; it will be looked at again.
     Record(Record),
+    /// The command at hand has to wait until the users are confirmed, at the latest until then.
+    Confirm(Instant),
     /// There is no complete command.
     Starved,
     /// Send what is written, then close.
@@ -139,6 +168,7 @@ impl Connection {
             passes: false,
             was_held: false,
             recorded: None,
+            unconfirmed: None,
         }
     }
 
@@ -151,15 +181,25 @@ impl Connection {
 
     /// Waits until nothing is under way.
     async fn settle(&mut self) {
-        while self.output.unfinished() > 0 && !self.output.is_broken() {
-            self.output.changed().await;
+        self.wait_for_batches(0).await;
+    }
+
+    /// Waits until at most so many batches are under way, and sends replies meanwhile: the rest may wait for room.
+    async fn wait_for_batches(&mut self, most: usize) {
+        while self.output.unfinished() > most && !self.output.is_broken() && !self.exceeds_limit() {
+            let output = &self.output;
+            tokio::select! {
+                biased;
+                _ = output.flush(), if output.waiting_bytes() > 0 => {}
+                () = output.changed() => {}
+            }
         }
     }
 
     /// Goes on in another database. Nothing may be under way.
-    fn enter(&mut self, Move { to, account }: Move) {
+    fn enter(&mut self, Move { to, login }: Move) {
         unwatch(self.session.take_watched(), &self.shared);
-        self.session.enter(&to.clients, &account);
+        self.session.enter(&to.clients, login);
         if to.read_level() != ReadLevel::Linearizable {
             self.session.reads_mut().begin();
         }
@@ -175,6 +215,7 @@ impl Connection {
         totals.reads.fetch_add(1, Ordering::Relaxed);
         totals.input_bytes.fetch_add(length as u64, Ordering::Relaxed);
         self.session.client().touch(Instant::now());
+        self.session.note_use();
         self.settings = self.shared.config.load();
     }
 
@@ -200,7 +241,14 @@ impl Connection {
             self.version = self.shared.router.version();
             self.building = Building::new(self.shared.router.table());
         }
+        self.unconfirmed = (!unconfirmed::is_confirmed(&self.shared)).then(|| self.shared.router.deadline());
+        let mut slice = TimeSlice::default();
         let open = loop {
+            if slice.is_over() {
+                self.send().await;
+                tokio::task::yield_now().await;
+                slice = TimeSlice::default();
+            }
             match self.step(reader) {
                 Step::Taken if !self.is_batch_full() => {}
                 Step::Taken => {
@@ -218,14 +266,11 @@ impl Connection {
                     }
                 }
                 Step::Held(held) => {
-                    reader.back();
-                    self.was_held = true;
-                    self.send().await;
-                    match self.wait_for_pause(reader, held).await {
-                        Some(passes) => self.passes = passes,
-                        None => break false,
+                    if !self.hold_back(reader, held).await {
+                        break false;
                     }
                 }
+                Step::Confirm(deadline) => self.confirm(reader, deadline).await,
                 Step::Move(next) => {
                     self.send().await;
                     self.settle().await;
@@ -256,6 +301,26 @@ impl Connection {
         open
     }
 
+    /// Puts the command at hand back until a pause is over; whether the connection stays open.
+    async fn hold_back(&mut self, reader: &mut impl Requests, held: Paused) -> bool {
+        reader.back();
+        self.was_held = true;
+        self.send().await;
+        self.wait_for_pause(reader, held).await.map(|passes| self.passes = passes).is_some()
+    }
+
+    /// Has the command at hand checked again once the users are confirmed, or refused.
+    async fn confirm(&mut self, reader: &mut impl Requests, deadline: Instant) {
+        self.send().await;
+        match unconfirmed::wait(&self.shared, deadline).await {
+            Ok(()) => {
+                reader.back();
+                (self.was_held, self.unconfirmed) = (true, None);
+            }
+            Err(error) => self.recorded = Some(Err(error)),
+        }
+    }
+
     fn is_batch_full(&self) -> bool {
         let light = (BATCH_REPLY_BYTES / self.output.reply_bytes().max(1)).clamp(1, BATCH_COMMANDS);
         self.building.bytes() >= BATCH_BYTES || self.building.commands() >= light
@@ -264,14 +329,7 @@ impl Connection {
     /// Waits until the batches before the newest are answered and the client takes its replies: a long pipeline of small
     /// commands may ask for much.
     async fn keep_up(&mut self) {
-        while self.output.unfinished() > 1 && !self.output.is_broken() && !self.exceeds_limit() {
-            let output = &self.output;
-            tokio::select! {
-                biased;
-                _ = output.flush(), if output.waiting_bytes() > 0 => {}
-                () = output.changed() => {}
-            }
-        }
+        self.wait_for_batches(1).await;
         self.wait_for_reader().await;
     }
 
@@ -281,21 +339,8 @@ impl Connection {
             if self.output.is_broken() || self.exceeds_limit() {
                 return;
             }
-            let (output, limit) = (&self.output, self.settings.output_limits.normal.hard);
-            let then = match self.backlog.judge(output.waiting_bytes(), output.taken(), limit, Instant::now())
-            {
-                Verdict::Execute => return,
-                Verdict::WaitUntil(then) => then,
-                Verdict::Close => {
-                    self.shared.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
-                    tracing::info!(
-                        client = self.session.id(),
-                        waiting = output.waiting_bytes(),
-                        "closed: sends commands and does not read the replies"
-                    );
-                    return output.give_up();
-                }
-            };
+            let output = &self.output;
+            let Verdict::WaitUntil(then) = self.backlog.look(output, &self.shared) else { return };
             tokio::select! {
                 biased;
                 _ = output.flush() => {}
@@ -336,6 +381,7 @@ impl Connection {
         script_report::hear(&mut reply, 0, &self.shared, self.session.client());
         self.shared.observed.monitors.show_scripts();
         let failed = self.shared.stats.reply(&reply);
+        audit::outcome(&self.shared, self.session.client(), command, &reply);
         let took = started.elapsed();
         self.shared.stats.executed(command, 1, took, u64::from(failed));
         self.note_slow(command, took, words.iter().map(Vec::as_slice));
@@ -356,7 +402,7 @@ impl Connection {
     fn note_slow<'a>(
         &self,
         command: Command,
-        took: std::time::Duration,
+        took: Duration,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) {
         let settings = self.shared.config.load();
@@ -414,6 +460,7 @@ impl Connection {
     /// What the session says about the next command.
     fn terms(&self) -> Terms {
         Terms {
+            client: self.session.id(),
             database: self.shared.database,
             numbered: self.session.numbered(),
             protocol: self.session.protocol(),
@@ -435,7 +482,8 @@ impl Connection {
         let is_new = recorded.is_none();
         let counts = is_new && !std::mem::take(&mut self.was_held);
         let is_paused = is_new && self.shared.observed.pause.is_on() && !std::mem::take(&mut self.passes);
-        if is_paused {
+        let unconfirmed = self.unconfirmed.filter(|_| is_new);
+        if is_paused || unconfirmed.is_some() {
             reader.mark();
         }
         let Connection { session, shared, building, output, .. } = self;
@@ -456,10 +504,10 @@ impl Connection {
             session.set_key(key);
         }
         let admitted = match recorded {
-            Some(Err(error)) => Err(Refusal { error, command: gate::meant(&words), denial: None }),
+            Some(Err(error)) => Err(Refusal::of(error, gate::meant(&words))),
             _ => admit(session, shared, counts, &words).and_then(|call| {
                 let taken = redirect::check(session, shared, building.table(), &call, &words);
-                let refuse = |error| Refusal { error, command: Some(call.command), denial: None };
+                let refuse = |error| Refusal::of(error, Some(call.command));
                 terms.slot = taken.map_err(refuse)?;
                 Ok(call)
             }),
@@ -469,7 +517,10 @@ impl Connection {
             Err(refusal) => refusal.command,
         };
         command.iter().for_each(|command| session.client().set_command(*command));
-        if is_new && let Some(first) = first(session, shared, is_paused, &admitted, &words) {
+        if is_new
+            && let Some(first) =
+                first(session, shared, (is_paused, unconfirmed, terms.reads), &admitted, &words)
+        {
             return first;
         }
         let step = match admitted {
@@ -518,35 +569,40 @@ fn add_own_messages(session: &Session, building: &mut Building, terms: Terms) {
 
 /// Lets a command through the gates, if all nodes know it. Once only it counts for the limits of the database.
 fn admit<'a>(
-    session: &Session,
+    session: &mut Session,
     shared: &Shared,
     counts: bool,
     words: &'a [&'a [u8]],
 ) -> Result<Call<'a>, Refusal> {
     let call = gate::admit(session, words)?;
-    let refuse = |error| Refusal { error, command: Some(call.command), denial: None };
+    let refuse = |error| Refusal::of(error, Some(call.command));
     let spec = call.command.spec();
     // Most are as old as the first format.
     if spec.format > 1 && shared.router.map().format < Format(spec.format.into()) {
         return Err(refuse(ReplyError::command_too_early(spec)));
     }
     if counts && shared.limiter.is_on() && session.authenticated() {
-        shared.limiter.admit(words).map_err(refuse)?;
+        let role = Role::of(call.command, session.transaction().map(|transaction| &*transaction));
+        shared.limiter.admit(words, role).map_err(|error| Refusal { is_for_limit: true, ..refuse(error) })?;
     }
     Ok(call)
 }
 
-/// What has to come before the command at hand is executed or refused: the end of a pause, or its record in the audit log.
+/// What has to come before the command at hand is executed or refused: the confirmation of the users, the end of a pause, or
+/// its record in the audit log.
 fn first(
     session: &mut Session,
     shared: &Shared,
-    is_paused: bool,
+    (is_paused, unconfirmed, reads): (bool, Option<Instant>, ReadLevel),
     admitted: &Result<Call<'_>, Refusal>,
     words: &[&[u8]],
 ) -> Option<Step> {
     match admitted {
         // It waits for EXEC.
         Ok(call) if session.transaction().is_some() && exec::queues(call.command) => None,
+        Ok(call) if unconfirmed.is_some() && unconfirmed::must_wait(session, call.command, reads) => {
+            unconfirmed.map(Step::Confirm)
+        }
         Ok(call) => {
             let pause = &shared.observed.pause;
             let held = is_paused.then(|| Paused::of(session, pause, call)).flatten();

@@ -18,7 +18,7 @@ use crate::{
     clients::Registry,
     stats::{Load, Stats},
     tracking::Tracking,
-    users::Account,
+    users::DEFAULT_USER,
 };
 
 /// See the module.
@@ -59,25 +59,6 @@ impl Databases {
         Some(Arc::clone(shared))
     }
 
-    /// The user of that name and password, if it belongs to another database than `but`.
-    pub(crate) fn admit(
-        &self,
-        user: &[u8],
-        password: &[u8],
-        but: DatabaseId,
-    ) -> Option<(Arc<Shared>, Arc<Account>)> {
-        let other = self.of_user(user).filter(|other| other.database != but)?;
-        let account =
-            other.users.load().get(user).filter(|account| account.rules.admits(password)).cloned()?;
-        Some((other, account))
-    }
-
-    /// Whether any database has a user of that name.
-    pub(crate) fn have_user(&self, name: &[u8]) -> bool {
-        self.users.read().contains_key(name)
-            || self.first().is_some_and(|first| first.users.load().get(name).is_some())
-    }
-
     /// All that are served, the first among them.
     pub(crate) fn all(&self) -> Vec<Arc<Shared>> {
         self.first().into_iter().chain(self.others.read().values().cloned()).collect()
@@ -97,7 +78,7 @@ impl Databases {
     pub(crate) fn take(&self, map: &ClusterMap) {
         let others = || map.databases.iter().filter(|(id, _)| **id != DatabaseId::DEFAULT);
         let users = others().flat_map(|(id, database)| database.users.keys().map(|name| (name.clone(), *id)));
-        *self.users.write() = users.collect();
+        *self.users.write() = users.filter(|(name, _)| name != DEFAULT_USER).collect();
         let is_there = |id: &DatabaseId| map.databases.get(id).is_some_and(|database| !database.dropped);
         let gone: Vec<_> = self.others.write().extract_if(.., |id, _| !is_there(id)).collect();
         for (id, shared) in gone {

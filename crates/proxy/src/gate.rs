@@ -26,6 +26,15 @@ pub(crate) struct Refusal {
     pub(crate) command: Option<Command>,
     /// What its user may not do.
     pub(crate) denial: Option<Denial>,
+    /// A limit of its database is used up.
+    pub(crate) is_for_limit: bool,
+}
+
+impl Refusal {
+    /// One that has nothing to do with rights or limits.
+    pub(crate) fn of(error: ReplyError, command: Option<Command>) -> Refusal {
+        Refusal { error, command, denial: None, is_for_limit: false }
+    }
 }
 
 /// Why a check refuses a call.
@@ -46,21 +55,18 @@ type Check = fn(&Session, &Call<'_>) -> Result<(), Objection>;
 const CHECKS: &[(&str, Check)] = &[
     ("authenticated", authenticated),
     ("permitted", permitted),
+    ("bounded", bounded),
     ("subscribed", subscribed),
     ("monitoring", monitoring),
 ];
 
 /// Lets a call through, or says why not. `words` is the whole call, name first.
 pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<Call<'a>, Refusal> {
-    let (command, name) =
-        resolve(words).map_err(|error| Refusal { error, command: meant(words), denial: None })?;
+    let (command, name) = resolve(words).map_err(|error| Refusal::of(error, meant(words)))?;
     let call = Call { command, args: Args::new(words.get(name..).unwrap_or_default()), words };
     for (_, check) in CHECKS {
-        check(session, &call).map_err(|Objection { error, denial }| Refusal {
-            error,
-            command: Some(command),
-            denial,
-        })?;
+        check(session, &call)
+            .map_err(|Objection { error, denial }| Refusal { denial, ..Refusal::of(error, Some(command)) })?;
     }
     Ok(call)
 }
@@ -99,6 +105,33 @@ fn permitted(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
         }
         _ => Ok(()),
     }
+}
+
+/// Commands that keep their arguments, or match each of them against a whole table, have few and short ones.
+fn bounded(_: &Session, call: &Call<'_>) -> Result<(), Objection> {
+    use ProxyCommand as C;
+    let limit = match call.command {
+        Command::Proxy(
+            C::ConfigGet | C::CommandList | C::CommandInfo | C::CommandDocs | C::Info | C::LatencyHistogram,
+        ) => 16 << 10,
+        Command::Proxy(
+            C::Hello
+            | C::ClientSetname
+            | C::ClientSetinfo
+            | C::ClientTracking
+            | C::ClientList
+            | C::ClientKill
+            | C::AclSetuser,
+        ) => 256 << 10,
+        _ => return Ok(()),
+    };
+    // Every word counts for its place, too.
+    if call.args.iter().map(|word| word.len() + 8).sum::<usize>() > limit {
+        let name = call.command.spec().name.to_ascii_lowercase();
+        let text = format!("ERR max argument size of '{name}' exceeded. Limit: {limit} bytes");
+        return Err(ReplyError::from_text(text).into());
+    }
+    Ok(())
 }
 
 /// A connection that subscribes and speaks RESP2 may do little else.
@@ -158,7 +191,7 @@ mod tests {
     #[test]
     fn the_checks_stand_in_this_order() {
         let names: Vec<&str> = CHECKS.iter().map(|(name, _)| *name).collect();
-        assert_eq!(names, ["authenticated", "permitted", "subscribed", "monitoring"]);
+        assert_eq!(names, ["authenticated", "permitted", "bounded", "subscribed", "monitoring"]);
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod logins;
 mod metrics;
 mod observe;
 mod output_limit;
+mod pool;
 mod positions;
 mod pubsub;
 mod readiness;
@@ -45,8 +46,10 @@ pub use cluster_view::{
 pub use config::{OutputLimit, OutputLimits, Settings, StoredSettings, settings_page};
 pub use connection::{Caller, Calls, Login, Unanswered};
 pub use entrance::{Entrance, ListenerKind, ToldTopology};
+pub use limiter::Allowance;
 pub use meridian_router::ManageError;
 pub use metrics::{CommandMetrics, DatabaseMetrics, LATENCY_LIMITS, ProcessMetrics};
+pub use pool::Lease;
 pub use positions::TOKEN_BYTES;
 pub use reads::NearReads;
 pub use saving::Snapshot;

@@ -1,22 +1,105 @@
 //! What the users of a database may use up together: commands per second and per day, bytes of a command, connections.
 //!
-//! The limits are those of the cluster, and every process has a part of them: what the others do not use. How much that is,
-//! it learns about once a second. So with one process the limits are exact; with several, users that go from one to another
-//! may use a little more for a moment.
+//! The limits are those of the cluster. Every process has a share of the rate ([`meridian_router::Rates`]); of the other limits
+//! it has what the others do not use, which it learns about once a second.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     time::Duration,
 };
 
-use meridian_command::ReplyError;
-use meridian_router::DatabaseLoad;
-use meridian_rt::clock::Instant;
+use meridian_command::{Command, ProxyCommand, ReplyError};
+use meridian_router::{DatabaseLoad, Limited, Share};
+use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::Limits;
+use parking_lot::Mutex;
 
-/// Of its limit a process may use this part at least, whatever others use: or nobody could begin in it.
-const LEAST_PART: u64 = 8;
-const SECOND_NS: u64 = 1_000_000_000;
+use crate::transaction::Transaction;
+
+/// How a command counts for the limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It can be refused by itself.
+    Alone,
+    /// It changes how the next commands are executed. If it were refused, those of a pipeline would run in the wrong way.
+    Setup,
+    /// It goes on with a transaction that was let in. That may take a second burst, which later commands wait for.
+    Queued,
+    /// It ends such a transaction, and counts for MULTI too.
+    Exec,
+}
+
+impl Role {
+    pub(crate) fn of(command: Command, transaction: Option<&Transaction>) -> Role {
+        use ProxyCommand as C;
+        let goes_on =
+            transaction.is_some_and(|transaction| transaction.len() > 0 && !transaction.has_failed());
+        match command {
+            Command::Proxy(C::Exec) if goes_on => Role::Exec,
+            Command::Proxy(C::Multi | C::Exec | C::Discard | C::Reset | C::Quit) => Role::Setup,
+            _ if goes_on => Role::Queued,
+            Command::Proxy(
+                C::Select
+                | C::Auth
+                | C::Hello
+                | C::Unwatch
+                | C::Readonly
+                | C::Readwrite
+                | C::Asking
+                | C::ClientIdempotency
+                | C::ClientConsistency
+                | C::ClientReply
+                | C::ClientTracking
+                | C::ClientCaching
+                | C::ClientNoTouch,
+            ) if transaction.is_none() => Role::Setup,
+            _ => Role::Alone,
+        }
+    }
+}
+
+/// The limit of commands that is nearest to being used up, as this process sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Allowance {
+    /// Commands per second, or per day.
+    pub limit: u64,
+    /// Commands that would be let through now.
+    pub remaining: u64,
+    /// Seconds until the whole limit is available again.
+    pub reset_seconds: u64,
+}
+
+/// A token bucket.
+#[derive(Debug, Default)]
+struct Bucket {
+    /// Commands per second, and at once, of the whole database; no rate is no limit.
+    limit: u64,
+    limit_burst: u64,
+    /// The same for this process.
+    rate: f64,
+    burst: f64,
+    /// Commands that were let through and are not paid off, as of `at`.
+    debt: f64,
+    at: Duration,
+    /// Commands that were let through or refused since the last report.
+    asked: u64,
+}
+
+impl Bucket {
+    fn pay_off(&mut self, now: Duration) {
+        self.debt = (self.debt - now.saturating_sub(self.at).as_secs_f64() * self.rate).max(0.0);
+        self.at = self.at.max(now);
+    }
+
+    fn share(&mut self, share: Share) {
+        let burst = (self.limit_burst as f64 * share.burst).max(1.0);
+        if burst < self.burst {
+            // The burst that it has used in good faith is not taken from the next seconds.
+            self.debt = self.debt.min(burst.max(self.debt - self.burst + burst));
+        }
+        (self.rate, self.burst) = (self.limit as f64 * share.rate, burst);
+    }
+}
 
 /// Lets so many commands through that limits allow.
 #[derive(Debug)]
@@ -24,12 +107,7 @@ pub(crate) struct Limiter {
     /// There is a limit: nothing else is looked at otherwise.
     is_on: AtomicBool,
     began: Instant,
-    per_second: AtomicU64,
-    /// Nanoseconds between two commands, and how far ahead of their time commands may come. 0: no limit.
-    interval_ns: AtomicU64,
-    ahead_ns: AtomicU64,
-    /// When the next command would come if all came in time, in nanoseconds after `began`.
-    next_ns: AtomicU64,
+    bucket: Mutex<Bucket>,
     per_day: AtomicU64,
     /// What all processes have used today, as was last heard.
     used_today: AtomicU64,
@@ -45,10 +123,7 @@ impl Default for Limiter {
         Limiter {
             is_on: AtomicBool::new(false),
             began: Instant::now(),
-            per_second: zero(),
-            interval_ns: zero(),
-            ahead_ns: zero(),
-            next_ns: zero(),
+            bucket: Mutex::default(),
             per_day: zero(),
             used_today: zero(),
             left_today: AtomicI64::new(0),
@@ -60,17 +135,18 @@ impl Default for Limiter {
 }
 
 impl Limiter {
-    /// Puts limits into force. `load` is what all processes use, as far as is known; `rate` and `connections` what this one
-    /// does.
-    pub(crate) fn set(&self, limits: &Limits, load: Option<&DatabaseLoad>, rate: u64, connections: u64) {
+    /// Puts limits into force. `load` is what all processes use, as far as is known; `connections` are those of this one.
+    pub(crate) fn set(&self, limits: &Limits, load: Option<&DatabaseLoad>, connections: u64) {
         let set = |what: &AtomicU64, value| what.store(value, Ordering::Relaxed);
-        let elsewhere = load.map_or(0, |load| load.rate.saturating_sub(rate));
         let limit = limits.commands_per_second;
-        let part = limit.saturating_sub(elsewhere).max(limit.div_ceil(LEAST_PART));
-        set(&self.per_second, limit);
-        set(&self.interval_ns, SECOND_NS.checked_div(part).unwrap_or(0));
-        let burst = if limits.burst == 0 { part } else { limits.burst };
-        set(&self.ahead_ns, SECOND_NS.checked_div(part).unwrap_or(0).saturating_mul(burst.saturating_sub(1)));
+        let burst = if limits.burst == 0 { limit } else { limits.burst };
+        let mut bucket = self.bucket.lock();
+        if (bucket.limit, bucket.limit_burst) != (limit, burst) {
+            bucket.pay_off(self.began.elapsed());
+            (bucket.limit, bucket.limit_burst) = (limit, burst);
+            bucket.share(Share::WHOLE);
+        }
+        drop(bucket);
         let used = load.and_then(|load| load.today).map_or(0, |today| today.commands);
         self.set_day(limits.commands_per_day, used);
         set(&self.request_bytes, limits.request_bytes);
@@ -115,35 +191,79 @@ impl Limiter {
     ///
     /// # Errors
     /// If a limit is used up.
-    pub(crate) fn admit(&self, words: &[&[u8]]) -> Result<(), ReplyError> {
+    pub(crate) fn admit(&self, words: &[&[u8]], role: Role) -> Result<(), ReplyError> {
         let limit = self.request_bytes.load(Ordering::Relaxed);
         let bytes: usize = words.iter().map(|word| word.len()).sum();
         if limit > 0 && bytes as u64 > limit {
             let text = format!("ERR max request size exceeded. Limit: {limit} bytes, Actual: {bytes} bytes");
             return Err(ReplyError::from_text(text));
         }
-        self.take_turn(self.began.elapsed())?;
+        self.take_turn(self.began.elapsed(), role)?;
         let limit = self.per_day.load(Ordering::Relaxed);
-        if limit > 0 && self.left_today.fetch_sub(1, Ordering::Relaxed) <= 0 {
+        if limit > 0
+            && self.left_today.fetch_sub(1, Ordering::Relaxed) <= 0
+            && matches!(role, Role::Alone | Role::Queued)
+        {
             let text = format!("ERR max daily request limit exceeded. Limit: {limit}, Usage: {limit}.");
             return Err(ReplyError::from_text(text));
         }
         Ok(())
     }
 
-    fn take_turn(&self, now: Duration) -> Result<(), ReplyError> {
-        let interval = self.interval_ns.load(Ordering::Relaxed);
-        if interval == 0 {
-            return Ok(());
+    fn take_turn(&self, now: Duration, role: Role) -> Result<(), ReplyError> {
+        let mut bucket = self.bucket.lock();
+        let (cost, most) = match role {
+            _ if bucket.limit == 0 => return Ok(()),
+            Role::Setup => return Ok(()),
+            Role::Alone => (1_u8, bucket.burst),
+            Role::Queued => (1, bucket.burst + bucket.limit_burst as f64),
+            Role::Exec => (2, f64::INFINITY),
+        };
+        bucket.asked += u64::from(cost);
+        bucket.pay_off(now);
+        // The margin is for rounding.
+        if bucket.debt + f64::from(cost) > most + 1e-6 {
+            let limit = bucket.limit;
+            return Err(ReplyError::from_text(format!(
+                "ERR max requests per second exceeded. Limit: {limit}"
+            )));
         }
-        let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let ahead = self.ahead_ns.load(Ordering::Relaxed);
-        let take = |next: u64| (next <= now.saturating_add(ahead)).then(|| next.max(now) + interval);
-        if self.next_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-            return Ok(());
+        bucket.debt += f64::from(cost);
+        Ok(())
+    }
+
+    /// See [`Allowance`]. `None` without a limit of commands.
+    pub(crate) fn allowance(&self) -> Option<Allowance> {
+        const DAY: u64 = 24 * 60 * 60;
+        if !self.is_on() {
+            return None;
         }
-        let limit = self.per_second.load(Ordering::Relaxed);
-        Err(ReplyError::from_text(format!("ERR max requests per second exceeded. Limit: {limit}")))
+        let mut bucket = self.bucket.lock();
+        bucket.pay_off(self.began.elapsed());
+        let per_second = Allowance {
+            limit: bucket.limit,
+            remaining: (bucket.burst - bucket.debt) as u64,
+            reset_seconds: (bucket.debt / bucket.rate).ceil() as u64,
+        };
+        let per_day = Allowance {
+            limit: self.per_day.load(Ordering::Relaxed),
+            remaining: self.left_today.load(Ordering::Relaxed).try_into().unwrap_or(0),
+            reset_seconds: DAY - wall_ms() / 1000 % DAY,
+        };
+        [per_day, per_second].into_iter().filter(|one| one.limit > 0).min_by_key(|one| one.remaining)
+    }
+}
+
+impl Limited for Limiter {
+    fn take_asked(&self) -> Option<(u64, u64)> {
+        let mut bucket = self.bucket.lock();
+        (bucket.limit > 0).then(|| (std::mem::take(&mut bucket.asked), bucket.limit))
+    }
+
+    fn set_share(&self, share: Share) {
+        let mut bucket = self.bucket.lock();
+        bucket.pay_off(self.began.elapsed());
+        bucket.share(share);
     }
 }
 
@@ -155,12 +275,12 @@ mod tests {
 
     fn limiter(limits: Limits, load: Option<&DatabaseLoad>) -> Limiter {
         let limiter = Limiter::default();
-        limiter.set(&limits, load, 0, 0);
+        limiter.set(&limits, load, 0);
         limiter
     }
 
     fn admitted(limiter: &Limiter, now_ms: u64, tries: usize) -> usize {
-        (0..tries).filter(|_| limiter.take_turn(Duration::from_millis(now_ms)).is_ok()).count()
+        (0..tries).filter(|_| limiter.take_turn(Duration::from_millis(now_ms), Role::Alone).is_ok()).count()
     }
 
     #[test]
@@ -175,12 +295,21 @@ mod tests {
     }
 
     #[test]
-    fn others_have_their_part() {
-        let load = DatabaseLoad { rate: 60, ..DatabaseLoad::default() };
-        let limits = Limits { commands_per_second: 100, ..Limits::default() };
-        assert_eq!(admitted(&limiter(limits.clone(), Some(&load)), 0, 500), 40);
-        let load = DatabaseLoad { rate: 500, ..DatabaseLoad::default() };
-        assert_eq!(admitted(&limiter(limits, Some(&load)), 0, 500), 13, "nobody is shut out");
+    fn a_process_keeps_to_its_share() {
+        let limiter = limiter(Limits { commands_per_second: 100, ..Limits::default() }, None);
+        assert_eq!(admitted(&limiter, 1000, 500), 100);
+        limiter.set_share(Share { rate: 0.25, burst: 0.25 });
+        assert_eq!([1000, 1400, 9000].map(|now_ms| admitted(&limiter, now_ms, 500)), [0, 10, 25]);
+    }
+
+    #[test]
+    fn a_transaction_that_has_begun_is_finished_and_paid_for() {
+        let limiter = limiter(Limits { commands_per_second: 10, ..Limits::default() }, None);
+        assert_eq!(admitted(&limiter, 1000, 10), 10);
+        for role in [Role::Setup, Role::Queued, Role::Queued, Role::Queued, Role::Exec] {
+            assert_eq!(limiter.take_turn(Duration::from_secs(1), role), Ok(()), "{role:?}");
+        }
+        assert_eq!([1500, 1600].map(|now_ms| admitted(&limiter, now_ms, 10)), [0, 1]);
     }
 
     #[test]
@@ -189,7 +318,8 @@ mod tests {
         let load = DatabaseLoad { today: Some(today), connections: 2, ..DatabaseLoad::default() };
         let limits = Limits { commands_per_day: 10, request_bytes: 5, connections: 3, ..Limits::default() };
         let limiter = limiter(limits, Some(&load));
-        let text = |words: &[&[u8]]| limiter.admit(words).err().map(|error| error.text().into_owned());
+        let text =
+            |words: &[&[u8]]| limiter.admit(words, Role::Alone).err().map(|error| error.text().into_owned());
         assert_eq!(
             text(&[b"GET", b"abc"]).as_deref(),
             Some("ERR max request size exceeded. Limit: 5 bytes, Actual: 6 bytes")
@@ -206,12 +336,12 @@ mod tests {
     fn a_day_gives_nothing_back_before_the_next_one() {
         let limits = Limits { commands_per_day: 10, ..Limits::default() };
         let limiter = limiter(limits.clone(), None);
-        let admitted = || (0..20).filter(|_| limiter.admit(&[b"PING"]).is_ok()).count();
+        let admitted = || (0..20).filter(|_| limiter.admit(&[b"PING"], Role::Alone).is_ok()).count();
         assert_eq!(admitted(), 10);
         for (heard, left) in [(4, 0), (10, 0), (3, 7)] {
             let today = DatabaseUsage { commands: heard, ..DatabaseUsage::default() };
             let load = DatabaseLoad { today: Some(today), ..DatabaseLoad::default() };
-            limiter.set(&limits, Some(&load), 0, 0);
+            limiter.set(&limits, Some(&load), 0);
             assert_eq!(admitted(), left, "{heard} were heard of");
         }
     }

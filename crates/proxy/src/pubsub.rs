@@ -20,7 +20,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::{Protocol, ReplyWriter, glob_match};
+use meridian_command::{Protocol, ReplyWriter, Steps};
 use meridian_router::{
     Router,
     pubsub::{Deliver, Follower, Message, Space},
@@ -228,13 +228,18 @@ impl Subscriptions {
     fn hand(&self, subscribers: &Subscribers, mut message: Encoded<'_>, publisher: u64) -> u64 {
         let limit = self.config.load().output_limits.pubsub;
         for (id, subscriber) in subscribers {
-            let bytes = message.bytes(subscriber.client.protocol());
-            if *id == publisher {
-                subscriber.own.lock().extend_from_slice(bytes);
+            if subscriber.client.is_killed() {
                 continue;
             }
-            let waiting = subscriber.output.publish(bytes);
-            if limit.hard > 0 && waiting >= limit.hard && !subscriber.client.is_killed() {
+            let bytes = message.bytes(subscriber.client.protocol());
+            let waiting = if *id == publisher {
+                let mut own = subscriber.own.lock();
+                own.extend_from_slice(bytes);
+                own.len()
+            } else {
+                subscriber.output.publish(bytes)
+            };
+            if limit.hard > 0 && waiting >= limit.hard {
                 self.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(client = id, "closed: a subscriber that does not read");
                 subscriber.client.kill();
@@ -252,9 +257,14 @@ impl Subscriptions {
             count += self.hand(subscribers, Encoded::new(message, None), publisher);
         }
         if message.space == Space::Channels {
+            let mut steps = Steps::for_patterns(names.patterns.len());
             for (pattern, subscribers) in &names.patterns {
-                if glob_match(pattern, &message.channel, false) {
+                if steps.glob(pattern, &message.channel, false) {
                     count += self.hand(subscribers, Encoded::new(message, Some(pattern)), publisher);
+                } else if steps.is_exhausted() {
+                    // They may have missed the message. A closed connection tells them so.
+                    tracing::info!("closed: the patterns of subscribers take too long to match");
+                    subscribers.values().for_each(|subscriber| subscriber.client.kill());
                 }
             }
         }

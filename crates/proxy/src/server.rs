@@ -178,6 +178,7 @@ fn look_after(shared: &Shared, now: Instant) {
     for database in shared.databases.all() {
         database.stats.sample(now);
         database.follow_limits(&map);
+        database.users.load().tell_uses(&database.router, database.database);
         database.uses.tell(&database.router, database.database);
     }
     shared.elsewhere.announce();

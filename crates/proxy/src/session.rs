@@ -21,7 +21,7 @@ use crate::{
     reads::Reads,
     tracking::{self, Flying, Tracked},
     transaction::{Transaction, Watched},
-    users::{Account, Accounts, Users},
+    users::{Account, Accounts, Login, Proof, Users},
 };
 
 /// How many numbered databases `SELECT` knows.
@@ -31,13 +31,13 @@ pub(crate) const NUMBERED_DATABASES: u8 = 16;
 #[derive(Debug)]
 pub(crate) struct Session {
     client: Registration,
-    /// The user that it is.
-    account: Arc<Account>,
-    /// Of the users that `account` is from.
+    login: Login,
+    /// The version of the users that `login` is from.
     users: u64,
-    authenticated: bool,
-    /// Whoever connects may do what `default` may.
-    open: bool,
+    /// There while `default` needs no password: as in Redis, a guest has its rights for that time.
+    open: Option<Proof>,
+    /// It was reset in another database. It has to log in even if `default` needs no password.
+    must_log_in: bool,
     protocol: Protocol,
     numbered: u8,
     manner: Manner,
@@ -51,6 +51,8 @@ pub(crate) struct Session {
     watched: Vec<Watched>,
     /// There while something is watched.
     held: Option<Held>,
+    /// A WATCH was refused or has failed: the next transaction must not run without it.
+    has_missed_watch: bool,
     /// The commands of a transaction are being executed: none of them may wait.
     executes: bool,
     monitoring: Option<Monitoring>,
@@ -72,7 +74,7 @@ pub(crate) struct Session {
 #[derive(Clone, Debug)]
 pub(crate) struct Move {
     pub(crate) to: Arc<Shared>,
-    pub(crate) account: Arc<Account>,
+    pub(crate) login: Login,
 }
 
 /// What `CLIENT REPLY` asked for.
@@ -88,15 +90,14 @@ struct Silence {
 impl Session {
     /// A session that has not spoken yet.
     pub(crate) fn new(client: Registration, accounts: &Accounts) -> Session {
-        let account = Arc::clone(accounts.default_account());
-        client.client().set_account(Arc::clone(&account));
-        let open = account.rules.needs_no_password();
+        let login = accounts.newcomer(client.client().address.ip());
+        show(client.client(), &login);
         Session {
             client,
-            account,
+            login,
             users: accounts.version(),
-            authenticated: open,
-            open,
+            open: None,
+            must_log_in: false,
             protocol: Protocol::Resp2,
             numbered: 0,
             manner: Manner::default(),
@@ -106,6 +107,7 @@ impl Session {
             transaction: None,
             watched: Vec::new(),
             held: None,
+            has_missed_watch: false,
             executes: false,
             monitoring: None,
             tracking: None,
@@ -149,7 +151,7 @@ impl Session {
 
     /// The level at which the client reads, where its database says `default`.
     pub(crate) fn read_level(&self, default: ReadLevel) -> ReadLevel {
-        self.reads.level(self.account.reads.unwrap_or(default))
+        self.reads.level(self.account().reads.unwrap_or(default))
     }
 
     /// The same, to be changed.
@@ -169,24 +171,31 @@ impl Session {
 
     /// Whether it may do what its user may.
     pub(crate) fn authenticated(&self) -> bool {
-        self.authenticated || self.open
+        self.login.is_proven() || self.open.is_some()
     }
 
     /// The user that it is.
     pub(crate) fn account(&self) -> &Arc<Account> {
-        &self.account
+        self.login.account()
     }
 
-    /// Becomes a user.
-    pub(crate) fn become_user(&mut self, account: &Arc<Account>) {
-        self.account = Arc::clone(account);
-        self.client().set_account(Arc::clone(account));
-        self.authenticated = true;
+    /// The client has sent something.
+    pub(crate) fn note_use(&self) {
+        if self.authenticated() {
+            self.account().note_use();
+        }
     }
 
-    /// Becomes a user of another database once the command is over.
-    pub(crate) fn move_to(&mut self, to: Arc<Shared>, account: &Arc<Account>) {
-        self.moves = Some(Move { to, account: Arc::clone(account) });
+    /// Becomes a user, or a guest.
+    pub(crate) fn log_in(&mut self, login: Login) {
+        show(self.client(), &login);
+        (self.login, self.open) = (login, None);
+        self.note_use();
+    }
+
+    /// Goes to another database once the command is over. Until then it stays who it is.
+    pub(crate) fn move_to(&mut self, to: Arc<Shared>, login: Login) {
+        self.moves = Some(Move { to, login });
     }
 
     /// Where it goes, if it does.
@@ -195,7 +204,7 @@ impl Session {
     }
 
     /// Leaves everything behind that belongs to its database, and becomes a user of another.
-    pub(crate) fn enter(&mut self, clients: &Registry, account: &Arc<Account>) {
+    pub(crate) fn enter(&mut self, clients: &Registry, login: Login) {
         self.subscriptions = None;
         self.tracking = None;
         self.monitoring = None;
@@ -205,9 +214,9 @@ impl Session {
         self.key = None;
         self.reads.forget();
         self.client().set(ClientFlags::READONLY, false);
+        self.must_log_in = !login.is_proven();
+        self.log_in(login);
         clients.take_over(self.client());
-        self.become_user(account);
-        self.open = false;
         // Its user may have changed meanwhile: it is looked at before the next command.
         self.users = u64::MAX;
     }
@@ -219,15 +228,12 @@ impl Session {
         }
         let accounts = users.load();
         self.users = accounts.version();
-        self.open = accounts.is_open();
-        match accounts.get(&self.account.name).filter(|next| next.is_still(&self.account)) {
-            Some(next) => {
-                self.account = Arc::clone(next);
-                self.client().set_account(Arc::clone(next));
-                !self.client().is_leaving()
-            }
-            None => false,
-        }
+        let from = self.client().address.ip();
+        let Some(login) = accounts.renew(&self.login, from) else { return false };
+        show(self.client(), &login);
+        self.open = accounts.verify_open(from).filter(|_| !login.is_proven() && !self.must_log_in);
+        self.login = login;
+        !self.client().is_leaving()
     }
 
     pub(crate) fn protocol(&self) -> Protocol {
@@ -367,8 +373,17 @@ impl Session {
     /// Nothing is watched any more.
     pub(crate) fn take_watched(&mut self) -> Vec<Watched> {
         self.client().set_watched(0);
-        self.held = None;
+        (self.held, self.has_missed_watch) = (None, false);
         std::mem::take(&mut self.watched)
+    }
+
+    /// A WATCH was refused or has failed. Counts until the keys are watched no more.
+    pub(crate) fn miss_watch(&mut self) {
+        self.has_missed_watch = true;
+    }
+
+    pub(crate) fn has_missed_watch(&self) -> bool {
+        self.has_missed_watch
     }
 
     /// Whether the commands of a transaction are being executed.
@@ -424,11 +439,9 @@ impl Session {
         self.silence.skip = std::mem::take(&mut self.silence.skip_next);
     }
 
-    /// Makes the session as it was when the connection was opened.
-    pub(crate) fn reset(&mut self, accounts: &Accounts) {
+    /// Makes the session as it was when the connection was opened, but for its login.
+    pub(crate) fn reset(&mut self) {
         self.select(0);
-        self.become_user(accounts.default_account());
-        self.authenticated = self.account.rules.needs_no_password();
         self.set_no_touch(false);
         self.set_no_evict(false);
         // That of the command at hand is still left out.
@@ -445,6 +458,12 @@ impl Session {
         self.client().set(ClientFlags::MONITOR, false);
         self.client().set_name(&[]);
     }
+}
+
+/// Lets others see who a client is.
+fn show(client: &Client, login: &Login) {
+    client.set_account(Arc::clone(login.account()));
+    client.set(ClientFlags::PROVEN, login.is_proven());
 }
 
 #[cfg(test)]

@@ -62,7 +62,9 @@ pub struct Shared {
     pub(crate) database: DatabaseId,
     /// All that this process serves.
     pub(crate) databases: Arc<Databases>,
-    pub(crate) limiter: Limiter,
+    /// The name of the database.
+    pub(crate) name: String,
+    pub(crate) limiter: Arc<Limiter>,
     /// How its users read unless they say so themselves.
     reads: RwLock<ReadLevel>,
     /// What replicas were read for.
@@ -111,7 +113,7 @@ impl Shared {
     ) -> Shared {
         let users = Users::new(&settings.password);
         // Before the first client: a password that was set must not be forgotten even for a moment.
-        users.take(&router.map());
+        users.take(&router.map(), router.wall_ms());
         let config = Arc::new(Config::new(settings, listens));
         let stats = Arc::new(Stats::new());
         let pubsub = PubSub::new(Arc::clone(&router), Arc::clone(&config), Arc::clone(&stats));
@@ -129,7 +131,8 @@ impl Shared {
         Shared {
             database: DatabaseId::DEFAULT,
             databases: Arc::default(),
-            limiter: Limiter::default(),
+            name: "default".to_owned(),
+            limiter: limiter(&router, DatabaseId::DEFAULT),
             reads: RwLock::default(),
             uses: Uses::default(),
             caches,
@@ -171,11 +174,13 @@ impl Shared {
         );
         let users = Users::of(database);
         let map = self.router.map();
-        users.take(&map);
+        users.take(&map, self.router.wall_ms());
+        users.arrived(&map);
         let shared = Shared {
             database,
             databases: Arc::clone(&self.databases),
-            limiter: Limiter::default(),
+            name: map.databases.get(&database).map(|known| known.name.clone()).unwrap_or_default(),
+            limiter: limiter(&self.router, database),
             reads: RwLock::default(),
             uses: Uses::default(),
             caches: Arc::clone(&self.caches),
@@ -219,8 +224,10 @@ impl Shared {
         let Some(database) = map.databases.get(&self.database) else { return };
         *self.reads.write() = database.reads;
         let load = self.router.served().load(self.database);
-        let rate = self.stats.rates().commands as u64;
-        self.limiter.set(&database.limits, load.as_ref(), rate, self.clients.count() as u64);
+        self.limiter.set(&database.limits, load.as_ref(), self.clients.count() as u64);
+        if !self.is_first() {
+            self.stats.pools.bound_by(database.limits.memory_bytes);
+        }
     }
 
     /// Lets a user in that only this process knows. False if the cluster has one of that name, which comes first.
@@ -241,6 +248,11 @@ impl Shared {
     /// Closes the connections of all databases at once, whatever they wait for, as the end of the process would.
     pub fn cut_off(&self) {
         self.clients.everybody().iter().for_each(|client| client.kill());
+    }
+
+    /// The audit log of the process.
+    pub fn audit(&self) -> &Audit {
+        &self.audit
     }
 
     /// The settings in force.
@@ -298,6 +310,13 @@ impl Shared {
         }
         is_full
     }
+}
+
+/// A limiter whose share of the rate is kept up to date.
+fn limiter(router: &Router, database: DatabaseId) -> Arc<Limiter> {
+    let limiter = Arc::new(Limiter::default());
+    router.served().rates().add(database, Arc::downgrade(&limiter) as _);
+    limiter
 }
 
 /// Whether both are the same machine. What comes from the address that it goes to has not left it.

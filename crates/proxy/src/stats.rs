@@ -17,7 +17,7 @@ use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
-use crate::{Counted, observe::Histogram, reads};
+use crate::{Counted, observe::Histogram, pool::Pools, reads};
 
 /// Codes of errors counted by name; further ones are only in the total.
 const ERROR_CODES_MAX: usize = 128;
@@ -116,6 +116,7 @@ struct Sample {
 pub(crate) struct Stats {
     pub(crate) started: Instant,
     pub(crate) totals: Totals,
+    pub(crate) pools: Pools,
     /// Reads that replicas may answer.
     pub(crate) near: reads::Counted,
     engine: Counters,
@@ -138,6 +139,7 @@ impl Stats {
         Stats {
             started,
             totals: Totals::default(),
+            pools: Pools::default(),
             near: reads::Counted::default(),
             engine: Counters::new(EngineCommand::ALL.iter().map(|command| command.id())),
             proxy: Counters::new(ProxyCommand::ALL.iter().map(|command| command.id())),

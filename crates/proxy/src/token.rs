@@ -18,11 +18,13 @@ pub fn token(user: impl AsRef<[u8]>, password: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode([user.as_ref(), b":", password.as_ref()].concat())
 }
 
-/// Name and password in a token; `None` if it has not both.
-pub(crate) fn read(token: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let text = URL_SAFE.decode(token).or_else(|_| STANDARD.decode(token)).ok()?;
-    let colon = text.iter().position(|byte| *byte == b':')?;
-    Some((text[..colon].to_vec(), text[colon + 1..].to_vec()))
+/// The ways to read a token as a name and a password. There are several if either has a colon.
+pub(crate) fn read(token: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+    /// A name with more colons has no token.
+    const COLONS_MAX: usize = 16;
+    let text = URL_SAFE.decode(token).or_else(|_| STANDARD.decode(token)).unwrap_or_default();
+    let colons = text.iter().enumerate().filter(|(_, byte)| **byte == b':').take(COLONS_MAX);
+    colons.map(|(colon, _)| (text[..colon].to_vec(), text[colon + 1..].to_vec())).collect()
 }
 
 #[cfg(test)]
@@ -32,7 +34,8 @@ mod tests {
     #[test]
     fn a_token_is_read_in_every_spelling_of_base64() {
         let (user, password) = ("bob", "a:b?>~\u{ff}");
-        let expected = Some((user.as_bytes().to_vec(), password.as_bytes().to_vec()));
+        let expected = [(user, password), ("bob:a", &password[2..])]
+            .map(|(user, password)| (user.into(), password.into()));
         let own = token(user, password);
         assert!(own.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{own}");
         assert_eq!(read(own.as_bytes()), expected);
@@ -40,7 +43,7 @@ mod tests {
         assert!(standard.contains(['+', '/']), "{standard}");
         assert_eq!(read(standard.as_bytes()), expected);
         for none in ["", "secret", "a secret", "Ym9i"] {
-            assert_eq!(read(none.as_bytes()), None, "{none}");
+            assert_eq!(read(none.as_bytes()), [], "{none}");
         }
     }
 }

@@ -14,13 +14,14 @@ use meridian_router::{
     Link, Part, Table, WaitFor, Waiter,
     plan::{Plan, plan},
 };
-use meridian_topology::{DatabaseId, ShardId, Slot};
+use meridian_topology::{DatabaseId, Format, ShardId, Slot};
 
 use crate::{
     Shared,
     clients::Client,
     held_keys::{Held, HeldKeys},
     idempotency::{Key, Once},
+    pool::Lease,
     session::NUMBERED_DATABASES,
     tracking::{Mode, Tracked, is_script, keys_read},
     users::Account,
@@ -28,6 +29,9 @@ use crate::{
 
 /// A queue larger than this is refused, as is a request that large.
 const QUEUE_BYTES_MAX: usize = 512 << 20;
+
+/// Bytes that a watched key counts for besides its name.
+const WATCH_BYTES: usize = 1024;
 
 /// What EXEC says where Redis would have refused the same command.
 const PREVIOUS_ERRORS: ReplyError =
@@ -66,6 +70,8 @@ pub(crate) struct Transaction {
     /// For clients that know the cluster: the slot of the keys so far, and whether there were others.
     slot: Option<Slot>,
     crosses_slots: bool,
+    /// Counts `bytes` for the database, from the first command on.
+    lease: Option<Lease>,
 }
 
 /// What EXEC answers if it is refused because of this error, in Redis' words.
@@ -83,6 +89,7 @@ pub(crate) struct Watched {
     pub(crate) key: Vec<u8>,
     /// Since when the shard notes its changes.
     pub(crate) moment: u64,
+    _lease: Lease,
 }
 
 /// A transaction ready to be sent.
@@ -100,6 +107,9 @@ pub(crate) struct Prepared {
     pub(crate) queued: Vec<Queued>,
     /// There if all of it is executed under an idempotency key.
     pub(crate) once: Option<Once>,
+    /// It neither writes nor watches, so it stays out of the log.
+    pub(crate) only_reads: bool,
+    _lease: Option<Lease>,
 }
 
 impl Prepared {
@@ -182,6 +192,10 @@ impl Transaction {
         if let Some(key) = key.filter(|_| prepared.writes()) {
             prepared.once = Some(Once::new(key, shared)?);
         }
+        let reads = |command: EngineCommand| !command.spec().is_write();
+        prepared.only_reads = prepared.conditions.is_empty()
+            && wire::commands(&prepared.records).all(reads)
+            && shared.router.map().format >= Format::BUDGETS;
         Ok(prepared)
     }
 
@@ -214,6 +228,11 @@ impl Transaction {
         self.bytes
     }
 
+    /// Whether a command was refused, so that EXEC will be.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.refusal.is_some()
+    }
+
     /// A command was refused, as in Redis.
     pub(crate) fn fail(&mut self) {
         self.refusal.get_or_insert(PREVIOUS_ERRORS);
@@ -224,13 +243,8 @@ impl Transaction {
     ///
     /// # Errors
     /// If one shard cannot execute all of it, or there is too much; EXEC will be refused then.
-    pub(crate) fn queue(
-        &mut self,
-        queued: Queued,
-        table: &Table,
-        database: DatabaseId,
-    ) -> Result<(), ReplyError> {
-        let taken = self.try_queue(queued, table, database);
+    pub(crate) fn queue(&mut self, queued: Queued, table: &Table, shared: &Shared) -> Result<(), ReplyError> {
+        let taken = self.try_queue(queued, table, shared);
         match &taken {
             Ok(()) => {}
             Err(error) if *error == ReplyError::OUT_OF_MEMORY => self.fail(),
@@ -241,7 +255,8 @@ impl Transaction {
         taken
     }
 
-    fn try_queue(&mut self, queued: Queued, table: &Table, database: DatabaseId) -> Result<(), ReplyError> {
+    fn try_queue(&mut self, queued: Queued, table: &Table, shared: &Shared) -> Result<(), ReplyError> {
+        let database = shared.database;
         if let Command::Engine(command) = queued.command
             && let Some((link, _)) = link_of(command, &queued, table, database)?
         {
@@ -254,10 +269,15 @@ impl Transaction {
                 return Err(ReplyError::TRANSACTION_OVER_SHARDS);
             }
         }
-        self.bytes += queued.words.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>();
+        let bytes = queued.words.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>();
+        self.bytes += bytes;
         if self.bytes > QUEUE_BYTES_MAX {
-            return Err(ReplyError::new("ERR the transaction is too large"));
+            return Err(ReplyError::from_text(format!(
+                "ERR the transaction is too large: the limit of queued commands is {QUEUE_BYTES_MAX} bytes"
+            )));
         }
+        let lease = self.lease.get_or_insert_with(|| shared.stats.pools.requests.lease());
+        lease.grow(bytes + size_of::<Queued>())?;
         self.queued.push(queued);
         Ok(())
     }
@@ -362,7 +382,8 @@ impl Transaction {
         }
         scripts.sort_unstable();
         scripts.dedup();
-        Ok(Prepared { link, conditions, records, scripts, queued: self.queued, once: None })
+        let (queued, _lease) = (self.queued, self.lease);
+        Ok(Prepared { link, conditions, records, scripts, queued, once: None, only_reads: false, _lease })
     }
 }
 
@@ -417,6 +438,8 @@ fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
 pub(crate) struct Nobody;
 
 impl WaitFor for Nobody {
+    fn part_advanced(&self, _: usize, _: Bytes) {}
+
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Err(error) = result {
             tracing::debug!(error = %error.text(), "a shard was not told that keys are watched no more");
@@ -472,6 +495,9 @@ pub(crate) async fn watch(
         if watched.iter().any(|known| known.numbered == setting.numbered && known.key == key) {
             continue;
         }
+        // The key is held here twice, and by every replica.
+        let mut lease = shared.stats.pools.requests.lease();
+        lease.grow(4 * key.len() + WATCH_BYTES)?;
         let owner = table.owner(setting.database, meridian_topology::slot_of(&key));
         let link = Arc::clone(table.link(owner.ok_or(ReplyError::NO_MAP)?));
         let mut commands = Vec::new();
@@ -487,7 +513,7 @@ pub(crate) async fn watch(
         let line = replies.get(4..).and_then(|reply| reply.strip_prefix(b":")?.strip_suffix(b"\r\n"));
         let moment = line.and_then(parse_i64).and_then(|moment| u64::try_from(moment).ok());
         let moment = moment.ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        watched.push(Watched { link, numbered: setting.numbered, key, moment });
+        watched.push(Watched { link, numbered: setting.numbered, key, moment, _lease: lease });
     }
     Ok(())
 }

@@ -6,13 +6,15 @@
 
 pub(crate) mod change;
 pub(crate) mod follow;
+mod proof;
 
 use std::{
     borrow::Cow,
     collections::BTreeMap,
+    net::IpAddr,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -20,12 +22,16 @@ use meridian_command::{
     Route,
     acl::{Grant, User},
 };
-use meridian_topology::{ClusterMap, DatabaseId, ReadLevel};
+use meridian_router::Router;
+use meridian_topology::{AllowList, ClusterMap, DatabaseId, ReadLevel};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-/// The user that a connection is at first.
-pub(crate) const DEFAULT_USER: &[u8] = b"default";
+pub(crate) use meridian_topology::DEFAULT_USER;
+pub(crate) use proof::{Login, Proof, Rejected};
+
+/// The last use of a token is told so often, in milliseconds.
+const USE_TOLD_EVERY_MS: u64 = 60_000;
 
 /// A user and its rules.
 #[derive(Debug)]
@@ -38,16 +44,32 @@ pub(crate) struct Account {
     /// How new what it reads has to be, if its rules say so.
     pub(crate) reads: Option<ReadLevel>,
     unrestricted: bool,
+    has_expired: bool,
+    /// A client has sent something as this user since that was last told, and when that was.
+    is_used: AtomicBool,
+    use_told_ms: AtomicU64,
     grant: OnceLock<Vec<u8>>,
 }
 
 impl Account {
     fn new(name: &[u8], (made, revision): (u64, u64), rules: User) -> Arc<Account> {
+        Arc::new(Account::of(name, (made, revision), rules))
+    }
+
+    fn of(name: &[u8], (made, revision): (u64, u64), rules: User) -> Account {
         let unrestricted = rules.is_unrestricted();
         // A later version may know others.
         let reads = rules.reads().and_then(|level| level.parse().ok());
         let (name, grant) = (name.to_vec(), OnceLock::new());
-        Arc::new(Account { name, made, revision, rules, reads, unrestricted, grant })
+        let (has_expired, is_used, use_told_ms) = Default::default();
+        Account { name, made, revision, rules, reads, unrestricted, has_expired, is_used, use_told_ms, grant }
+    }
+
+    /// A client has sent something as this user.
+    pub(crate) fn note_use(&self) {
+        if !self.is_used.load(Ordering::Relaxed) {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Whether it may do everything.
@@ -57,7 +79,9 @@ impl Account {
 
     /// Whether this is a later state of the same user; `default` is always the same.
     pub(crate) fn is_still(&self, earlier: &Account) -> bool {
-        self.name == earlier.name && (self.made == earlier.made || self.name == DEFAULT_USER)
+        !self.has_expired
+            && self.name == earlier.name
+            && (self.made == earlier.made || self.name == DEFAULT_USER)
     }
 
     /// What the shard that runs a script gets as its slots: those, and what the script may do where that is not
@@ -76,12 +100,13 @@ impl Account {
 }
 
 /// All users, at one moment.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Accounts {
     version: u64,
     by_name: BTreeMap<Vec<u8>, Arc<Account>>,
     /// Those of this process, see [`Users::add_own`].
     own: BTreeMap<Vec<u8>, Arc<Account>>,
+    allowed: AllowList,
 }
 
 impl Accounts {
@@ -102,9 +127,22 @@ impl Accounts {
         self.get(DEFAULT_USER).expect("the first database always has a default user")
     }
 
-    /// Whether whoever connects may do what `default` may.
-    pub(crate) fn is_open(&self) -> bool {
-        self.get(DEFAULT_USER).is_some_and(|account| account.rules.needs_no_password())
+    /// Whether the database serves clients at this address.
+    pub(crate) fn allows(&self, address: IpAddr) -> bool {
+        self.allowed.allows(address)
+    }
+
+    /// Tells the cluster which users were used.
+    pub(crate) fn tell_uses(&self, router: &Router, database: DatabaseId) {
+        let now_ms = router.wall_ms();
+        for account in self.by_name.values() {
+            if now_ms.abs_diff(account.use_told_ms.load(Ordering::Relaxed)) >= USE_TOLD_EVERY_MS
+                && account.is_used.swap(false, Ordering::Relaxed)
+            {
+                account.use_told_ms.store(now_ms, Ordering::Relaxed);
+                router.served().note_use(database, &account.name, now_ms);
+            }
+        }
     }
 
     /// Whether no user has a password.
@@ -136,14 +174,14 @@ impl Users {
         let password = Some(password.as_bytes()).filter(|password| !password.is_empty());
         let initial = Account::new(DEFAULT_USER, (0, 0), User::all_powerful(password));
         let by_name = [(DEFAULT_USER.to_vec(), Arc::clone(&initial))].into();
-        let accounts = RwLock::new(Arc::new(Accounts { version: 0, by_name, own: BTreeMap::new() }));
+        let accounts = RwLock::new(Arc::new(Accounts { by_name, ..Accounts::default() }));
         let (version, epoch) = (AtomicU64::new(0), watch::Sender::new(0));
         Users { accounts, version, epoch, initial: Some(initial), database: DatabaseId::DEFAULT }
     }
 
     /// Those of a database besides the first.
     pub(crate) fn of(database: DatabaseId) -> Users {
-        let accounts = Accounts { version: 0, by_name: BTreeMap::new(), own: BTreeMap::new() };
+        let accounts = Accounts::default();
         Users {
             accounts: RwLock::new(Arc::new(accounts)),
             version: AtomicU64::new(0),
@@ -163,6 +201,11 @@ impl Users {
         self.version.load(Ordering::Acquire)
     }
 
+    /// Whether the users are those of this epoch or later.
+    pub(crate) fn has_reached(&self, epoch: u64) -> bool {
+        epoch == 0 || *self.epoch.borrow() >= epoch
+    }
+
     /// Waits until the users are those of this epoch or later, and connections know it.
     pub(crate) async fn reached(&self, epoch: u64) {
         let mut epochs = self.epoch.subscribe();
@@ -177,19 +220,31 @@ impl Users {
         let (mut own, version) = (accounts.own.clone(), accounts.version + 1);
         own.insert(name.to_vec(), Account::new(name, (0, 0), rules));
         let is_free = !accounts.by_name.contains_key(name);
-        *accounts = Arc::new(Accounts { version, by_name: accounts.by_name.clone(), own });
+        *accounts = Arc::new(Accounts {
+            version,
+            by_name: accounts.by_name.clone(),
+            own,
+            allowed: accounts.allowed.clone(),
+        });
         self.version.store(version, Ordering::Release);
         is_free
     }
 
-    /// Takes over the users of a map. Answers those before, if they were others.
-    pub(crate) fn take(&self, map: &ClusterMap) -> Option<Arc<Accounts>> {
+    /// Takes over the users of a map, as they are at `now_ms`. Answers those before, if they were others.
+    pub(crate) fn take(&self, map: &ClusterMap, now_ms: u64) -> Option<Arc<Accounts>> {
         let before = self.load();
         let none = BTreeMap::new();
         let kept = map.databases.get(&self.database).map_or(&none, |database| &database.users);
         let mut by_name = BTreeMap::new();
-        for (name, user) in kept {
-            let same = before.get(name).filter(|account| account.revision == user.revision);
+        let allowed = map.databases.get(&self.database).map(|database| database.limits.allowed.clone());
+        let allowed = allowed.unwrap_or_default();
+        // Earlier versions let every database make a user `default`.
+        for (name, user) in kept.iter().filter(|(name, _)| self.initial.is_some() || *name != DEFAULT_USER) {
+            let has_expired = user.token.has_expired(now_ms);
+            let is_same = |account: &&Arc<Account>| {
+                (account.revision, account.has_expired) == (user.revision, has_expired)
+            };
+            let same = before.get(name).filter(is_same);
             let account = same.cloned().unwrap_or_else(|| {
                 let rules = User::of_rules(user.rules.iter().map(Vec::as_slice));
                 let rules = rules.unwrap_or_else(|error| {
@@ -197,18 +252,20 @@ impl Users {
                     tracing::error!(%name, reason = error.text(), "a user is off here: this version of the program does not understand its rules");
                     User::default()
                 });
-                Account::new(name, (user.made, user.revision), rules)
+                Arc::new(Account { has_expired, ..Account::of(name, (user.made, user.revision), without_listing(rules)) })
             });
             by_name.insert(name.clone(), account);
         }
         if let Some(initial) = &self.initial {
             by_name.entry(DEFAULT_USER.to_vec()).or_insert_with(|| Arc::clone(initial));
         }
-        let unchanged = by_name.len() == before.by_name.len()
+        let unchanged = allowed == before.allowed
+            && by_name.len() == before.by_name.len()
             && by_name.values().zip(before.by_name.values()).all(|(new, old)| Arc::ptr_eq(new, old));
         if !unchanged {
             let version = before.version + 1;
-            *self.accounts.write() = Arc::new(Accounts { version, by_name, own: before.own.clone() });
+            *self.accounts.write() =
+                Arc::new(Accounts { version, by_name, own: before.own.clone(), allowed });
             self.version.store(version, Ordering::Release);
         }
         (!unchanged).then_some(before)
@@ -218,6 +275,15 @@ impl Users {
     pub(crate) fn arrived(&self, map: &ClusterMap) {
         self.epoch.send_replace(map.epoch.0);
     }
+}
+
+/// Takes RANDOMKEY from read-only tokens of earlier versions, whose rules left it in.
+fn without_listing(mut user: User) -> User {
+    const EARLIER: &str = "-@all +@read -@write -@dangerous -scan +ping +echo +@transaction";
+    if user.root().commands_text() == EARLIER {
+        user.set_all(&[b"-randomkey"], false).expect("the rule is known");
+    }
+    user
 }
 
 #[cfg(test)]
@@ -233,31 +299,36 @@ mod tests {
         let databases = [(DatabaseId::DEFAULT, database.into())].into();
         let mut map = ClusterMap { epoch: Epoch(3), databases, ..ClusterMap::default() };
         let users = Users::new("secret");
-        assert!(users.take(&map).is_none());
+        assert!(users.take(&map, 0).is_none());
         assert!(users.load().default_account().rules.admits(b"secret"));
         let first = Arc::clone(users.load().default_account());
         let change = |map: &mut ClusterMap, name: &[u8], revision, rules: Option<&[u8]>| {
             let rules = rules.map(|rule| vec![b"on".to_vec(), rule.to_vec()]);
-            let change = UserChange { name: name.to_vec(), revision, rules };
+            let change = UserChange {
+                name: name.to_vec(),
+                revision,
+                rules,
+                token: meridian_topology::Token::default(),
+            };
             map.change_users(DatabaseId::DEFAULT, vec![change]).expect("as expected");
             map.epoch.0 += 1;
         };
         change(&mut map, b"bob", 0, Some(b"+get"));
-        assert!(users.take(&map).is_some());
+        assert!(users.take(&map, 0).is_some());
         let bob = Arc::clone(users.load().get(b"bob").expect("there"));
         change(&mut map, b"bob", 4, Some(b"+set"));
         change(&mut map, DEFAULT_USER, 0, Some(b"nopass"));
-        users.take(&map).expect("changed");
+        users.take(&map, 0).expect("changed");
         assert!(users.load().get(b"bob").expect("there").is_still(&bob));
         assert!(users.load().default_account().is_still(&first));
         assert_eq!(users.version(), 2);
         change(&mut map, b"bob", 5, None);
         change(&mut map, b"bob", 0, Some(b"+set"));
-        users.take(&map).expect("changed");
+        users.take(&map, 0).expect("changed");
         assert!(!users.load().get(b"bob").expect("there").is_still(&bob));
         let same = Arc::clone(users.load().get(b"bob").expect("there"));
         map.epoch.0 += 1;
-        assert!(users.take(&map).is_none());
+        assert!(users.take(&map, 0).is_none());
         assert!(Arc::ptr_eq(&same, users.load().get(b"bob").expect("there")));
     }
 
@@ -271,12 +342,17 @@ mod tests {
         let database = Database::new("default", slots);
         let databases = [(DatabaseId::DEFAULT, database.into())].into();
         let mut map = ClusterMap { epoch: Epoch(3), databases, ..ClusterMap::default() };
-        users.take(&map);
+        users.take(&map, 0);
         assert!(users.load().get(b"bob").expect("still there").is_still(&own));
         let rules = Some(vec![b"on".to_vec()]);
-        let change = UserChange { name: b"bob".to_vec(), revision: 0, rules };
+        let change = UserChange {
+            name: b"bob".to_vec(),
+            revision: 0,
+            rules,
+            token: meridian_topology::Token::default(),
+        };
         map.change_users(DatabaseId::DEFAULT, vec![change]).expect("as expected");
-        users.take(&map).expect("changed");
+        users.take(&map, 0).expect("changed");
         assert!(!users.load().get(b"bob").expect("there").is_still(&own));
         assert!(!users.add_own(b"bob", User::default()));
     }

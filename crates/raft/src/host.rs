@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     age::Age,
+    applying::Applying,
     candidacy::Candidacy,
     compaction::{self, Limit},
     error::OpenError,
@@ -80,6 +81,8 @@ pub struct HostOptions {
     pub surplus_delay: Duration,
     /// Entries that are not applied, by shard and index: the way out when one ends every replica. The same on all nodes.
     pub skipped: BTreeSet<(ShardId, u64)>,
+    /// Where replicas note the entry that they are applying.
+    pub applying: Applying,
 }
 
 impl HostOptions {
@@ -103,6 +106,7 @@ impl HostOptions {
             snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
             surplus_delay: Duration::ZERO,
             skipped: BTreeSet::new(),
+            applying: Applying::default(),
         }
     }
 }
@@ -154,6 +158,7 @@ pub struct Host {
     surplus_delay: Duration,
     began: Instant,
     skipped: BTreeSet<(ShardId, u64)>,
+    applying: Applying,
     groups: Arc<Groups>,
     links: Arc<Links>,
     service: Service,
@@ -202,6 +207,7 @@ impl Host {
             surplus_delay: options.surplus_delay,
             began: Instant::now(),
             skipped: options.skipped,
+            applying: options.applying,
             groups,
             links,
             service,
@@ -253,9 +259,9 @@ impl Host {
         };
         let store = LogStore::new(log.clone(), Arc::clone(&machine), Arc::clone(&record), Arc::clone(&pace));
         // Only what is in the log already: whoever proposes something new waits for its reply.
-        let last = log.state().last.map_or(0, |last| last.index);
+        let (last, mark) = (log.state().last.map_or(0, |last| last.index), self.applying.mark(shard));
         let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
-        let applier = Applier::new(machine, snapshots.clone(), Arc::clone(&progress), skipped);
+        let applier = Applier::new(machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
         let opened = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier);
         let raft = opened.await.map_err(|fatal| OpenError::Restore(fatal.to_string()))?;
         if let Err(why) = progress.restored().await {

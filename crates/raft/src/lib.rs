@@ -7,6 +7,7 @@
 //! proposed; [`Group::can_read`] is never true on two nodes at once for one shard.
 
 mod age;
+mod applying;
 mod candidacy;
 mod compaction;
 mod error;
@@ -34,6 +35,7 @@ mod vote_record;
 mod wire;
 mod witness;
 
+pub use applying::Applying;
 pub use error::{BootstrapError, MembershipError, OpenError, ProposeError, TransferError};
 pub use group::{Done, Group, GroupStatus, Leadership, Role};
 pub use host::{Host, HostOptions, RaftServer, SNAPSHOT_LOG_BYTES};

@@ -17,12 +17,15 @@ use std::{
 };
 
 use meridian_proto::raft::{self as pb, raft_service_client::RaftServiceClient};
-use meridian_rt::{clock::Instant, net::Dialer};
+use meridian_rt::{
+    clock::Instant,
+    net::{Channel, Dialer},
+};
 use meridian_topology::{ClusterId, Format, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 
 use crate::{host::Groups, timing::Timing, witness::Witness};
 use round_trip::RoundTrip;

@@ -12,21 +12,26 @@ use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
-use meridian_rt::blocking::offload;
+use meridian_rt::{blocking::offload, clock::Instant};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
 };
 
 use crate::{
+    applying::Mark,
     progress::{Progress, Restoring},
     snapshot::{self, Builder},
     types::{Answer, LogId, Snapshot, SnapshotMeta, StoredMembership, Types},
 };
+
+/// Other tasks get their turn after entries have been applied for so long.
+const RUN_TIME: Duration = Duration::from_millis(2);
 
 /// What the state machine answers to a proposal.
 pub type Reply = Box<dyn Any + Send>;
@@ -71,6 +76,7 @@ pub(crate) struct Applier {
     progress: Arc<Progress>,
     /// Entries that are passed over, as an operator has said.
     skipped: BTreeSet<u64>,
+    mark: Mark,
     applied: Option<LogId>,
     membership: StoredMembership,
 }
@@ -81,9 +87,10 @@ impl Applier {
         snapshots: snapshot::Shelf,
         progress: Arc<Progress>,
         skipped: BTreeSet<u64>,
+        mark: Mark,
     ) -> Self {
         let membership = StoredMembership::default();
-        Applier { machine, snapshots, progress, skipped, applied: None, membership }
+        Applier { machine, snapshots, progress, skipped, mark, applied: None, membership }
     }
 
     /// Waits until the state is that of the last snapshot that was installed.
@@ -104,7 +111,7 @@ impl Applier {
             return Ok(Box::new(()));
         }
         let apply = AssertUnwindSafe(|| self.machine.apply(index, payload));
-        catch_unwind(apply).map_err(|panic| {
+        self.mark.during(index, || catch_unwind(apply)).map_err(|panic| {
             self.progress.break_off();
             io::Error::other(format!("entry {index} cannot be applied: {}", text_of(&*panic)))
         })
@@ -129,6 +136,7 @@ impl RaftStateMachine<Types> for Applier {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         self.restored().await?;
+        let mut running_since = Instant::now();
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = entry.log_id.index();
             if let Some(last) = self.applied.as_ref().map(|last| last.index())
@@ -156,7 +164,12 @@ impl RaftStateMachine<Types> for Applier {
                 responder.send(answer);
             }
             // A long run of entries must not keep the thread from the other shards' tasks.
-            tokio::task::consume_budget().await;
+            if running_since.elapsed() > RUN_TIME {
+                tokio::task::yield_now().await;
+                running_since = Instant::now();
+            } else {
+                tokio::task::consume_budget().await;
+            }
         }
         Ok(())
     }

@@ -6,8 +6,9 @@ use meridian_proto::{
     admin::{ChangeDatabaseRequest, ListDatabasesRequest, admin_service_client::AdminServiceClient},
     convert::bytes_of_u128,
 };
-use meridian_topology::{DatabaseChange, ListedDatabase, NodeId, ShardId};
-use tonic::{Code, Response, Status, transport::Channel};
+use meridian_rt::net::Channel;
+use meridian_topology::{DatabaseChange, Format, ListedDatabase, NodeId, ShardId};
+use tonic::{Code, Response, Status};
 
 use crate::Router;
 
@@ -15,6 +16,9 @@ use crate::Router;
 const ANSWER: Duration = Duration::from_secs(5);
 /// The list of thousands of databases fits.
 const MESSAGE_BYTES: usize = 64 << 20;
+
+/// Why a change of format 5 is refused before.
+pub const TOO_EARLY: &str = "labels, expiries, allow-lists and tokens of administrators need all nodes to run this version: `meridian status` names the others";
 
 /// Why databases were not changed or listed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +40,9 @@ impl Router {
     /// # Errors
     /// If it is refused, or nobody answers.
     pub async fn change_database(&self, change: DatabaseChange) -> Result<(), ManageError> {
+        if change.needs_access_format() && self.map().format < Format::ACCESS {
+            return Err(ManageError::Refused(TOO_EARLY.to_owned()));
+        }
         let cluster = bytes_of_u128(self.map().cluster.0);
         let request = ChangeDatabaseRequest { cluster, change: Some(change.into()) };
         let call = |mut client: Client| {
@@ -85,7 +92,10 @@ impl Router {
             match tokio::time::timeout(ANSWER, call(client)).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
                 Ok(Err(status))
-                    if matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument) =>
+                    if matches!(
+                        status.code(),
+                        Code::FailedPrecondition | Code::InvalidArgument | Code::Unauthenticated
+                    ) =>
                 {
                     return Err(ManageError::Refused(status.message().to_owned()));
                 }

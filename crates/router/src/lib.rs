@@ -8,6 +8,7 @@
 //! sequences are contiguous, and the shard answers a repeated one from memory. So resending is always safe.
 
 mod all_shards;
+mod contact;
 mod copies;
 mod cross_slot;
 mod databases;
@@ -20,6 +21,7 @@ mod near;
 mod peer;
 pub mod plan;
 pub mod pubsub;
+mod rates;
 mod replan;
 mod router;
 mod served;
@@ -29,7 +31,6 @@ mod told;
 mod users;
 mod view;
 
-/// What a leader tells of its shard.
 pub use meridian_proto::{
     exec::{
         HotKey, HotKeysOrder, HotKeysReport, HotKeysRequest, HotKeysUse, HotKeysWanted, KeyspaceStatistics,
@@ -37,11 +38,14 @@ pub use meridian_proto::{
     },
     meta::{DatabaseLoad, DatabaseUsage},
 };
+/// What a leader tells of its shard.
+pub use rates::{Limited, Rates, Share};
+pub use users::unconfirmed;
 
 pub use all_shards::ForAll;
 pub use copies::{CopyError, DatabaseCopy};
 pub use cross_slot::CrossSlot;
-pub use databases::ManageError;
+pub use databases::{ManageError, TOO_EARLY};
 pub use link::{Awaited, Caches, Late, Link, Part, WaitFor, Waiter};
 pub use router::{Router, RouterOptions};
 pub use served::{Meter, Served};

@@ -5,7 +5,9 @@
 //! Answers of earlier attempts are ignored. A part that was never sent and runs out of time is answered "not applied";
 //! one that was sent, "unknown".
 
+mod lanes;
 mod moved;
+mod slices;
 mod tracking;
 mod waiting;
 
@@ -20,6 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use meridian_command::{ReplyError, wire};
 use meridian_proto::exec::ExecRequest;
 use meridian_rt::{
@@ -37,6 +40,8 @@ use crate::{
     peer::Peer,
     router::Finder,
 };
+use lanes::Lanes;
+pub(crate) use slices::Collected;
 pub use tracking::Caches;
 use tracking::Tracking;
 use waiting::Waiting;
@@ -91,6 +96,22 @@ pub struct Waiter {
 pub trait WaitFor: Send + Sync + fmt::Debug {
     /// Called once for every part, from whichever task the replies arrive at.
     fn part_done(self: Arc<Self>, part: usize, result: Result<Bytes, ReplyError>);
+
+    /// Takes the replies to the first commands of a part whose rest the shard has deferred. Later calls, and the one of
+    /// [`WaitFor::part_done`], concern only the commands behind them.
+    fn part_advanced(&self, part: usize, replies: Bytes);
+
+    /// Whether more replies to the part may be made now. Called with the link's lock: must take no lock.
+    fn has_room(&self, part: usize) -> bool {
+        let _ = part;
+        true
+    }
+
+    /// Waits until they may.
+    fn room(self: Arc<Self>, part: usize) -> BoxFuture<'static, ()> {
+        let _ = part;
+        Box::pin(std::future::ready(()))
+    }
 
     /// Whether somebody is left to get them.
     fn is_wanted(&self) -> bool {
@@ -151,6 +172,7 @@ struct State {
     memory_full: Option<Instant>,
     /// See [`Link::index`]; without what the replica in this process has answered since it became the target.
     index: u64,
+    lanes: Lanes,
     waiting: Waiting,
     tracking: Tracking,
 }
@@ -172,6 +194,10 @@ struct Item {
     before: u64,
     sends: u32,
     resolved: bool,
+    /// It is a slice of a deferred part: its lane does not order it, and its answer is handed out as it is.
+    is_slice: bool,
+    /// An answer that waits for the answers to earlier items of its client.
+    parked: Option<Bytes>,
     /// The shard has sent it away, and it waits for others of its client that were sent before it.
     elsewhere: Option<Whereabouts>,
     /// Since when it is here, if it may be traced.
@@ -179,9 +205,24 @@ struct Item {
 }
 
 impl Item {
-    /// The lane of its client. Two clients may share one: that makes them wait for each other, nothing else.
+    /// The lane of its client; 0 for none. Two clients may share one: that makes them wait for each other, nothing else.
     fn lane(&self) -> u32 {
-        self.client as u32
+        (self.client as u32).max(u32::from(self.client != 0))
+    }
+
+    /// The part that it was made of, unless its waiter has an answer already.
+    fn take_part(&mut self) -> Option<Part> {
+        Some(Part {
+            database: self.database,
+            logged: self.logged,
+            placed: self.placed,
+            count: self.count,
+            commands: self.commands.clone(),
+            slot_version: self.slot_version,
+            deadline: self.deadline,
+            client: self.client,
+            waiter: self.waiter.take()?,
+        })
     }
 }
 
@@ -226,6 +267,7 @@ impl Link {
                 session_seen: Moment::now(),
                 memory_full: None,
                 index: 0,
+                lanes: Lanes::default(),
                 waiting: Waiting::new(),
                 tracking: Tracking::default(),
             }),
@@ -306,8 +348,9 @@ impl Link {
         }
         {
             let mut state = self.state.lock();
-            state.push(part);
+            state.admit(part);
             self.pump(&mut state, &mut answers);
+            self.advance(&mut state, &mut answers);
         }
         hand_out(answers);
     }
@@ -348,6 +391,7 @@ impl Link {
             // Before anything is read there.
             self.begin_tracking(&mut state);
             self.pump(&mut state, &mut answers);
+            self.advance(&mut state, &mut answers);
             self.ask_again(&mut state);
         }
         hand_out(answers);
@@ -370,6 +414,7 @@ impl Link {
             state.index = state.index.max(said.index);
             if wire_ticket & waiting::TICKET == 0 {
                 self.settle(&mut state, wire_ticket, outcome, &mut answers);
+                self.advance(&mut state, &mut answers);
             } else if wire_ticket & tracking::TICKET != 0 {
                 self.settle_tracking(&mut state, wire_ticket, outcome);
             } else {
@@ -384,20 +429,23 @@ impl Link {
         let mut answers = Answers::new();
         {
             let mut state = self.state.lock();
-            for item in &mut state.items {
+            for index in 0..state.items.len() {
+                let item = &mut state.items[index];
                 if item.deadline > now || item.waiter.is_none() || item.elsewhere.is_some() {
                     continue;
                 }
                 let Some(waiter) = item.waiter.take() else { continue };
                 // A write with a sequence stays, even if it was refused: without it the shard would take none of the next.
                 if item.sends == 0 && item.first_sequence == 0 || !item.logged {
-                    item.resolved = true;
+                    state.close(index);
                     answers.push((waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
                 } else {
                     answers.push((waiter, Err(ReplyError::OUTCOME_UNKNOWN)));
                 }
             }
             self.send_all_moved(&mut state);
+            state.expire_held(now, &mut answers);
+            self.advance(&mut state, &mut answers);
             state.pop_resolved();
         }
         self.room.notify_waiters();
@@ -417,13 +465,7 @@ impl Link {
             if state.items[index].resolved || state.items[index].elsewhere.is_some() {
                 continue;
             }
-            if let Some(before) = state.sent_behind(index) {
-                if before == 0 {
-                    state.resolve(index, Err(ReplyError::NOT_APPLIED_NO_LEADER), answers);
-                    continue;
-                }
-                state.items[index].before = before;
-            } else if state.items[index].placed {
+            if state.items[index].placed {
                 // Nothing has this sequence yet, so it is true; and a read with a condition takes its place in the queue. If a
                 // write before it fails, this link hears of that first, and sends both again.
                 state.items[index].before = state.next_sequence;
@@ -455,7 +497,8 @@ impl Link {
     ) -> Option<Option<Outcome>> {
         let item = &state.items[index];
         // A read that waits in the queue must not be overtaken by a later one.
-        let overtakes = || state.items.range(..index).any(|item| !item.logged && !item.resolved);
+        let is_queued = |other: &Item| other.client == item.client && !other.logged && !other.resolved;
+        let overtakes = || state.items.range(..index).any(is_queued);
         let mut aside = false;
         if !item.logged && item.before == 0 && !overtakes() {
             let mut replies = Vec::with_capacity(item.commands.len() * 2 + 64);
@@ -497,6 +540,7 @@ impl Link {
             count: item.count,
             commands: item.commands.clone(),
             lane: item.lane(),
+            takes_deferrals: true,
             ..ExecRequest::default()
         }
     }
@@ -513,7 +557,7 @@ impl Link {
                     state.session_seen = Moment::now();
                     self.trace(state, &state.items[index]);
                 }
-                state.resolve(index, Ok(replies), answers);
+                self.take_replies(state, index, replies, answers);
             }
             Outcome::Malformed | Outcome::WaiterUnknown => {
                 if state.fill_gap(index, answers) {
@@ -524,6 +568,9 @@ impl Link {
             }
             Outcome::Overtaken => {
                 state.resolve(index, Err(ReplyError::NOT_APPLIED_NO_LEADER), answers);
+            }
+            Outcome::Elsewhere(_) if state.items[index].is_slice => {
+                state.resolve(index, Ok(Bytes::new()), answers)
             }
             Outcome::Elsewhere(place) => self.send_away(state, index, place),
             Outcome::NotLeader(hint) => self.search(state, hint),
@@ -599,7 +646,7 @@ fn new_session() -> u64 {
 }
 
 impl State {
-    fn push(&mut self, part: Part) {
+    fn push(&mut self, part: Part, is_slice: bool) {
         if self.items.is_empty() && self.session_is_old() {
             self.begin_session();
         }
@@ -618,6 +665,8 @@ impl State {
             before: 0,
             sends: 0,
             resolved: false,
+            is_slice,
+            parked: None,
             elsewhere: None,
             since: (part.logged && spans::are_collected()).then(Instant::now),
         });
@@ -652,9 +701,8 @@ impl State {
     }
 
     fn resolve(&mut self, index: usize, result: Result<Bytes, ReplyError>, answers: &mut Answers) {
-        let item = &mut self.items[index];
-        item.resolved = true;
-        if let Some(waiter) = item.waiter.take() {
+        self.close(index);
+        if let Some(waiter) = self.items[index].waiter.take() {
             answers.push((waiter, result));
         }
     }
@@ -672,18 +720,6 @@ impl State {
         answers.extend(item.waiter.take().map(|waiter| (waiter, Err(ReplyError::INTERNAL_MALFORMED))));
         self.restart();
         true
-    }
-
-    /// The sequence of what the client of a read has sent behind it, if the read is to be sent again: the shard may have
-    /// executed that. 0 if it was sent in an earlier session, of which the shard is not asked any more.
-    fn sent_behind(&self, index: usize) -> Option<u64> {
-        let read = &self.items[index];
-        if read.logged || read.sends == 0 || read.client == 0 {
-            return None;
-        }
-        let mut behind = self.items.range(index + 1..);
-        let write = behind.find(|item| item.logged && item.sends > 0 && item.client == read.client);
-        write.map(|write| write.first_sequence)
     }
 
     /// Session, sequence and watermark that an item travels with.
@@ -713,6 +749,7 @@ impl State {
     fn restart(&mut self) {
         self.attempt += 1;
         self.sent = 0;
+        self.items.iter_mut().for_each(|item| item.parked = None);
     }
 
     fn pop_resolved(&mut self) {

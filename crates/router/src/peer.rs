@@ -24,11 +24,11 @@ use meridian_proto::{
         exec_service_client::ExecServiceClient,
     },
 };
-use meridian_rt::net::Dialer;
+use meridian_rt::net::{Channel, Dialer};
 use meridian_topology::{ClusterId, DatabaseId, Format, NodeId, ShardId, Whereabouts};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, mpsc, oneshot, watch};
-use tonic::{Request, Streaming, transport::Channel};
+use tonic::{Request, Streaming};
 
 use crate::{
     limits::MESSAGE_BYTES,

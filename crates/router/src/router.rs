@@ -12,16 +12,20 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_command::ReplyError;
-use meridian_rt::{clock::Instant, net::Dialer};
+use meridian_rt::{
+    clock,
+    clock::Instant,
+    net::{Channel, Dialer},
+};
 use meridian_topology::{ClusterId, ClusterMap, DatabaseId, Epoch, Format, NodeId, ShardId, Whereabouts};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
-use tonic::transport::Channel;
 
 use crate::{
     Caches, CrossSlot, Link, Part, Served, Table, WaitFor, Waiter,
+    contact::Contact,
     detours::Detours,
-    link::{Said, Target},
+    link::{Collected, Said, Target},
     local::{Outcome, Replicas, Touched},
     merge,
     near::Distances,
@@ -76,6 +80,7 @@ pub struct Router {
     tracks: AtomicBool,
     /// What the other nodes have told of their shards.
     pub(crate) survey: Survey,
+    pub(crate) contact: Contact,
     /// Which replicas are near.
     pub(crate) distances: Distances,
     cross_slot: Arc<CrossSlot>,
@@ -87,6 +92,9 @@ pub struct Router {
 /// Looks for the leader of a link's shard and tells the link.
 pub(crate) trait Finder: Send + Sync {
     fn find(&self, link: Arc<Link>, hint: Option<NodeId>);
+
+    /// When a part that is sent now has run out of time.
+    fn deadline(&self) -> Instant;
 
     /// Who hears of keys that change.
     fn caches(&self) -> Option<Arc<dyn Caches>>;
@@ -100,6 +108,10 @@ struct FinderOf(Weak<Router>);
 impl Finder for FinderOf {
     fn find(&self, link: Arc<Link>, hint: Option<NodeId>) {
         tokio::spawn(find_leader(Weak::clone(&self.0), link, hint));
+    }
+
+    fn deadline(&self) -> Instant {
+        self.0.upgrade().map_or_else(Instant::now, |router| router.deadline())
     }
 
     fn caches(&self) -> Option<Arc<dyn Caches>> {
@@ -136,6 +148,7 @@ impl Router {
             caches: OnceLock::new(),
             tracks: AtomicBool::new(false),
             survey: Survey::default(),
+            contact: Contact::new(),
             distances: Distances::default(),
             cross_slot: cross_slot.unwrap_or_default(),
             served: served.unwrap_or_default(),
@@ -144,6 +157,8 @@ impl Router {
         router.rebuild();
         tokio::spawn(follow_map(Arc::downgrade(&router), router.map.clone()));
         tokio::spawn(expire(Arc::downgrade(&router)));
+        tokio::spawn(crate::rates::follow(Arc::downgrade(&router)));
+        tokio::spawn(crate::contact::keep(Arc::downgrade(&router)));
         tokio::spawn(look_around(Arc::downgrade(&router)));
         router
     }
@@ -198,6 +213,11 @@ impl Router {
     /// See [`Replicas::clock_offset_ms`].
     pub fn clock_offset_ms(&self) -> Option<i64> {
         self.local.as_ref()?.1.clock_offset_ms()
+    }
+
+    /// Milliseconds since 1970 as most nodes have them, if that is known; otherwise by the clock of this machine.
+    pub fn wall_ms(&self) -> u64 {
+        clock::wall_ms().saturating_add_signed(-self.clock_offset_ms().unwrap_or(0))
     }
 
     /// When a command that arrives now has run out of time.
@@ -592,6 +612,7 @@ async fn expire(router: Weak<Router>) {
 #[derive(Debug)]
 pub(crate) struct Call {
     sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
+    collected: Mutex<Collected>,
 }
 
 impl Call {
@@ -599,7 +620,7 @@ impl Call {
     #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
     pub(crate) fn new() -> (Waiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
-        let target = Arc::new(Call { sender: Mutex::new(Some(sender)) });
+        let target = Arc::new(Call { sender: Mutex::new(Some(sender)), collected: Mutex::default() });
         (Waiter { target, part: 0 }, receiver)
     }
 }
@@ -608,11 +629,16 @@ impl WaitFor for Call {
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Some(sender) = self.sender.lock().take() {
             // Whoever called may have gone away.
-            drop(sender.send(result));
+            drop(sender.send(std::mem::take(&mut *self.collected.lock()).finish(result)));
         }
+    }
+
+    fn part_advanced(&self, _: usize, replies: Bytes) {
+        self.collected.lock().push(&replies);
     }
 
     fn is_wanted(&self) -> bool {
         self.sender.lock().as_ref().is_some_and(|sender| !sender.is_closed())
+            && !self.collected.lock().is_full()
     }
 }

@@ -7,14 +7,18 @@ use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 
 use meridian_proto::{
     admin::ClientPorts,
-    meta::{DatabaseLoad, DatabaseUsage, ProcessUsage, ServedDatabases},
+    meta::{DatabaseLoad, DatabaseUsage, ProcessUsage, ServedDatabases, TokenUse},
 };
 use meridian_rt::{clock::Instant, random};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
+use crate::rates::Rates;
+
 /// A process without a node that was not heard for so long has ended.
 const ENDED_AFTER: Duration = Duration::from_secs(60);
+/// The use of a token is told for so long: some reports get lost.
+const USE_TOLD_FOR: Duration = Duration::from_secs(15);
 /// So many processes without a node are remembered.
 const PROCESSES_MAX: usize = 1024;
 
@@ -36,6 +40,9 @@ pub struct Served {
     others: Mutex<BTreeMap<u64, (Instant, ServedDatabases)>>,
     loads: Mutex<BTreeMap<DatabaseId, DatabaseLoad>>,
     ports: Mutex<ClientPorts>,
+    rates: Rates,
+    /// Tokens that were used here, and until when that is told.
+    uses: Mutex<Vec<(TokenUse, Instant)>>,
 }
 
 impl Default for Served {
@@ -46,11 +53,25 @@ impl Default for Served {
             others: Mutex::default(),
             loads: Mutex::default(),
             ports: Mutex::default(),
+            rates: Rates::default(),
+            uses: Mutex::default(),
         }
     }
 }
 
 impl Served {
+    /// The shares of rate limits.
+    pub fn rates(&self) -> &Rates {
+        &self.rates
+    }
+
+    /// Has the next reports say that a token was used.
+    pub fn note_use(&self, database: DatabaseId, user: &[u8], at_ms: u64) {
+        let (mut uses, now) = (self.uses.lock(), Instant::now());
+        uses.retain(|(_, until)| now < *until);
+        uses.push((TokenUse { database: database.0, user: user.to_vec().into(), at_ms }, now + USE_TOLD_FOR));
+    }
+
     /// Notes where this process listens to clients.
     pub fn set_ports(&self, ports: ClientPorts) {
         *self.ports.lock() = ports;
@@ -81,6 +102,8 @@ impl Served {
     pub fn own(&self) -> ServedDatabases {
         let meters = self.meters.lock();
         let mut served = ServedDatabases::default();
+        let (uses, now) = (self.uses.lock(), Instant::now());
+        served.uses = uses.iter().filter(|(_, until)| now < *until).map(|(used, _)| used.clone()).collect();
         let usage = served.usage.insert(ProcessUsage { process: self.process, databases: Vec::new() });
         for meter in meters.values() {
             usage.databases.push(meter.usage());

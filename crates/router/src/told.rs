@@ -98,7 +98,13 @@ impl Told {
             now.slots = now.slots.with(&[run], to.shard);
             now.version = now.version.max(to.version);
         }
-        for shard in now.slots.shards() {
+        // A shard whose slots went to such a shard keeps its old version, so it refuses all commands until the map is there.
+        let unknown = layout.moved.iter().filter(|(_, to)| to.version > database.version && !is_news(to));
+        let unknown: Vec<SlotRange> = unknown.map(|(run, _)| run).collect();
+        let ranges = now.slots.ranges();
+        let stale = ranges.iter().filter(|(run, _)| unknown.iter().any(|unknown| unknown.overlaps(run)));
+        let stale: Vec<ShardId> = stale.map(|(_, shard)| *shard).collect();
+        for shard in now.slots.shards().into_iter().filter(|shard| !stale.contains(shard)) {
             let told = layout.changed.get(&shard).copied().unwrap_or_default();
             now.changed.insert(shard, database.version_on(shard).max(told));
         }
@@ -131,6 +137,15 @@ mod tests {
         let word = Word { changed: 5, absent: vec![(all_slots(), to)] };
         assert_eq!(Word::read(&numbers), Some(word));
         assert!((0..5).filter(|length| *length != 1).all(|length| Word::read(&numbers[..length]).is_none()));
+    }
+
+    #[test]
+    fn a_shard_keeps_its_version_while_the_map_lacks_the_shard_that_took_its_slots() {
+        let half = SlotMap::spread(&[ShardId(1), ShardId(9)]).ranges()[1].0;
+        let (mut told, map) = (Told::default(), map(1));
+        let to = Whereabouts { shard: ShardId(9), version: 2 };
+        told.hear(SHOP, ShardId(1), &Word { changed: 2, absent: vec![(half, to)] });
+        assert!(told.correct(&map, SHOP, &map.databases[&SHOP]).version_on(ShardId(1)) < 2);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Such a thread has many tasks, heartbeats among them: whoever keeps it for long makes the others miss their time. In a
 //! simulation there is one thread, and everything happens on it in order.
 
-use std::{num::NonZero, thread::available_parallelism};
+use std::{num::NonZero, sync::mpsc, thread::available_parallelism, time::Duration};
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -68,6 +68,18 @@ pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
 pub fn discard<T: Send + 'static>(waste: T) {
     if has_threads() {
         drop(tokio::task::spawn_blocking(move || drop(waste)));
+    }
+}
+
+/// Hands the tasks of this thread to another one, in the middle of work that turns out to take long.
+pub fn leave_worker() {
+    /// The tasks come back to this thread if no other has taken them when the wait ends.
+    const HANDOVER: Duration = Duration::from_millis(10);
+    if has_threads() {
+        let (taken, is_taken) = mpsc::sync_channel(1);
+        drop(tokio::spawn(async move { taken.send(()) }));
+        // After the timeout the work goes on in place, which costs only time.
+        let _ = tokio::task::block_in_place(|| is_taken.recv_timeout(HANDOVER));
     }
 }
 

@@ -4,10 +4,11 @@
 //! a real disk may hold after a power cut; it needs no simulation around it, so unit tests use it too.
 
 mod real;
+mod scratch;
 mod sim;
 mod slow;
 
-use std::{io, path::Path, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 pub use real::RealDisk;
 pub use sim::{SimDisk, SimDisks};
@@ -43,6 +44,11 @@ pub trait Disk: Send + Sync + 'static {
     fn space(&self, path: &Path) -> io::Result<Space>;
     /// Takes a file for this process alone, creating it if needed; [`io::ErrorKind::WouldBlock`] if another has it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
+    /// Opens a file of so many words and zeroes it; returns the words that it held, too. A simulated disk has no such file.
+    fn scratch(&self, path: &Path, words: usize) -> io::Result<Option<OpenedScratch>> {
+        let _ = (path, words);
+        Ok(None)
+    }
     /// How long a sync of a log takes besides what the device takes by itself: a simulated one takes nothing.
     fn sync_delay(&self) -> Duration {
         Duration::ZERO
@@ -75,6 +81,15 @@ pub trait File: Send + Sync {
     /// Cuts or extends with zeroes.
     fn set_len(&self, length: u64) -> io::Result<()>;
 }
+
+/// A file of words that outlive a crash of the process, but not of the machine. Setting one takes nanoseconds.
+pub trait Scratch: Send + Sync {
+    /// Sets a word. A failure goes unnoticed: the file is for diagnosis alone.
+    fn set(&self, word: usize, value: u64);
+}
+
+/// A scratch file, and the words that it held.
+pub type OpenedScratch = (Arc<dyn Scratch>, Vec<u64>);
 
 /// A held lock; dropping it lets others take it.
 pub trait Lock: Send + Sync {}

@@ -2,14 +2,16 @@
 
 use std::{io, time::Duration};
 
-use tonic::transport::Channel;
+use tonic::service::interceptor::InterceptedService;
 
+mod bearer;
 mod cuts;
 mod dialer;
 pub mod tls;
 mod unconfirmed;
 mod watched;
 
+pub use bearer::{AUTHORIZATION, Bearer, sha256};
 pub use cuts::Cuts;
 pub use dialer::{Dialer, RoundTrip};
 use tls::{MaybeTls, PeerTls};
@@ -25,6 +27,9 @@ pub use turmoil::net::{
     TcpListener, TcpStream,
     tcp::{OwnedReadHalf as ReadHalf, OwnedWriteHalf as WriteHalf},
 };
+
+/// A gRPC channel whose calls carry the credential of this process.
+pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 
 /// How long a connection between processes may take to be made.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

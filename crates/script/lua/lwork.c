@@ -14,7 +14,10 @@
 
 #define NEVER	(~0ULL)
 
-__thread luai_Work luai_work = {0, NEVER, NULL, 0};
+__thread luai_Work luai_work = {0, NEVER, NULL, 0, 0, NEVER, 0};
+
+/* The counts of the thread while the compiler has its own. */
+static __thread luai_Work suspended;
 
 
 void luai_stop (void) {
@@ -33,6 +36,11 @@ void luai_checkwork (void) {
 /* Counts from 0. */
 void luai_beginwork (void) {
   luai_work.done = 0;
+}
+
+
+void luai_setfullprices (int full) {
+  luai_work.full_prices = full;
 }
 
 
@@ -72,4 +80,29 @@ int luai_workover (void) {
 /* A state begins anew. */
 void luai_forgetcrowd (void) {
   luai_work.crowd = 0;
+}
+
+
+int luai_isrunning (void) {
+  return luai_work.running != NULL;
+}
+
+
+void luai_setserial (unsigned int serial) {
+  luai_work.serial = serial;
+}
+
+
+/* Replicas compile a script at different times, so compiling starts from nothing and leaves nothing. */
+void luai_begincompile (unsigned long long stop) {
+  luai_Work fresh = {0, NEVER, NULL, 0, 0, stop};
+  suspended = luai_work;
+  luai_work = fresh;
+}
+
+
+unsigned long long luai_endcompile (void) {
+  unsigned long long done = luai_work.done;
+  luai_work = suspended;
+  return done;
 }

@@ -11,6 +11,9 @@ typedef struct luai_Work {
   unsigned long long stop;  /* where the hook is to end it */
   lua_State *running;       /* the coroutine that runs, NULL outside runs */
   int crowd;                /* strings in the fullest list of the string table, if that is long */
+  unsigned int serial;      /* of the next table, function, coroutine or userdata: their hash as keys */
+  unsigned long long compile_stop;  /* where the compiler gives up */
+  int full_prices;          /* entries before format 5 pay less for numbers as texts and for comparing texts */
 } luai_Work;
 
 /*
@@ -27,6 +30,10 @@ extern __thread luai_Work luai_work __attribute__((tls_model("initial-exec")));
   ((void)(__builtin_expect((luai_work.done += (unsigned long long)(n)) >= luai_work.stop, 0) && \
           (luai_stop(), 0)))
 
+/* Counts work of the compiler outside runs. */
+#define luai_didcompile(n) \
+  ((void)(luai_work.running == NULL && (luai_work.done += (unsigned long long)(n))))
+
 /* Counts a look-up in a table. Hardly any is crowded, and there are many. */
 #define luai_lookedup(t) \
   ((void)(__builtin_expect((t)->crowd != 0, 0) && (luai_did((t)->crowd), 0)))
@@ -38,6 +45,7 @@ void luai_checkwork (void);
 
 /* For the host. */
 void luai_beginwork (void);
+void luai_setfullprices (int full);
 void luai_endwork (void);
 void luai_stopat (unsigned long long stop);
 void luai_runin (lua_State *L);
@@ -45,5 +53,9 @@ void luai_addwork (unsigned long long n);
 unsigned long long luai_workdone (void);
 int luai_workover (void);
 void luai_forgetcrowd (void);
+int luai_isrunning (void);
+void luai_setserial (unsigned int serial);
+void luai_begincompile (unsigned long long stop);
+unsigned long long luai_endcompile (void);
 
 #endif

@@ -7,6 +7,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::{
     call::{self, Gate, acl_check},
+    log::LINE_BYTES,
     order, raise, work,
 };
 
@@ -31,7 +32,8 @@ pub(crate) fn table(lua: &Lua, gate: &Rc<Gate>) -> mlua::Result<Table> {
     table.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
     table.raw_set("error_reply", lua.create_function(error_reply)?)?;
     table.raw_set("status_reply", lua.create_function(status_reply)?)?;
-    table.raw_set("log", lua.create_function(log)?)?;
+    let own = Rc::clone(gate);
+    table.raw_set("log", lua.create_function(move |lua, args| log(lua, &own, &args))?)?;
     table.raw_set("set_repl", lua.create_function(set_repl)?)?;
     // Every replica executes the script: there is nothing to choose.
     table.raw_set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
@@ -119,7 +121,7 @@ fn status_reply(lua: &Lua, args: MultiValue) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-fn log(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
+fn log(lua: &Lua, gate: &Gate, args: &MultiValue) -> mlua::Result<()> {
     if args.len() < 2 {
         return Err(raise::table("ERR redis.log() requires two arguments or more."));
     }
@@ -129,20 +131,21 @@ fn log(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
     if !(0.0..=3.0).contains(&level) {
         return Err(raise::table("ERR Invalid log level."));
     }
-    let mut words = Vec::new();
+    let mut line = Vec::new();
     for value in args.iter().skip(1) {
         if let Some(text) = lua.coerce_string(value.clone())? {
-            work::add(text.as_bytes().len());
-            words.push(text.to_string_lossy());
+            let text = text.as_bytes();
+            work::add(text.len());
+            if !line.is_empty() {
+                line.push(b' ');
+            }
+            // One byte more than is shown, so that the line is known to be cut.
+            line.extend(text.iter().take((LINE_BYTES + 1).saturating_sub(line.len())));
         }
     }
     work::add(LOG_INSTRUCTIONS);
-    let text = words.join(" ");
-    match level as u8 {
-        0 => tracing::trace!(target: "script", "{text}"),
-        1 => tracing::debug!(target: "script", "{text}"),
-        2 => tracing::info!(target: "script", "{text}"),
-        _ => tracing::warn!(target: "script", "{text}"),
+    if let Some(log) = &*gate.log.borrow() {
+        log.write(level as u8, &line);
     }
     Ok(())
 }

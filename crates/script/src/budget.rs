@@ -43,6 +43,15 @@ const USUAL_LIMIT: u64 = 100_000_000;
 /// What can be killed looks whether it is meant after so much.
 const LOOK: u64 = 5_000_000;
 
+thread_local! {
+    static TEXT_MAX: Cell<usize> = const { Cell::new(0) };
+}
+
+/// [`Terms::text_bytes`] of the run on this thread.
+pub(crate) fn text_max() -> usize {
+    TEXT_MAX.get()
+}
+
 /// What a run has used of its budget.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
@@ -60,6 +69,10 @@ impl Budget {
     pub(crate) fn watch(&self, lua: &Lua) -> mlua::Result<()> {
         let budget = self.clone();
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEP), move |_, _| {
+            // The main thread has the hook too, and its countdown runs on over all scripts of this OS thread.
+            if !work::is_running() {
+                return Ok(VmState::Continue);
+            }
             if budget.kill.borrow().as_ref().is_some_and(|kill| kill.load(Ordering::Relaxed)) {
                 budget.over.set(true);
                 return Err(table("ERR Error running script. Script killed by user with SCRIPT KILL."));
@@ -73,10 +86,12 @@ impl Budget {
     /// Readies it for a run.
     pub(crate) fn begin(&self, terms: &Terms) {
         self.format.set(terms.format);
+        work::price_for(terms.format);
         self.used.set(0);
         self.limit.set(terms.instructions);
         self.over.set(false);
         self.kill.replace(terms.kill.clone());
+        TEXT_MAX.set(terms.text_bytes);
     }
 
     /// Begins to count: the code of the script comes next.
@@ -136,7 +151,7 @@ mod tests {
     #[test]
     fn an_old_entry_ends_when_nobody_can_have_come_to_its_end() {
         let budget = Budget::default();
-        let terms = |format| Terms { format, seed: 0, instructions: 1000, memory_bytes: 0, kill: None };
+        let terms = |format| Terms { format, instructions: 1000, ..crate::tests::terms() };
         budget.begin(&terms(1));
         budget.start();
         work::add((USUAL_LIMIT * FIRST_FORMAT_TIMES - 10) as usize);

@@ -17,6 +17,7 @@ mod float;
 mod host;
 mod json;
 mod library;
+mod log;
 mod maths;
 mod order;
 mod pack;
@@ -29,6 +30,16 @@ mod run;
 mod sandbox;
 mod stage;
 mod structs;
+/// The work of the last run on this thread, in instructions of Lua. Equal on all replicas.
+pub fn last_run_work() -> u64 {
+    work::done()
+}
+
+/// Counts work of the host against the run on this thread, in instructions of Lua.
+pub fn charge_run(instructions: u64) {
+    work::add(usize::try_from(instructions).unwrap_or(usize::MAX));
+}
+
 #[cfg(test)]
 mod tests;
 mod work;
@@ -37,13 +48,10 @@ pub use meridian_command::shebang::{LibraryHead, ScriptFlags, ScriptHead, librar
 
 pub use host::{Host, Refused};
 pub use library::{FunctionInfo, LibraryInfo, load_library};
+pub use log::{LogLimit, ScriptLog};
 pub use program::Program;
 pub use run::{Call, Terms, call_function, eval};
 pub use sandbox::Batch;
-
-/// Texts are not made longer from tables: no value may be, and a table that holds another twice, and so on, or a sparse
-/// array, stands for any length.
-const TEXT_MAX: usize = 512 << 20;
 
 /// See [`Program::sha`].
 pub fn sha1_hex(text: &[u8]) -> String {

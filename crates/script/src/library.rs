@@ -48,6 +48,7 @@ pub(crate) struct Registered {
 /// # Errors
 /// What is wrong with its head, its code, or what it registers.
 pub fn load_library(library: &Program, terms: &Terms) -> Result<LibraryInfo, ReplyError> {
+    crate::work::begin();
     let head = library_head(library.text())?;
     let run = || {
         let mut sandbox = Sandbox::ready(terms)?;

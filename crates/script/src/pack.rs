@@ -3,7 +3,8 @@
 use mlua::{IntoLua, Lua, MultiValue, Table, Value};
 
 use crate::{
-    TEXT_MAX, float, order,
+    budget::text_max,
+    float, order,
     raise::{TOO_MANY_RESULTS, positioned},
     sandbox::VALUES_MAX,
     work,
@@ -74,7 +75,7 @@ fn pack(lua: &Lua, args: &MultiValue) -> mlua::Result<mlua::String> {
 }
 
 fn put(lua: &Lua, out: &mut Vec<u8>, value: &Value, depth: usize) -> mlua::Result<()> {
-    if out.len() > TEXT_MAX {
+    if out.len() > text_max() {
         return Err(positioned(lua, "the table is too large to be packed"));
     }
     work::spend(work::VALUE)?;

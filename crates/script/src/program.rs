@@ -8,7 +8,10 @@ use meridian_command::{
 };
 use mlua::{ChunkMode, Lua, LuaOptions, StdLib};
 
-use crate::{raise, run::with_stack, sha1_hex};
+use crate::{raise, run::with_stack, sha1_hex, work};
+
+/// The compiler gives up after this much work, about a second: some texts take time that grows with their square.
+const COMPILE_WORK_MAX: u64 = 100_000_000;
 
 /// The text of a script or of a library.
 ///
@@ -19,7 +22,8 @@ pub struct Program {
     text: Box<[u8]>,
     sha: String,
     kind: Kind,
-    compiled: OnceLock<Result<Compiled, ReplyError>>,
+    /// With the work that it took.
+    compiled: OnceLock<(Result<Compiled, ReplyError>, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,8 +77,17 @@ impl Program {
         self.compiled().map(|compiled| &compiled.code[..])
     }
 
+    /// The work of compiling it, in instructions of Lua. Follows from the text alone.
+    pub fn compile_work(&self) -> u64 {
+        self.outcome().1
+    }
+
     fn compiled(&self) -> Result<&Compiled, ReplyError> {
-        self.compiled.get_or_init(|| self.compile()).as_ref().map_err(ReplyError::clone)
+        self.outcome().0.as_ref().map_err(ReplyError::clone)
+    }
+
+    fn outcome(&self) -> &(Result<Compiled, ReplyError>, u64) {
+        self.compiled.get_or_init(|| work::compiling(COMPILE_WORK_MAX, || self.compile()))
     }
 
     fn compile(&self) -> Result<Compiled, ReplyError> {

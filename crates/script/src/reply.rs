@@ -12,6 +12,9 @@ use crate::{
 /// Deeper values are cut off with an error, as Redis does when its Lua stack is full.
 const DEPTH_MAX: usize = 1000;
 
+/// To make a table of a reply, or to find out which reply a table stands for, in units of [`work`].
+const TABLE_WORK: usize = 10 * work::VALUE;
+
 /// Lua's `null`s: what RESP2 calls nil is `false`.
 fn nil(protocol: Protocol) -> Value {
     match protocol {
@@ -66,6 +69,8 @@ impl<'a> Scalar<'a> {
 /// Converts one reply from the front of `resp`. `None` if the bytes are none.
 pub(crate) fn to_lua(lua: &Lua, resp: &mut &[u8], protocol: Protocol) -> mlua::Result<Option<Value>> {
     work::spend(work::VALUE)?;
+    let is_table = matches!(resp.first(), Some(b'*' | b'%' | b'~' | b'+'));
+    work::spend_if_full_prices(if is_table { TABLE_WORK } else { 2 * work::VALUE })?;
     if let Some(scalar) = Scalar::take(resp, protocol) {
         return scalar.into_lua(lua).map(Some);
     }
@@ -195,6 +200,7 @@ fn write(value: &Value, spoken: Protocol, out: &mut ReplyWriter<'_>, depth: usiz
 }
 
 fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth: usize) -> mlua::Result<()> {
+    work::spend_if_full_prices(TABLE_WORK)?;
     if let Value::String(text) = table.raw_get("ok")? {
         out.raw(&[b"+", &one_line(&text.as_bytes())[..], b"\r\n"].concat());
         return Ok(());

@@ -8,11 +8,12 @@ use std::{
 use meridian_command::{Protocol, ReplyError, ReplyWriter};
 
 use crate::{
-    Host, Program,
+    Host, Program, ScriptLog,
     call::HOST,
     float, library, raise, reply,
     sandbox::{Failure, Ran, Sandbox, contained},
     stage::Returned,
+    work,
 };
 
 /// Lua may nest C calls 200 deep, some with buffers of 8 KiB: so much must be free, or is put aside.
@@ -31,6 +32,11 @@ pub struct Terms {
     pub instructions: u64,
     /// And when its state needs more memory than this.
     pub memory_bytes: usize,
+    /// The longest text that is made from tables: a table that holds another twice, and so on, or a sparse array, stands for
+    /// any length.
+    pub text_bytes: usize,
+    /// Takes the lines of `redis.log`; without it they are dropped.
+    pub log: Option<ScriptLog>,
     /// Set by somebody else to end the script. Only for scripts that do not write.
     pub kill: Option<Arc<AtomicBool>>,
 }
@@ -60,6 +66,7 @@ pub fn eval(
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
+    work::begin();
     let (sha, code) = (call.program.sha(), call.program.code()?);
     run(host, terms, call, out, |sandbox| sandbox.run_script(sha, code, call.keys, call.args).map(Ok))
 }
@@ -74,6 +81,7 @@ pub fn call_function(
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
+    work::begin();
     run(host, terms, call, out, |sandbox| {
         let functions = match library::register(sandbox, call.program)? {
             Ok(functions) => functions,
@@ -107,8 +115,10 @@ fn run(
         };
         contained(run, || !gate.host_runs())
     };
-    with_stack(run)
-        .unwrap_or_else(|error| Err(ReplyError::from_bytes([b"ERR ", &raise::text_of(&error)[..]].concat())))
+    with_stack(run).unwrap_or_else(|error| {
+        let text = raise::text_of(&error);
+        Err(ReplyError::from_bytes([b"ERR ", text.strip_prefix(b"ERR ").unwrap_or(&text)].concat()))
+    })
 }
 
 /// Runs what goes deep into Lua on a stack that is large enough.

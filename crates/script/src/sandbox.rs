@@ -39,6 +39,9 @@ fn prelude_text(lua: &Lua) -> mlua::Result<Function> {
 
 const PRELUDE_NAME: &str = "=prelude";
 
+/// Objects of a run are numbered from here on, above those of a new state.
+const FIRST_SERIAL_OF_RUN: u32 = 1 << 16;
+
 /// So many values may be held outside Lua at once; the binding has room for somewhat more.
 pub(crate) const VALUES_MAX: usize = 7000;
 
@@ -167,6 +170,8 @@ impl Sandbox {
             None => Box::new(Sandbox::new()?),
         };
         sandbox.random.begin(terms.seed);
+        work::number_objects_from(FIRST_SERIAL_OF_RUN);
+        sandbox.gate.log.replace(terms.log.clone());
         sandbox.json.take();
         sandbox.budget.begin(terms);
         sandbox.memory_bytes = terms.memory_bytes;
@@ -174,6 +179,9 @@ impl Sandbox {
     }
 
     fn new() -> mlua::Result<Sandbox> {
+        // Once per process, and not in the middle of the objects that are numbered here.
+        LazyLock::force(&PRELUDE);
+        work::number_objects_from(0);
         let options = LuaOptions::new().catch_rust_panics(false);
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
         // Every collection goes to its end: one in steps keeps an account over all runs of how far behind it is.
@@ -518,7 +526,7 @@ mod tests {
     use crate::Program;
 
     fn run(text: &str) -> String {
-        let terms = Terms { format: 2, seed: 1, instructions: 1_000_000, memory_bytes: 4 << 20, kill: None };
+        let terms = Terms { instructions: 1_000_000, memory_bytes: 4 << 20, ..crate::tests::terms() };
         let (program, mut sandbox) = (Program::script(text.as_bytes()), Sandbox::ready(&terms).unwrap());
         let answer = match sandbox.run_script(program.sha(), program.code().unwrap(), &[b"key"], &[]).unwrap()
         {

@@ -51,7 +51,15 @@ impl Host for Keys {
 }
 
 pub(crate) fn terms() -> Terms {
-    Terms { format: 2, seed: 1, instructions: 100_000_000, memory_bytes: 32 << 20, kill: None }
+    Terms {
+        format: 2,
+        seed: 1,
+        instructions: 100_000_000,
+        memory_bytes: 32 << 20,
+        text_bytes: 512 << 20,
+        kill: None,
+        log: None,
+    }
 }
 
 pub(crate) fn run_with(terms: &Terms, text: &str, read_only: bool) -> String {

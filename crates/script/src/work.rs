@@ -8,7 +8,8 @@
 #![expect(unsafe_code, reason = "Lua's count is reached by calls of C")]
 
 use std::{
-    ffi::{c_int, c_ulonglong},
+    cell::Cell,
+    ffi::{c_int, c_uint, c_ulonglong},
     ptr,
 };
 
@@ -18,6 +19,7 @@ use crate::raise;
 
 unsafe extern "C" {
     fn luai_beginwork();
+    fn luai_setfullprices(full: c_int);
     fn luai_endwork();
     fn luai_stopat(stop: c_ulonglong);
     fn luai_runin(state: *mut lua_State);
@@ -25,11 +27,17 @@ unsafe extern "C" {
     fn luai_workdone() -> c_ulonglong;
     fn luai_workover() -> c_int;
     fn luai_forgetcrowd();
+    fn luai_isrunning() -> c_int;
+    fn luai_setserial(serial: c_uint);
+    fn luai_begincompile(stop: c_ulonglong);
+    fn luai_endcompile() -> c_ulonglong;
 }
 
 /// What a call of a function of this crate takes for every value that it is given or gives.
 pub(crate) const VALUE: usize = 12;
 
+/// Earlier formats pay less for numbers as texts, for comparing texts, and for replies and results.
+const FORMAT_OF_FULL_PRICES: u8 = 5;
 /// To write a number in digits.
 pub(crate) const NUMBER: usize = 40;
 
@@ -55,6 +63,25 @@ impl From<Over> for mlua::Error {
 pub(crate) fn begin() {
     // SAFETY: this and all below touch what belongs to this thread alone.
     unsafe { luai_beginwork() };
+}
+
+thread_local! {
+    static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Like [`spend`], for work that earlier formats do not count.
+///
+/// # Errors
+/// If the run has no time left.
+pub(crate) fn spend_if_full_prices(count: usize) -> Result<(), Over> {
+    if FULL_PRICES.get() { spend(count) } else { Ok(()) }
+}
+
+/// Counts at the prices of a format from now on.
+pub(crate) fn price_for(format: u8) {
+    FULL_PRICES.set(format >= FORMAT_OF_FULL_PRICES);
+    // SAFETY: see `begin`.
+    unsafe { luai_setfullprices(c_int::from(format >= FORMAT_OF_FULL_PRICES)) };
 }
 
 /// Nothing is ended any more.
@@ -113,4 +140,25 @@ pub(crate) fn done() -> u64 {
 pub(crate) fn forget_crowd() {
     // SAFETY: see `begin`.
     unsafe { luai_forgetcrowd() };
+}
+
+/// Whether the code of a script is running, rather than the sandbox's own.
+pub(crate) fn is_running() -> bool {
+    // SAFETY: see `begin`.
+    unsafe { luai_isrunning() != 0 }
+}
+
+/// Numbers the Lua objects that are created from now on, starting with `first`.
+pub(crate) fn number_objects_from(first: u32) {
+    // SAFETY: see `begin`.
+    unsafe { luai_setserial(first) };
+}
+
+/// Runs the compiler with a count of its own, which ends it at `limit`. Returns the work that was counted.
+pub(crate) fn compiling<T>(limit: u64, compile: impl FnOnce() -> T) -> (T, u64) {
+    // SAFETY: see `begin`. The compiler runs no script, so calls do not nest.
+    unsafe { luai_begincompile(limit) };
+    let compiled = compile();
+    // SAFETY: as above.
+    (compiled, unsafe { luai_endcompile() })
 }

@@ -20,7 +20,8 @@ const TITLE: &str = "meridian data directory, format ";
 const IDENTITY_BYTES: usize = 512;
 
 /// What a process may have in its data directory, and a file system at its root.
-const OWN_ENTRIES: [&str; 11] = [
+const OWN_ENTRIES: [&str; 12] = [
+    "applying",
     "lock",
     "identity",
     "identity.tmp",

@@ -68,6 +68,7 @@ pub struct Setup {
     network: Option<Arc<Network>>,
     /// Whether clients are served that speak HTTP.
     http: bool,
+    memory_cap: Option<u64>,
     /// Whether operators are.
     metrics: bool,
     /// Whether clients are that know Redis Cluster.
@@ -93,6 +94,7 @@ impl Setup {
             expected_errors: Vec::new(),
             network: None,
             http: false,
+            memory_cap: None,
             metrics: false,
             cluster_clients: false,
         }
@@ -102,6 +104,13 @@ impl Setup {
     #[must_use]
     pub fn cluster_clients(mut self) -> Setup {
         self.cluster_clients = true;
+        self
+    }
+
+    /// A node that allocates more than this many bytes aborts (`RLIMIT_DATA`). Has no effect in a [`Network`].
+    #[must_use]
+    pub fn memory_cap(mut self, bytes: u64) -> Setup {
+        self.memory_cap = Some(bytes);
         self
     }
 
@@ -344,7 +353,14 @@ impl Cluster {
         let binary = self.nodes[index].binary();
         let command = match &self.setup.network {
             Some(network) => network.command(index, binary),
-            None => Command::new(binary),
+            None => match self.setup.memory_cap {
+                Some(bytes) => {
+                    let mut capped = Command::new("prlimit");
+                    capped.arg(format!("--data={bytes}")).arg(binary);
+                    capped
+                }
+                None => Command::new(binary),
+            },
         };
         let mut settings = self.setup.settings.clone();
         if self.setup.http {

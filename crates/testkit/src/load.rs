@@ -46,6 +46,8 @@ pub struct LoadOptions {
     pub value_bytes: usize,
     /// With it, writers use TLS: the file of the authority that has signed the server's certificate.
     pub authority: Option<PathBuf>,
+    /// The user name and password with which writers log in.
+    pub login: Option<(String, String)>,
 }
 
 impl LoadOptions {
@@ -61,6 +63,7 @@ impl LoadOptions {
             prefix,
             value_bytes: 64,
             authority: None,
+            login: None,
         }
     }
 }
@@ -201,7 +204,12 @@ impl Writer {
                     Some(authority) => Client::connect_with_tls(address, authority, timeout),
                     None => Client::connect(address, timeout),
                 };
-                self.client.insert(client?)
+                let mut client = client?;
+                if let Some((name, password)) = &self.options.login {
+                    let login = client.call(&["AUTH", name, password]);
+                    login.map_err(|error| CallError::Unsent(std::io::Error::other(error)))?;
+                }
+                self.client.insert(client)
             }
         };
         match value {

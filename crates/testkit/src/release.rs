@@ -41,7 +41,7 @@ impl Release {
     }
 }
 
-/// The releases for this kind of machine in the folder that `MERIDIAN_RELEASES` names, as `meridian-NAME-x86_64-linux.xz`.
+/// The releases for this kind of machine in the folder that `MERIDIAN_RELEASES` names and below it, as `meridian-NAME-x86_64-linux.xz`.
 ///
 /// # Errors
 /// If the folder or a file in it cannot be read.
@@ -49,8 +49,15 @@ pub fn releases() -> Result<Vec<Release>> {
     let Some(folder) = env::var_os("MERIDIAN_RELEASES") else { return Ok(Vec::new()) };
     let ending = format!("-{}-{}.xz", env::consts::ARCH, env::consts::OS);
     let mut found = Vec::new();
-    for entry in fs::read_dir(&folder).with_context(|| format!("MERIDIAN_RELEASES: {}", folder.display()))? {
-        let path = entry?.path();
+    let mut paths = vec![PathBuf::from(&folder)];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() || path == folder {
+            for entry in
+                fs::read_dir(&path).with_context(|| format!("MERIDIAN_RELEASES: {}", path.display()))?
+            {
+                paths.push(entry?.path());
+            }
+        }
         let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if let Some(name) = file.strip_prefix("meridian-").and_then(|rest| rest.strip_suffix(&ending)) {
             found.push(Release::unpack(&path, name)?);

@@ -5,9 +5,23 @@ use std::{
     sync::Arc,
 };
 
-/// A value that is copied only when it is changed. The cluster map changes often, and each time most databases stay as they are.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A value that is copied only when it is changed. Copies of the cluster map share its databases, and a snapshot shares the
+/// chunks of a large collection with the live value.
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct CopyOnWrite<T>(Arc<T>);
+
+impl<T> Clone for CopyOnWrite<T> {
+    fn clone(&self) -> CopyOnWrite<T> {
+        CopyOnWrite(Arc::clone(&self.0))
+    }
+}
+
+impl<T: Clone> CopyOnWrite<T> {
+    /// The value; a copy of it if it is shared.
+    pub fn into_inner(self) -> T {
+        Arc::unwrap_or_clone(self.0)
+    }
+}
 
 impl<T> From<T> for CopyOnWrite<T> {
     fn from(value: T) -> CopyOnWrite<T> {

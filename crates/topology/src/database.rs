@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    ClusterMap, DatabaseId, Format, Move, Placement, PlacementError, ReadLevel, ShardId, SlotMap, User,
+    AllowList, ClusterMap, DatabaseId, Format, Move, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
+    User,
 };
 
 /// Since this format a cluster may have more databases than the first.
@@ -75,6 +76,8 @@ pub struct Limits {
     pub request_bytes: u64,
     /// Commands on one day, in UTC.
     pub commands_per_day: u64,
+    /// Where its clients may be. Since format 5.
+    pub allowed: AllowList,
 }
 
 /// Why databases were not changed.
@@ -91,7 +94,7 @@ pub enum ChangeDatabaseError {
     Default,
     /// Not a name.
     #[error(
-        "\"{0}\" is no name for a database: it has 1 to 63 of the characters a to z, 0 to 9, - and _, and begins with a letter"
+        "{0:?} is no name for a database: it has 1 to 63 of the characters a to z, 0 to 9, - and _, and begins with a letter"
     )]
     Name(String),
     /// Another database has a user of this name.

@@ -19,6 +19,7 @@ use std::{
 /// | 2 | sections of log entries say with which slot map they were planned and on which lane; forgotten sessions leave a trace; nodes can be drained, taken out and declared lost; two nodes share a shard; large requests travel in pieces |
 /// | 3 | there are more databases than the first, with settings of their own in their shards; shards keep the answers to writes with an idempotency key |
 /// | 4 | shards and databases have placements; replicas may be there for reads only; databases move from shard to shard; there are arrays; nodes announce their named listeners; clients over HTTP may call some commands in ways that Redis refuses |
+/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in pieces; tokens have labels and expiries; databases have allow-lists; administrators have tokens |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Format(pub u32);
 
@@ -26,13 +27,17 @@ impl Format {
     /// That of clusters and nodes that say nothing of a format.
     pub const FIRST: Format = Format(1);
     /// The newest that this build reads and writes. With it a cluster begins.
-    pub const NEWEST: Format = Format(4);
+    pub const NEWEST: Format = Format(5);
     /// Since this one there are placements and moves.
     pub const REGIONS: Format = Format(4);
     /// Since this one the log has calls that are answered although Redis refuses them.
     pub const LENIENCE: Format = Format(4);
     /// Since this one nodes announce their named listeners.
     pub const LISTENERS: Format = Format(4);
+    /// Since this one commands have a budget.
+    pub const BUDGETS: Format = Format(5);
+    /// Since this one the map has the details of tokens, allow-lists, and the access rules of administrators.
+    pub const ACCESS: Format = Format(5);
 }
 
 impl Default for Format {

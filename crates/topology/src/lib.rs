@@ -3,6 +3,8 @@
 //! Pure data, no I/O. Everything here is shared by every other crate, so it names things once:
 //! [`Slot`], [`ShardId`], [`NodeId`], [`Region`], [`Zone`], [`Epoch`], [`DatabaseId`].
 
+mod administrators;
+mod allow_list;
 mod copy_on_write;
 mod database;
 mod format;
@@ -17,6 +19,8 @@ mod slot;
 mod slot_map;
 mod users;
 
+pub use administrators::{AdminRole, Administrator, AdministratorChange, AdministratorError, Administrators};
+pub use allow_list::{AllowList, AllowListError};
 pub use copy_on_write::CopyOnWrite;
 pub use database::{ChangeDatabaseError, DATABASES, Database, Limits};
 pub use format::{Format, WrittenFormat};
@@ -29,4 +33,4 @@ pub use reads::{NoReadLevel, READ_LEVELS, ReadLevel};
 pub use runs::{Runs, are_all_slots, are_runs, have_slot, other_slots, slot_count};
 pub use slot::{SLOT_COUNT, Slot, slot_of};
 pub use slot_map::{SlotMap, SlotRange};
-pub use users::{ChangeUsersError, User, UserChange};
+pub use users::{ChangeUsersError, DEFAULT_USER, Token, User, UserChange};

@@ -1,6 +1,8 @@
 //! What administrators ask of databases, and what they are told.
 
-use crate::{Database, DatabaseId, Limits, Placement, ReadLevel, UserChange};
+use std::collections::BTreeMap;
+
+use crate::{AdministratorChange, AllowList, Database, DatabaseId, Limits, Placement, ReadLevel, UserChange};
 
 /// A change that the meta group makes, or refuses as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +55,26 @@ pub enum DatabaseChange {
         /// All of them are made, or none.
         changes: Vec<UserChange>,
     },
+    /// Changes who may administer all databases.
+    Administrators(AdministratorChange),
+}
+
+impl DatabaseChange {
+    /// Whether a node of a format before [`Format::ACCESS`](crate::Format::ACCESS) would drop a restriction or a label in it.
+    pub fn needs_access_format(&self) -> bool {
+        let is_new = |user: &UserChange| !user.token.label.is_empty() || user.token.expires_ms.is_some();
+        match self {
+            DatabaseChange::Create { limits, users, .. } => {
+                limits.allowed != AllowList::default() || users.iter().any(is_new)
+            }
+            DatabaseChange::SetLimits { limits, .. } => limits.allowed != AllowList::default(),
+            DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
+            DatabaseChange::Administrators(_) => true,
+            DatabaseChange::SetPlacement { .. }
+            | DatabaseChange::SetReads { .. }
+            | DatabaseChange::Drop { .. } => false,
+        }
+    }
 }
 
 /// What was used of a database.
@@ -87,4 +109,6 @@ pub struct ListedDatabase {
     pub total: Traffic,
     /// Since midnight in UTC.
     pub today: Traffic,
+    /// When its users were last used, in milliseconds since 1970, to the minute.
+    pub last_used_ms: BTreeMap<Vec<u8>, u64>,
 }

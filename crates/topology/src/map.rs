@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    ClusterId, CopyOnWrite, Database, DatabaseId, Epoch, Format, NodeId, Placement, Region, ShardId, Slot,
-    Zone,
+    Administrators, ClusterId, CopyOnWrite, Database, DatabaseId, Epoch, Format, NodeId, Placement, Region,
+    ShardId, Slot, Zone,
 };
 
 /// Everything a proxy or node knows of the cluster, at one [`Epoch`].
@@ -31,6 +31,8 @@ pub struct ClusterMap {
     /// Processes refuse clients of other machines while the user `default` needs no password, unless they are told otherwise.
     /// False in clusters that a version without that made: nobody who got in then is kept out.
     pub protected: bool,
+    /// Tokens of administrators, and revoked certificates. Since format 5.
+    pub administrators: CopyOnWrite<Administrators>,
 }
 
 impl ClusterMap {
@@ -87,6 +89,8 @@ pub struct NodeInfo {
     pub state: NodeState,
     /// `host:port` of its named listeners as clients reach them, by name. Since format 4.
     pub listeners: BTreeMap<String, String>,
+    /// A short fingerprint of the cluster secret that it sends and is ready to require; 0 for none. Since format 5.
+    pub secret: u32,
 }
 
 /// What the cluster's administrator wants of a node.

@@ -170,6 +170,7 @@ mod tests {
                 generation: 1,
                 format: Format::NEWEST,
                 state: NodeState::Active,
+                secret: 0,
                 listeners: BTreeMap::new(),
             };
             (id, info)

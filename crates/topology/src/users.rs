@@ -4,7 +4,30 @@
 //! the map must come to the same state. A change names the revision that it was made from, so that of two changes at the
 //! same time one is refused and made anew.
 
-use crate::{ClusterMap, DatabaseId};
+use crate::{ClusterMap, Database, DatabaseId, Format};
+
+/// The user that a connection is at first. Only the first database has it.
+pub const DEFAULT_USER: &[u8] = b"default";
+/// Bytes that the users of a database besides the first may take together: every process has them in its map.
+const USER_BYTES_MAX: usize = 256 << 10;
+
+/// The description of a credential, given when it is made. Since format 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Token {
+    /// Says what it is for.
+    pub label: String,
+    /// Milliseconds since 1970; unknown for users of earlier formats.
+    pub created_ms: Option<u64>,
+    /// From then on it is refused, in milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+}
+
+impl Token {
+    /// Whether it is refused at that time.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
+    }
+}
 
 /// A user, as it is kept: what its rules mean is known to proxies only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,6 +38,8 @@ pub struct User {
     pub revision: u64,
     /// Its rules; passwords only as hashes.
     pub rules: Vec<Vec<u8>>,
+    /// Its label and times.
+    pub token: Token,
 }
 
 /// What is to become of a user.
@@ -26,6 +51,26 @@ pub struct UserChange {
     pub revision: u64,
     /// Its rules afterwards; none: it is removed.
     pub rules: Option<Vec<Vec<u8>>>,
+    /// Counts only if the user is made.
+    pub token: Token,
+}
+
+impl UserChange {
+    /// Removes a user.
+    pub fn removal(name: &[u8], user: &User) -> UserChange {
+        UserChange { name: name.to_vec(), revision: user.revision, rules: None, token: Token::default() }
+    }
+}
+
+fn bytes_of(name: &[u8], rules: &[Vec<u8>]) -> usize {
+    name.len() + 32 + rules.iter().map(|rule| rule.len() + 2).sum::<usize>()
+}
+
+impl Database {
+    /// The bytes that its users count for.
+    pub fn user_bytes(&self) -> usize {
+        self.users.iter().map(|(name, user)| bytes_of(name, &user.rules)).sum()
+    }
 }
 
 /// Why no user was changed.
@@ -40,9 +85,45 @@ pub enum ChangeUsersError {
     /// One of the users does not have the revision that was expected.
     #[error("a user was changed by somebody else meanwhile")]
     Changed,
+    /// A database besides the first wants a user `default`.
+    #[error("the name \"default\" is taken: names of users are unique in the cluster")]
+    Reserved,
+    /// Without the user `default` the cluster would lose its password.
+    #[error(
+        "the user \"default\" cannot be removed: change its password, or switch it off with ACL SETUSER default off"
+    )]
+    Default,
+    /// The users of the database would take too much room.
+    #[error("max size of the users of a database exceeded. Limit: {USER_BYTES_MAX} bytes")]
+    TooLarge,
 }
 
 impl ClusterMap {
+    /// Checks the names and the size of a change. The log does so itself from format 5 on.
+    ///
+    /// # Errors
+    /// If the change is refused whatever the revisions are.
+    pub fn check_users(&self, id: DatabaseId, changes: &[UserChange]) -> Result<(), ChangeUsersError> {
+        let database = self.databases.get(&id).filter(|database| !database.dropped);
+        let database = database.ok_or(ChangeUsersError::UnknownDatabase)?;
+        let (is_first, before) = (id == DatabaseId::DEFAULT, database.user_bytes());
+        let mut after = before;
+        for UserChange { name, rules, .. } in changes {
+            let known = database.users.get(name);
+            match rules {
+                None if is_first && name == DEFAULT_USER => return Err(ChangeUsersError::Default),
+                Some(_) if !is_first && name == DEFAULT_USER => return Err(ChangeUsersError::Reserved),
+                Some(_) if known.is_none() && self.database_of_user(name).is_some() => {
+                    return Err(ChangeUsersError::Taken);
+                }
+                _ => {}
+            }
+            after += rules.as_ref().map_or(0, |rules| bytes_of(name, rules));
+            after = after.saturating_sub(known.map_or(0, |user| bytes_of(name, &user.rules)));
+        }
+        if !is_first && after > before.max(USER_BYTES_MAX) { Err(ChangeUsersError::TooLarge) } else { Ok(()) }
+    }
+
     /// Changes, makes and removes users of a database: all that are named, or none. They get the epoch after the map's
     /// own.
     ///
@@ -53,6 +134,9 @@ impl ClusterMap {
         database: DatabaseId,
         changes: Vec<UserChange>,
     ) -> Result<(), ChangeUsersError> {
+        if self.format >= Format::ACCESS {
+            self.check_users(database, &changes)?;
+        }
         let epoch = self.epoch.0 + 1;
         let elsewhere =
             |change: &UserChange| self.database_of_user(&change.name).is_some_and(|found| found != database);
@@ -69,7 +153,7 @@ impl ClusterMap {
         if !changes.iter().all(expected) {
             return Err(ChangeUsersError::Changed);
         }
-        for UserChange { name, rules, .. } in changes {
+        for UserChange { name, rules, token, .. } in changes {
             match (users.get_mut(&name), rules) {
                 (_, None) => drop(users.remove(&name)),
                 (Some(user), Some(rules)) if user.rules == rules => {}
@@ -78,7 +162,7 @@ impl ClusterMap {
                     user.rules = rules;
                 }
                 (None, Some(rules)) => {
-                    users.insert(name, User { made: epoch, revision: epoch, rules });
+                    users.insert(name, User { made: epoch, revision: epoch, rules, token });
                 }
             }
         }
@@ -92,7 +176,12 @@ mod tests {
     use crate::{Database, Epoch, ShardId, SlotMap};
 
     fn change(name: &[u8], revision: u64, rules: Option<&[u8]>) -> UserChange {
-        UserChange { name: name.to_vec(), revision, rules: rules.map(|rule| vec![rule.to_vec()]) }
+        UserChange {
+            name: name.to_vec(),
+            revision,
+            rules: rules.map(|rule| vec![rule.to_vec()]),
+            token: Token::default(),
+        }
     }
 
     #[test]

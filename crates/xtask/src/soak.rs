@@ -15,6 +15,7 @@ const SEEDED: &[(&str, u32)] = &[
     ("the_same_entries_make_the_same_bytes", 200),
     ("random_calls_are_answered_like_redis", 200),
     ("replicas_move_to_nodes_that_join_while_others_break", 15),
+    ("nineteen_databases_are_unharmed_by_the_twentieth", 10),
     ("a_cluster_outlives_its_machines", 20),
 ];
 /// Seeds of the simulation for every hour.

@@ -9,7 +9,7 @@ use meridian_router::{
     ForAll, Router,
     local::{NearAnswer, Shown, Wanted},
 };
-use meridian_topology::{ShardId, slot_of};
+use meridian_topology::{DatabaseId, ShardId, slot_of};
 
 use crate::{
     draw::Draw,
@@ -46,6 +46,9 @@ pub(crate) fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) {
     tokio::spawn(workload::pairs(client()));
     tokio::spawn(workload::expiring(client()));
     tokio::spawn(workload::near(client()));
+    if world.scenario.defers() {
+        tokio::spawn(client().tighten_budget());
+    }
     // Other runs stand for what they always did.
     if world.scenario.moves {
         tokio::spawn(workload::whole::spaces(client()));
@@ -74,6 +77,19 @@ impl Client {
         }
         let at = self.world.scenario.hosts().iter().position(|host| *host == self.host)?;
         u8::try_from(at * 2 + 1).ok()
+    }
+
+    /// Its number for the links, if shards are to defer its commands.
+    fn lane(&self) -> u64 {
+        if self.world.scenario.defers() { u64::from(self.number) + 1 } else { 0 }
+    }
+
+    /// Leaves every database one command in each entry, so that shards defer the others.
+    async fn tighten_budget(self) {
+        let commands = wire::record(EngineCommand::Setting, &[b"batch-max-work", b"1"]);
+        let call = ForAll { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 1, commands };
+        let result = Arc::clone(&self.router).call_all(call).await;
+        self.world.note(format!("{} tightens the budget: {result:?}", self.host));
     }
 
     /// Sends a command; its first argument is the key that says where to.
@@ -152,7 +168,7 @@ impl Client {
         wire::encode(&mut record, head, args.iter().copied());
         let logged = !matches!(command, EngineCommand::Get | EngineCommand::Mget);
         let way = (&**link, table.version_on(database, link.shard()));
-        let result = self.router.call_for(0, way, database, logged, 1, record.into()).await;
+        let result = self.router.call_for(self.lane(), way, database, logged, 1, record.into()).await;
         self.world.note(format!(
             "{} client {} {command:?} {} -> {}",
             self.host,

@@ -146,6 +146,11 @@ impl Scenario {
         if self.seed % 3 == 1 { Duration::from_millis(10) } else { Duration::ZERO }
     }
 
+    /// Whether the budget of an entry is so small that shards defer commands all the time: in every fifth scenario.
+    pub fn defers(&self) -> bool {
+        self.seed % 5 == 2
+    }
+
     /// The scenario of a seed: even ones have three nodes, odd ones five; every other two have a control plane.
     pub fn new(seed: u64) -> Scenario {
         let mut draw = Draw::new(seed, 1);

@@ -17,8 +17,8 @@ use meridian_rt::{
     disk::{SimDisk, SimDisks},
 };
 use meridian_topology::{
-    ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, NodeInfo, NodeState, Region,
-    ReplicaRole, ShardId, ShardInfo, SlotMap, Zone,
+    Administrators, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, NodeInfo, NodeState,
+    Region, ReplicaRole, ShardId, ShardInfo, SlotMap, Zone,
 };
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -246,6 +246,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         format: Format::NEWEST,
         state: NodeState::Active,
         listeners: BTreeMap::new(),
+        secret: 0,
     };
     let shard_info = || ShardInfo {
         replicas: scenario.node_ids().map(|node| (node, ReplicaRole::Voter)).collect(),
@@ -263,5 +264,6 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         format: Format::NEWEST,
         protected: true,
         removed: BTreeSet::new(),
+        administrators: Administrators::default().into(),
     }
 }

@@ -113,8 +113,8 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
     let runtime = tokio::runtime::Builder::new_multi_thread().build().unwrap();
     let write = |count| {
         let audit = Audit::new(Scope::Administration);
-        audit.open(Arc::new(RealDisk), &path, 800).unwrap();
-        let second = Audit::new(Scope::Administration).open(Arc::new(RealDisk), &path, 800);
+        audit.open(Arc::new(RealDisk), &path, 880).unwrap();
+        let second = Audit::new(Scope::Administration).open(Arc::new(RealDisk), &path, 880);
         assert!(matches!(second, Err(OpenError::InUse { .. })));
         for _ in 0..count {
             runtime.block_on(audit.record(vec![event("ACL LIST", true)])).unwrap();
@@ -144,7 +144,7 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
     fs::write(full, text.split_inclusive('\n').skip(1).collect::<String>()).unwrap();
     assert_eq!(verify(&all).unwrap().first, 2);
     let open = || loop {
-        match Audit::new(Scope::Administration).open(Arc::new(RealDisk), &path, 800) {
+        match Audit::new(Scope::Administration).open(Arc::new(RealDisk), &path, 880) {
             // The thread of the log before is about to end.
             Err(OpenError::InUse { .. }) => std::thread::yield_now(),
             opened => return opened,

@@ -9,7 +9,7 @@ use super::{
     selector::{Caller, KeyAccess, KeyPattern, Selector},
     user::{User, check, reads_all_keys},
 };
-use crate::Command;
+use crate::{Command, Steps};
 
 const VERSION: u8 = 1;
 const ALL_KEYS: u8 = 1;
@@ -29,8 +29,14 @@ impl Grant {
     ///
     /// # Errors
     /// What of it is not permitted.
-    pub fn check(&self, command: Command, words: &[&[u8]], name: usize) -> Result<(), Denial> {
-        check(self.selectors.iter(), command, words, name, Caller::Script)
+    pub fn check(
+        &self,
+        command: Command,
+        words: &[&[u8]],
+        name: usize,
+        steps: &mut Steps,
+    ) -> Result<(), Denial> {
+        check(self.selectors.iter(), command, words, name, Caller::Script, steps)
     }
 
     /// Whether a call that reads keys which it does not name may do so.
@@ -158,7 +164,11 @@ mod tests {
         ];
         for call in calls {
             let (command, name) = resolve(call).expect("a command");
-            assert_eq!(grant.check(command, call, name), user.check(command, call, name), "{call:?}");
+            assert_eq!(
+                grant.check(command, call, name, &mut Steps::default()),
+                user.check(command, call, name),
+                "{call:?}"
+            );
         }
         for cut in 0..bytes.len() {
             assert_eq!(Grant::decode(&bytes[..cut]), None);

@@ -6,7 +6,7 @@ use super::{
     Denial, Refused,
     command_set::{CommandSet, place_of},
 };
-use crate::{Channels, Command, CommandSpec, KeyFlags, KeyPositions, glob_match};
+use crate::{Channels, Command, CommandSpec, KeyFlags, KeyPositions, Steps};
 
 bitflags! {
     /// What may be done with keys.
@@ -141,14 +141,17 @@ impl Selector {
         words: &[&[u8]],
         name: usize,
         keys: &mut Keys,
+        steps: &mut Steps,
     ) -> Result<(), Denial> {
         let spec = command.spec();
         if !self.permits_command(command, words.get(name).copied()) {
             return Err(Denial { reason: Refused::Command, at: 0 });
         }
         if !self.all_keys && !spec.keys.is_empty() {
-            let denied =
-                keys.of(spec, words).iter().find(|(at, access)| !self.permits_key(words[*at], *access));
+            let denied = keys
+                .of(spec, words)
+                .iter()
+                .find(|(at, access)| !self.permits_key(words[*at], *access, steps));
             if let Some((at, _)) = denied {
                 return Err(Denial { reason: Refused::Key, at: *at });
             }
@@ -156,7 +159,7 @@ impl Selector {
         if !self.all_channels {
             let denied = channels(spec.channels, words).find(|at| {
                 let pattern = spec.channels == Channels::Patterns;
-                words.get(*at).is_some_and(|channel| !self.permits_channel(channel, pattern))
+                words.get(*at).is_some_and(|channel| !self.permits_channel(channel, pattern, steps))
             });
             if let Some(at) = denied {
                 return Err(Denial { reason: Refused::Channel, at });
@@ -177,8 +180,8 @@ impl Selector {
             })
     }
 
-    pub(super) fn permits_key(&self, key: &[u8], access: KeyAccess) -> bool {
-        let fits = |keys: &KeyPattern| keys.access.contains(access) && glob_match(&keys.pattern, key, false);
+    fn permits_key(&self, key: &[u8], access: KeyAccess, steps: &mut Steps) -> bool {
+        let fits = |keys: &KeyPattern| steps.glob(&keys.pattern, key, false) && keys.access.contains(access);
         self.all_keys || self.keys.iter().any(fits)
     }
 
@@ -192,10 +195,10 @@ impl Selector {
     }
 
     /// Whether a channel is permitted; a pattern only if it is one of the selector's own, to the letter.
-    pub(super) fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub(super) fn permits_channel(&self, channel: &[u8], is_pattern: bool, steps: &mut Steps) -> bool {
         let fits = |own: &Vec<u8>| match is_pattern {
-            true => own == channel,
-            false => glob_match(own, channel, false),
+            true => steps.equal(own, channel),
+            false => steps.glob(own, channel, false),
         };
         self.all_channels || self.channels.iter().any(fits)
     }

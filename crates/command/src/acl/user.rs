@@ -7,7 +7,7 @@ use super::{
     rules::has_space,
     selector::{Caller, Keys, Selector},
 };
-use crate::Command;
+use crate::{Command, Steps};
 
 /// Hexadecimal digits of a password's hash.
 const HASH_DIGITS: usize = 64;
@@ -256,7 +256,7 @@ impl User {
     /// # Errors
     /// What of it is not permitted.
     pub fn check(&self, command: Command, words: &[&[u8]], name: usize) -> Result<(), Denial> {
-        check(self.all_selectors(), command, words, name, Caller::Client)
+        check(self.all_selectors(), command, words, name, Caller::Client, &mut Steps::for_call(words.len()))
     }
 
     /// Whether a call that reads keys which it does not name (BY and GET of SORT) may do so.
@@ -275,23 +275,26 @@ impl User {
 
     /// Whether a client that has become this user may go on listening to a channel.
     pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.all_selectors().any(|selector| selector.permits_channel(channel, is_pattern))
+        let mut steps = Steps::default();
+        self.all_selectors().any(|selector| selector.permits_channel(channel, is_pattern, &mut steps))
     }
 }
 
-/// Whether one of the selectors permits a call.
+/// Whether one of the selectors permits a call. Once the steps have run out the call is denied.
 pub(super) fn check<'a>(
     selectors: impl Iterator<Item = &'a Selector>,
     command: Command,
     words: &[&[u8]],
     name: usize,
     caller: Caller,
+    steps: &mut Steps,
 ) -> Result<(), Denial> {
     let mut keys = Keys::new(caller);
     let mut told = Denial { reason: Refused::Command, at: 0 };
     for selector in selectors {
-        match selector.check(command, words, name, &mut keys) {
+        match selector.check(command, words, name, &mut keys, steps) {
             Ok(()) => return Ok(()),
+            Err(denial) if steps.is_exhausted() => return Err(denial),
             Err(denial) => told = told.max(denial),
         }
     }
@@ -306,9 +309,10 @@ pub(super) fn reads_all_keys<'a>(
     name: usize,
 ) -> bool {
     let mut keys = Keys::new(Caller::Client);
-    let mut selectors = selectors;
-    selectors
-        .any(|selector| selector.reads_all_keys() && selector.check(command, words, name, &mut keys).is_ok())
+    let (mut selectors, mut steps) = (selectors, Steps::for_call(words.len()));
+    selectors.any(|selector| {
+        selector.reads_all_keys() && selector.check(command, words, name, &mut keys, &mut steps).is_ok()
+    })
 }
 
 fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -18,6 +18,8 @@ const ORDER_MAX: i64 = 5000;
 /// The largest powers of five and ten in 32 bits.
 const FIVE_TO_13: u32 = 1_220_703_125;
 const TEN_TO_9: u32 = 1_000_000_000;
+/// More hexadecimal digits than these do not fit into 128 bits.
+const HEX_DIGITS_EXACT: usize = 40;
 /// How many decimals are written.
 const DECIMALS: u32 = 17;
 
@@ -59,6 +61,28 @@ impl Extended {
             digits => decimal(digits)?,
         };
         (size != Size::Infinite).then_some(Extended { negative, size })
+    }
+
+    /// Units of work to read a text and to write a number of its size: they grow with the square of its digits and its exponent.
+    /// 0 for numbers of usual sizes.
+    pub fn work(text: &[u8]) -> usize {
+        if !matches!(text.first(), Some(b'0'..=b'9' | b'+' | b'-' | b'.')) || text.len() >= TEXT_MAX {
+            return 0;
+        }
+        let order = |mark| split_exponent(text, mark).map_or(0, |(_, order)| order.abs());
+        let order = order(|byte| byte | 0x20 == b'e').max(order(|byte| byte | 0x20 == b'p')).min(ORDER_MAX);
+        match text.len() + order as usize {
+            ..40 => 0,
+            digits => digits * (digits / 100 + 2),
+        }
+    }
+
+    /// The nearest double of a number without a fraction.
+    pub(super) fn whole_to_f64(self) -> Option<f64> {
+        let Size::Finite { mantissa, exponent: exponent @ 0.. } = self.size else { return None };
+        let scale =
+            if exponent > 1023 { f64::INFINITY } else { f64::from_bits((1023 + exponent as u64) << 52) };
+        Some(mantissa as f64 * if self.negative { -scale } else { scale })
     }
 
     /// Whether it is an infinity.
@@ -187,14 +211,19 @@ fn hexadecimal(text: &[u8]) -> Option<Size> {
     let (digits, order) = split_exponent(text, |byte| byte | 0x20 == b'p')?;
     let (digits, decimals) = join_digits(digits, |byte| byte.is_ascii_hexdigit())?;
     let mut value = Big::default();
-    for digit in &digits {
+    // Of further digits it only matters whether they are all 0.
+    let zeroes = digits.iter().take_while(|digit| **digit == b'0').count();
+    let (leading, further) = digits[zeroes..].split_at(HEX_DIGITS_EXACT.min(digits.len() - zeroes));
+    for digit in leading {
         value.multiply_add(16, char::from(*digit).to_digit(16)?);
     }
     if value.is_zero() {
         return Some(Size::Finite { mantissa: 0, exponent: EXPONENT_MIN });
     }
     let (top, shift, lost) = value.top();
-    let exponent = order.saturating_add(shift as i64).saturating_sub(4 * decimals as i64);
+    let lost = lost || further.iter().any(|digit| *digit != b'0');
+    let exponent =
+        order.saturating_add((shift + 4 * further.len()) as i64).saturating_sub(4 * decimals as i64);
     let exponent = exponent.clamp(i64::from(i32::MIN / 2), i64::from(i32::MAX / 2)) as i32;
     nonzero(round(top, exponent, lost))
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     Arity::{AtLeast, Exactly},
-    CommandSpec as Row, Flags, Merge, Route,
+    CommandSpec as Row, Flags, KeyFlags, KeySpec, Merge, Route,
     spec::Group::Server,
 };
 
@@ -20,7 +20,8 @@ pub(super) const SETTINGS: Row = Row::read("SETTINGS", Server, Exactly(1))
 pub(super) const EVICT: Row = Row::internal("EVICT", AtLeast(2));
 
 /// Says that memory is full for the rest of the entry: commands that may need more are refused. From leaders.
-pub(super) const MEMORY_FULL: Row = Row::internal("MEMORY-FULL", Exactly(1));
+/// With an argument, since format 5: the database holds twice its limit, and scripts lose their exemptions too.
+pub(super) const MEMORY_FULL: Row = Row::internal("MEMORY-FULL", AtLeast(1));
 
 /// A step of slots on their way to another shard: `order`, see `Order` of the engine. From leaders.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
@@ -36,3 +37,10 @@ pub(super) const WHERE_SLOTS: Row = Row::read("WHERE-SLOTS", Server, Exactly(1))
 /// Has the shard hand no slots of the database over while a command for all shards is under way: `version token milliseconds`,
 /// each a u64 (little endian). Refused if its slots have changed since that version. No time at all ends it.
 pub(super) const HOLD_SLOTS: Row = Row::internal("HOLD-SLOTS", Exactly(4));
+
+/// Adds a piece of a large value to a staging key, which expires unless it is renamed: `key payload length`. The length is the
+/// reply to the piece before, or 0. Replies with the number of elements that the key holds. From `meridian backup restore`.
+pub(super) const RESTORE_PIECE: Row = Row::internal("RESTORE-PIECE", Exactly(4))
+    .keys(&[KeySpec::at(1, KeyFlags::REPLACE)])
+    .denyoom()
+    .since_format(5);

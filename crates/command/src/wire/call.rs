@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::{Record, Records, without_key};
-use crate::{EngineCommand, Route};
+use crate::{Begin, EngineCommand, Find, KeySpec, Route};
 
 /// A call, its name first.
 pub type Call<'a> = SmallVec<[&'a [u8]; 8]>;
@@ -45,6 +45,18 @@ impl<'a> Record<'a> {
             keys.extend(positions.into_iter().filter_map(|at| call.get(at)).copied());
         }
         keys
+    }
+
+    /// The first result of `find` for the [`Record::keys`]. Allocates nothing for a command with one key.
+    pub fn find_map_key<T>(&self, find: impl FnMut(&'a [u8]) -> Option<T>) -> Option<T> {
+        match self.head.command.spec().keys {
+            [KeySpec { begin: Begin::Index(1), find: Find::Range { last: 0, .. }, parser: None, .. }]
+                if self.added() == 0 =>
+            {
+                self.parts.first().copied().and_then(find)
+            }
+            _ => self.keys().into_iter().find_map(find),
+        }
     }
 
     /// Whether it is about a database as a whole: it is to be executed by every shard, or by one that is drawn among all.

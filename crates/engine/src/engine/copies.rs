@@ -1,13 +1,14 @@
 //! Copies of single databases, as snapshot files of Redis have them, while commands go on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
-use meridian_topology::{DatabaseId, Slot};
+use meridian_topology::{DatabaseId, Slot, slot_of};
 
 use super::Engine;
 use crate::{
+    entry::FORMAT_OF_OWNERSHIP,
     rdb,
-    snapshot::{CorruptSnapshot, Walk},
+    snapshot::{CorruptSnapshot, LargeRecord, Walk},
 };
 
 /// A copy that was begun.
@@ -22,34 +23,63 @@ pub struct Copying {
 }
 
 /// A part of a copy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Copied {
     time_ms: u64,
     chunk: Vec<u8>,
+    large: VecDeque<LargeRecord>,
+    /// The large record whose pieces are being taken.
+    export: Option<rdb::Export>,
 }
 
+/// The replica has taken over another state since the copy began, so the rest of the copy is gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the copy is no longer under way")]
+pub struct CopyLost;
+
 impl Copied {
-    /// Keys of these slots as items of a snapshot file, and how many they are.
+    /// The next bytes of a snapshot file with the keys of these slots, and how many keys begin in them; `None` after the
+    /// last. A large key comes in several pieces. Needs no access to the engine.
     ///
     /// # Errors
     /// Never, unless this build does not read what it has written.
-    pub fn items(&self, slots: &BTreeSet<Slot>) -> Result<(Vec<u8>, u64), CorruptSnapshot> {
-        rdb::items(&self.chunk, self.time_ms, |slot| slots.contains(&slot))
+    pub fn next_items(&mut self, slots: &BTreeSet<Slot>) -> Option<Result<(Vec<u8>, u64), CorruptSnapshot>> {
+        if !self.chunk.is_empty() {
+            let chunk = std::mem::take(&mut self.chunk);
+            return Some(rdb::items(&chunk, self.time_ms, |slot| slots.contains(&slot)));
+        }
+        loop {
+            if let Some(piece) = self.export.as_mut().and_then(Iterator::next) {
+                return Some(Ok((piece, 0)));
+            }
+            self.export = None;
+            let record = self.large.pop_front()?;
+            let is_wanted = slots.contains(&slot_of(&record.key));
+            if let Some((head, export)) =
+                is_wanted.then(|| rdb::Export::begin(record, self.time_ms)).flatten()
+            {
+                self.export = Some(export);
+                return Some(Ok((head, 1)));
+            }
+        }
     }
 }
 
 impl Engine {
     /// Begins to copy these slots of a database as they are now. `None` if commands about them that are planned with this
-    /// version of the slots are not served here.
+    /// version of the slots are not served here. `number` names the copy; no copy of this or an earlier engine of the
+    /// replica may have had it.
     pub fn begin_copy(
         &mut self,
         database: DatabaseId,
         slot_version: u64,
         slots: &BTreeSet<Slot>,
+        number: u64,
     ) -> Option<Copying> {
         let home = self.store.databases.get(&database.0).map(|database| &database.home);
         let is_refused = home.is_some_and(|home| {
-            home.refusal(slot_version, &[]).is_some() || slots.iter().any(|slot| home.lacks(*slot))
+            home.refusal(FORMAT_OF_OWNERSHIP, slot_version, &[]).is_some()
+                || slots.iter().any(|slot| home.lacks(*slot))
         });
         if is_refused {
             return None;
@@ -57,15 +87,24 @@ impl Engine {
         let known = self.store.shared.scripts.of(database.0);
         let libraries = known.into_iter().flat_map(|known| known.libraries().iter());
         let libraries = libraries.map(|(_, library)| library.program.text().to_vec()).collect();
-        let number = self.store.shared.walks.begin(Walk::of_database(database.0));
-        Some(Copying { number, time_ms: self.time_ms, libraries })
+        let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
+        is_begun.then_some(Copying { number, time_ms: self.time_ms, libraries })
     }
 
     /// The next part of a copy, of about `budget` bytes; `None` after the last. Entries may be applied between parts, until the
     /// copy [ends](Engine::end_copy).
-    pub fn copied(&mut self, copying: &Copying, budget: usize) -> Option<Copied> {
-        let chunk = self.store.shared.walks.chunk(copying.number, &self.store.databases, budget)?;
-        Some(Copied { time_ms: copying.time_ms, chunk })
+    ///
+    /// # Errors
+    /// If this engine has no such copy.
+    pub fn copied(&mut self, copying: &Copying, budget: usize) -> Result<Option<Copied>, CopyLost> {
+        let walk = self.store.shared.walks.get(copying.number).ok_or(CopyLost)?;
+        let chunk = walk.chunk(&self.store.databases, budget);
+        Ok(chunk.map(|chunk| Copied {
+            time_ms: copying.time_ms,
+            chunk,
+            large: walk.take_large(),
+            export: None,
+        }))
     }
 
     /// Gives a copy up.

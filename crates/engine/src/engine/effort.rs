@@ -1,7 +1,8 @@
 //! Which commands may keep a thread for milliseconds, told before they are executed.
 //!
 //! Most take microseconds whatever they find. Those whose time grows with what their keys hold, or with the number of
-//! keys, are looked at more closely. A wrong guess costs time, never correctness.
+//! keys, are looked at more closely. A wrong guess costs little: the budget's meter notices long work
+//! while it happens (`Engine::on_long`, `ReadMode::quick`).
 
 use meridian_command::{
     EngineCommand, Group,
@@ -11,6 +12,7 @@ use meridian_topology::DatabaseId;
 
 use super::Engine;
 use crate::{
+    budget::Meter,
     entry::Entry,
     keyspace::{Reader, Record},
     moves::empties,
@@ -49,9 +51,10 @@ impl Engine {
         if !wire::commands(commands).any(grows) {
             return Effort::Short;
         }
-        let random = Random::new(0);
+        let (random, meter) = (Random::new(0), Meter::unlimited());
         let database = (database.0, self.store.databases.get(&database.0));
-        let mut reader = Reader::new(database, &self.store.shared, &random, self.time_ms, self.time_ms);
+        let mut reader =
+            Reader::new(database, &self.store.shared, &random, &meter, self.time_ms, self.time_ms);
         most(&mut reader, commands)
     }
 }
@@ -76,7 +79,7 @@ fn effort(reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
                 || empties(order) && reader.keyspace().is_some_and(|keyspace| keyspace.keys() > LONG_KEYS)
         }),
         // Counts a hundred thousand elements, whatever there is.
-        EngineCommand::Pfselftest => true,
+        EngineCommand::Pfselftest | EngineCommand::RestorePiece => true,
         _ if spec.is_internal() => false,
         _ if spec.group == Group::Scripting => return Effort::Script,
         _ if spec.keys.is_empty() => reader.keyspace().is_some_and(|keyspace| keyspace.keys() > LONG_KEYS),
@@ -92,7 +95,7 @@ fn effort(reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
 
 /// Whether the command's time grows with what it finds.
 fn grows(command: EngineCommand) -> bool {
-    command == EngineCommand::MoveSlots || command.spec().grows()
+    matches!(command, EngineCommand::MoveSlots | EngineCommand::RestorePiece) || command.spec().grows()
 }
 
 #[cfg(test)]

@@ -3,7 +3,10 @@
 use meridian_topology::{DatabaseId, Slot, SlotRange, Whereabouts};
 
 use super::{Engine, elsewhere};
-use crate::moves::{Lent, NoSuchMove, Standing};
+use crate::{
+    entry::FORMAT_OF_OWNERSHIP,
+    moves::{Lent, NoSuchMove, Standing},
+};
 
 /// What has become of a move in the log of the shard that is to have the slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +106,8 @@ impl Engine {
     pub fn sends_away(&self, database: DatabaseId, slot_version: u64, commands: &[u8]) -> bool {
         let home = self.store.databases.get(&database.0).map(|database| &database.home);
         home.is_some_and(|home| {
-            home.refusal(slot_version, commands).is_some() && elsewhere::is_bound(database.0, home, commands)
+            home.refusal(FORMAT_OF_OWNERSHIP, slot_version, commands).is_some()
+                && elsewhere::is_bound(database.0, home, commands)
         })
     }
 

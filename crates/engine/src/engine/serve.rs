@@ -10,11 +10,10 @@ use meridian_command::{
     wire::{self, Record as Call, Records},
 };
 
-use super::{LateReply, execute};
+use super::{LateReply, call::execute, section::Run};
 use crate::{
     attention::{Waiter, parked_reply},
     keyspace::{Database, Store, Writer},
-    random::Random,
 };
 
 /// If the command under way would block, enters its client among those who wait and says so instead of a reply.
@@ -52,8 +51,9 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
     waiters.park(waiter);
 }
 
-/// Serves whoever waits for keys that the last command made ready.
-pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
+/// Serves whoever waits for keys that the last command made ready. Returns whether there were such keys.
+pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool {
+    let any = writer.attention().waiters.has_ready();
     while writer.attention().waiters.has_ready() {
         for (database, numbered, key) in writer.attention().waiters.take_ready() {
             for number in writer.attention().waiters.of_key(database, numbered, &key) {
@@ -66,10 +66,11 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
             }
         }
     }
+    any
 }
 
 /// Serves those who wait for keys whose time has come, in whichever database.
-pub(super) fn all(store: &mut Store, random: &Random, time_ms: u64, late: &mut Vec<LateReply>) {
+pub(super) fn all(store: &mut Store, run: &Run, time_ms: u64, late: &mut Vec<LateReply>) {
     if !store.shared.attention.waiters.has_ready() {
         return;
     }
@@ -80,7 +81,9 @@ pub(super) fn all(store: &mut Store, random: &Random, time_ms: u64, late: &mut V
         keys = others;
         store.shared.attention.waiters.put_ready(of_this);
         let database = store.databases.entry(id).or_insert_with(|| Database::new(id));
-        ready(&mut Writer::new(database, &mut store.shared, random, time_ms), late);
+        run.enter(database, &store.shared);
+        ready(&mut Writer::new(database, &mut store.shared, &run.random, &run.meter, time_ms), late);
+        run.meter.take();
     }
 }
 

@@ -1,8 +1,9 @@
 //! What HSCAN, SSCAN and ZSCAN share: cursor, options and the frame of the reply.
 
-use meridian_command::{Args, ReplyError, ReplyWriter, glob_match};
+use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use super::{generic::scan::parse_cursor, integer};
+use crate::budget::Meter;
 
 /// How many elements are looked at unless told.
 const COUNT: usize = 10;
@@ -47,9 +48,20 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// Whether the pattern lets an element through.
-    pub(crate) fn admit(&self, element: &[u8]) -> bool {
-        self.pattern.is_none_or(|pattern| glob_match(pattern, element, false))
+    /// Keeps the elements whose text matches the pattern.
+    pub(crate) fn retain<T>(
+        &self,
+        meter: &Meter,
+        elements: &mut Vec<T>,
+        text: impl Fn(&T) -> &[u8],
+    ) -> Result<(), ReplyError> {
+        let Some(pattern) = self.pattern else { return Ok(()) };
+        let mut refused = Ok(());
+        elements.retain(|element| {
+            refused.is_ok()
+                && meter.glob(pattern, text(element), false).map_err(|error| refused = Err(error)) == Ok(true)
+        });
+        refused
     }
 }
 

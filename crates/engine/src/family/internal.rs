@@ -2,18 +2,19 @@
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
-    settings::{SETTINGS, events::UNKNOWN_CLASS, find},
+    settings::{SETTINGS, Setting, events::UNKNOWN_CLASS, find},
 };
 
 use super::Outcome;
 use crate::{
-    entry::FORMAT_OF_ARRAYS,
-    keyspace::{Reader, Writer},
+    entry::{FORMAT_OF_ARRAYS, FORMAT_OF_BUDGETS},
+    keyspace::{Fill, Reader, Writer},
 };
 
 pub(crate) fn setting(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let name = &args[0];
-    let setting = find(name).ok_or_else(|| ReplyError::unknown_setting(name))?;
+    let is_known = |setting: &&Setting| writer.format() >= FORMAT_OF_BUDGETS || !setting.needs_budgets();
+    let setting = find(name).filter(is_known).ok_or_else(|| ReplyError::unknown_setting(name))?;
     if writer.format() < FORMAT_OF_ARRAYS && setting.needs_arrays(&args[1]) {
         return Err(ReplyError::setting_refused(name, UNKNOWN_CLASS));
     }
@@ -56,8 +57,8 @@ pub(crate) fn evict(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-pub(crate) fn memory_full(writer: &mut Writer<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    writer.note_full();
+pub(crate) fn memory_full(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    writer.note_full(if args.is_empty() { Fill::Full } else { Fill::FarOver });
     reply.ok();
     Ok(())
 }

@@ -13,9 +13,13 @@ pub(crate) mod set;
 use meridian_command::{ReplyError, ReplyWriter, number::parse_i64};
 
 use crate::{
+    budget::Meter,
     family::Outcome,
     keyspace::{Key, Reader, Writer},
-    value::json::{Document, Json, Location, parse, path::Path},
+    value::{
+        Amount,
+        json::{Document, Json, Location, parse, path::Path},
+    },
 };
 
 /// An argument that must be UTF-8.
@@ -58,8 +62,8 @@ fn document<'w>(writer: &'w mut Writer<'_>, key: Key<'_>) -> Result<Option<&'w D
 }
 
 /// The values that a path selects.
-fn select<'d>(document: &'d Document, path: &Path) -> Result<Vec<&'d Json>, ReplyError> {
-    path.values(document.root()).map_err(|_| ReplyError::JSON_TOO_MUCH)
+fn select<'d>(meter: &'d Meter, document: &'d Document, path: &Path) -> Result<Vec<&'d Json>, ReplyError> {
+    path.values(document.root(), meter)
 }
 
 /// What a read finds.
@@ -70,10 +74,21 @@ enum Found<'d> {
     All(Vec<&'d Json>),
 }
 
+impl<'d> Found<'d> {
+    fn values(&self) -> impl Iterator<Item = &'d Json> {
+        let values = match self {
+            Found::NoKey => &[],
+            Found::First(first) => first.as_slice(),
+            Found::All(all) => &all[..],
+        };
+        values.iter().copied()
+    }
+}
+
 fn find<'a>(reader: &Reader<'a>, key: &[u8], path: &Path) -> Result<Found<'a>, ReplyError> {
     let document = reader.collection::<Document>(key).map_err(other_type)?;
     let Some(document) = document else { return Ok(Found::NoKey) };
-    let values = select(document, path)?;
+    let values = select(reader.meter(), document, path)?;
     Ok(if path.is_legacy() { Found::First(values.first().copied()) } else { Found::All(values) })
 }
 
@@ -84,14 +99,29 @@ fn selects(
     path: &Path,
     kind: impl Fn(&Json) -> bool,
 ) -> Result<bool, ReplyError> {
+    let meter = writer.meter();
     let document = document(writer, key)?.ok_or(ReplyError::JSON_NO_KEY)?;
-    Ok(select(document, path)?.into_iter().any(kind))
+    Ok(select(meter, document, path)?.into_iter().any(kind))
 }
 
 /// Where the values are that a path selects, in a document that has to be there.
 fn locations(writer: &mut Writer<'_>, key: Key<'_>, path: &Path) -> Result<Vec<Location>, ReplyError> {
+    let meter = writer.meter();
     let document = document(writer, key)?.ok_or(ReplyError::JSON_NO_KEY)?;
-    path.locations(document.root()).map_err(|_| ReplyError::JSON_TOO_MUCH)
+    path.locations(document.root(), meter)
+}
+
+/// Charges a walk over each of these values. Finding the price takes that walk too, so it stops at the first refusal.
+fn pay_walks<'j>(meter: &Meter, mut values: impl Iterator<Item = &'j Json>) -> Outcome {
+    if meter.is_enforced() { values.try_for_each(|value| meter.spend(value.weight())) } else { Ok(()) }
+}
+
+/// Charges the copies of a value that are put into a document.
+fn pay_copies(meter: &Meter, value: &Json, copies: usize) -> Outcome {
+    let Amount { elements, bytes } = value.amount();
+    // The text of the first copy is paid with the arguments.
+    meter.grow(bytes.saturating_mul(copies).saturating_sub(bytes - elements * size_of::<u128>()))?;
+    meter.spend(elements.saturating_mul(copies).saturating_mul(4))
 }
 
 /// Changes every value that a path selects: what is inside others before these, and the last of an array first. So no

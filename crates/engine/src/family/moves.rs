@@ -218,7 +218,7 @@ fn lend(home: &mut Home, to: Whereabouts, runs: Vec<SlotRange>, have: u64) -> Ou
 }
 
 fn close(writer: &mut Writer<'_>, (version, have): (u64, u64), reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (left, now_ms) = (writer.bytes_left(have), writer.time_ms());
+    let (left, now_ms) = (writer.bytes_left(have, CLOSE_BYTES), writer.time_ms());
     let home = writer.home();
     let lends = matches!(&home.standing, Standing::Lent(lend) if lend.to.version == version);
     if lends && home.is_held(now_ms) {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use meridian_command::{ReplyError, ReplyWriter};
 
 use super::{Outcome, integer};
-use crate::random::Random;
+use crate::{budget::Meter, keyspace::Reader};
 
 /// A collection is copied and shuffled if more than this part of it is wanted; else elements are drawn until they differ.
 const DRAWN_PART: usize = 3;
@@ -58,20 +58,22 @@ impl<T> Sample<'_, T> {
 
 /// Samples a collection of `length` elements; `all` walks them, `draw` takes one at random, `identity` tells them apart.
 pub(crate) fn sample<'a, T: 'a, I: Iterator<Item = T>>(
-    random: &Random,
+    reader: &Reader<'_>,
     wanted: i64,
     length: usize,
     all: impl FnOnce() -> I,
     draw: impl Fn() -> Option<T> + 'a,
     identity: impl Fn(&T) -> Vec<u8>,
-) -> Sample<'a, T> {
+) -> Result<Sample<'a, T>, ReplyError> {
+    let random = reader.random();
+    pay(reader.meter(), wanted, length)?;
     if wanted < 0 && length > 0 {
         let count = usize::try_from(wanted.unsigned_abs()).unwrap_or(usize::MAX);
-        return Sample::Repeating { count, draw: Box::new(draw) };
+        return Ok(Sample::Repeating { count, draw: Box::new(draw) });
     }
     let wanted = usize::try_from(wanted).unwrap_or(0);
     if wanted >= length {
-        return Sample::Different(all().collect());
+        return Ok(Sample::Different(all().collect()));
     }
     if wanted.saturating_mul(DRAWN_PART) > length {
         let mut elements: Vec<T> = all().collect();
@@ -80,7 +82,7 @@ pub(crate) fn sample<'a, T: 'a, I: Iterator<Item = T>>(
             elements.swap(index, other);
         }
         elements.truncate(wanted);
-        return Sample::Different(elements);
+        return Ok(Sample::Different(elements));
     }
     let (mut taken, mut elements) = (BTreeSet::new(), Vec::with_capacity(wanted));
     while elements.len() < wanted {
@@ -89,5 +91,13 @@ pub(crate) fn sample<'a, T: 'a, I: Iterator<Item = T>>(
             elements.push(element);
         }
     }
-    Sample::Different(elements)
+    Ok(Sample::Different(elements))
+}
+
+/// Charges the draws of `wanted` elements among `length`.
+pub(crate) fn pay(meter: &Meter, wanted: i64, length: usize) -> Outcome {
+    let draws = usize::try_from(wanted.unsigned_abs()).unwrap_or(usize::MAX);
+    let draws = if wanted < 0 && length > 0 { draws } else { draws.min(length) };
+    // A small collection is walked up to the element, a large one takes several tries.
+    meter.spend(draws.saturating_mul(10 + length.min(200) / 2))
 }

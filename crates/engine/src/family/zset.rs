@@ -26,7 +26,7 @@ use meridian_command::{Protocol, ReplyWriter, number::write_f64};
 use crate::{
     effect::EventClass,
     keyspace::{Key, Writer},
-    value::SortedSet,
+    value::{Collection, SortedSet},
 };
 
 /// A score as Redis 7.0 writes it.
@@ -74,7 +74,8 @@ pub(super) fn store(
     result: SortedSet,
     event: &'static str,
     reply: &mut ReplyWriter<'_>,
-) {
+) -> super::Outcome {
+    writer.meter().grow(result.amount().stored_bytes())?;
     let (existed, len) = (writer.exists(key), result.len());
     writer.put_collection(key, result, None);
     if len > 0 {
@@ -83,4 +84,5 @@ pub(super) fn store(
         writer.event(EventClass::Generic, "del", key);
     }
     reply.integer(len as i64);
+    Ok(())
 }

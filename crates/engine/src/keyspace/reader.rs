@@ -5,13 +5,18 @@
 //! may be neither shown nor hidden: the reader notes it, and the caller must read again after a later entry. Inside an
 //! entry both times are the same.
 
-use std::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    sync::Arc,
+};
 
 use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport};
+use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Slot, have_slot};
 
 use super::{Access, Database, Keyspace, OwnSettings, Place, Position, Record, Shared, Table, look_ahead};
 use crate::{
+    budget::Meter,
     effect::{Effect, EventClass, KeyAt, is_wanted},
     moves::Home,
     random::Random,
@@ -32,6 +37,7 @@ pub(crate) struct Reader<'a> {
     entry_ms: u64,
     now_ms: u64,
     random: &'a Random,
+    meter: &'a Meter,
     needs_tick: Cell<bool>,
     replaces_log: bool,
     /// Keys that are looked up do not count as used.
@@ -55,6 +61,7 @@ impl<'a> Reader<'a> {
         (id, database): (u32, Option<&'a Database>),
         shared: &'a Shared,
         random: &'a Random,
+        meter: &'a Meter,
         entry_ms: u64,
         now_ms: u64,
     ) -> Reader<'a> {
@@ -66,6 +73,7 @@ impl<'a> Reader<'a> {
             entry_ms,
             now_ms,
             random,
+            meter,
             needs_tick: Cell::new(false),
             replaces_log: false,
             untouched: false,
@@ -114,8 +122,14 @@ impl<'a> Reader<'a> {
 
     /// A reader of the same state that may go to other numbered databases.
     pub(crate) fn again(&self) -> Reader<'a> {
-        let mut again =
-            Reader::new((self.id, self.database), self.shared, self.random, self.entry_ms, self.now_ms);
+        let mut again = Reader::new(
+            (self.id, self.database),
+            self.shared,
+            self.random,
+            self.meter,
+            self.entry_ms,
+            self.now_ms,
+        );
         again.select(self.numbered);
         again.leave_untouched(self.untouched);
         again.replaces_log = self.replaces_log;
@@ -327,6 +341,32 @@ impl<'a> Reader<'a> {
     /// What is drawn at random: in an entry the same on all replicas.
     pub(crate) fn random(&self) -> &'a Random {
         self.random
+    }
+
+    /// The format of the entry that is being applied, or was applied last.
+    pub(crate) fn format(&self) -> u8 {
+        self.shared.format
+    }
+
+    /// The budget of the command under way.
+    pub(crate) fn meter(&self) -> &'a Meter {
+        self.meter
+    }
+
+    /// The log for `redis.log`. A database that has never been written to has none.
+    pub(crate) fn script_log(&self) -> Option<ScriptLog> {
+        let limit = Arc::clone(&self.database?.script_log);
+        Some(ScriptLog { database: self.id, limit, now_ms: self.now_ms })
+    }
+
+    /// Takes over what a reader from [`Reader::again`] has noted.
+    pub(crate) fn absorb(&self, inner: &Reader<'_>) {
+        self.note(inner.take_misses());
+        self.tell(inner.take_script_report());
+        self.killed.set(self.killed.get() || inner.was_killed());
+        if inner.needs_tick() {
+            self.ask_for_log();
+        }
     }
 
     /// A random key. Where it falls depends on the keys and the draw alone.

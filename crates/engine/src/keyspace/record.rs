@@ -407,6 +407,17 @@ impl Record {
         matches!(&self.body, Body::Object(object) if object.value.heap_size() >= LARGE_BYTES)
     }
 
+    /// A copy for the same place of a table, with its hash and its last use.
+    pub(crate) fn duplicate(&self) -> Record {
+        if self.hash == Record::VACANT {
+            return Record::vacant();
+        }
+        let mut copy = self.copied(self.key());
+        copy.set_hash(self.hash);
+        copy.set_used(self.used());
+        copy
+    }
+
     /// Takes the value out, and leaves an empty string under the key.
     pub(crate) fn take_large(&mut self) -> Record {
         let mut emptied = Record::string(self.key(), &[], StringForm::Auto, None);

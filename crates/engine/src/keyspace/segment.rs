@@ -19,6 +19,16 @@ pub(crate) struct Segment<const PART_BITS: u32> {
     len: u32,
 }
 
+impl<const PART_BITS: u32> Clone for Segment<PART_BITS> {
+    fn clone(&self) -> Self {
+        Segment {
+            entries: self.entries.iter().map(Record::duplicate).collect(),
+            homes: self.homes,
+            len: self.len,
+        }
+    }
+}
+
 /// How many places an allocation for at least `len` entries under the load limit should have.
 ///
 /// Sizes follow the allocator's classes (four to each power of two), so that none of it is wasted.

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Database, ExpiryIndex, NUMBERED_COUNT, Store};
+use meridian_topology::DatabaseId;
+
+use super::{Database, Fill, NUMBERED_COUNT, Shared, Store};
+use crate::scripts::Known;
 
 /// What a database holds, or several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,8 +19,13 @@ pub struct Size {
 }
 
 impl Size {
-    fn of(database: &Database, expiries: &[ExpiryIndex; 2]) -> Size {
-        let mut size = Size::default();
+    fn of(database: &Database, shared: &Shared) -> Size {
+        let (mut size, expiries) = (Size::default(), &shared.expiries);
+        // The first database has no limit of its own, and `maxmemory` is about keys.
+        if database.id != DatabaseId::DEFAULT.0 {
+            let scripts = shared.scripts.of(database.id).map_or(0, Known::bytes);
+            size.bytes = scripts + shared.answers.bytes_of(database.id) + database.user_bytes;
+        }
         for numbered in 0..NUMBERED_COUNT {
             let Some(keyspace) = database.keyspace(numbered) else { continue };
             let indexes = expiries.iter().map(|index| index.bytes_of(database.id, numbered));
@@ -49,7 +57,7 @@ impl Store {
     pub(crate) fn settle(&mut self) {
         for id in std::mem::take(&mut self.shared.written) {
             let Some(database) = self.databases.get(&id) else { continue };
-            let size = Size::of(database, &self.shared.expiries);
+            let size = Size::of(database, &self.shared);
             let old = self.sizes.databases.insert(id, size).unwrap_or_default();
             self.sizes.total.replace(old, size);
             let limit = database.own_settings().map_or(0, |own| own.maxmemory);
@@ -58,6 +66,32 @@ impl Store {
             } else {
                 self.sizes.over.remove(&id);
             }
+        }
+    }
+
+    /// See [`crate::Engine::describe`].
+    pub(crate) fn describe(&mut self, id: u32, name: &str, user_bytes: usize) {
+        let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
+        database.script_log.set_name(name);
+        database.user_bytes = user_bytes;
+        self.shared.note_writer(id);
+        self.settle();
+    }
+
+    /// Takes over the descriptions of another store.
+    pub(crate) fn describe_like(&mut self, other: &Store) {
+        for (id, database) in &other.databases {
+            let name = database.script_log.name();
+            if !name.is_empty() {
+                self.describe(*id, &name, database.user_bytes);
+            }
+        }
+    }
+
+    /// Forgets the idempotency records whose time is over.
+    pub(crate) fn sweep_answers(&mut self, now_ms: u64) {
+        for database in self.shared.answers.sweep(now_ms) {
+            self.shared.note_writer(database);
         }
     }
 
@@ -71,7 +105,7 @@ impl Store {
     pub(crate) fn forget_full(&mut self) {
         for id in std::mem::take(&mut self.shared.full_databases) {
             if let Some(database) = self.databases.get_mut(&id) {
-                database.full = false;
+                database.fill = Fill::Room;
             }
         }
     }

@@ -4,23 +4,26 @@
 //! (clients can put any number of keys in one slot, by a hash tag) is split by the highest bits of the hash, so that growing it
 //! never moves more than a small part at a time. The order is the same.
 
+use meridian_topology::CopyOnWrite;
+
 use super::{record::Record, segment::Segment};
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) enum Table {
+pub(crate) enum Table<const PART_BITS: u32 = 10> {
     /// One key.
     Single(Record),
     One(Segment<0>),
-    Split(Box<Split>),
+    Split(Box<Split<PART_BITS>>),
 }
 
 /// Tables stand in leaves side by side.
 const _: () = assert!(size_of::<Table>() == 32);
 
-#[derive(Debug)]
-pub(crate) struct Split {
-    parts: Vec<Segment<PART_BITS>>,
+#[derive(Clone, Debug)]
+pub(crate) struct Split<const PART_BITS: u32> {
+    /// A copy of the table shares them.
+    parts: Vec<CopyOnWrite<Segment<PART_BITS>>>,
     len: usize,
     /// Bytes of the parts on the heap.
     heap: usize,
@@ -33,26 +36,32 @@ pub(crate) struct Position {
     at: u32,
 }
 
-/// A table is split into so many parts (a power of two).
-const PART_BITS: u32 = 10;
-
-/// A table of so many keys is split.
-const SPLIT_FROM: usize = 32 * 1024;
-
-/// A split table of fewer keys becomes one again.
-const ONE_BELOW: usize = 8 * 1024;
-
-impl Default for Table {
-    fn default() -> Table {
+impl<const PART_BITS: u32> Default for Table<PART_BITS> {
+    fn default() -> Self {
         Table::One(Segment::default())
     }
 }
 
-fn part_of(hash: u32) -> usize {
-    (hash >> (u32::BITS - PART_BITS)) as usize
+impl<const PART_BITS: u32> Clone for Table<PART_BITS> {
+    fn clone(&self) -> Self {
+        match self {
+            Table::Single(record) => Table::Single(record.duplicate()),
+            Table::One(segment) => Table::One(segment.clone()),
+            Table::Split(split) => Table::Split(split.clone()),
+        }
+    }
 }
 
-impl Table {
+impl<const PART_BITS: u32> Table<PART_BITS> {
+    /// A table of so many keys is split, into 2 to the power of `PART_BITS` parts.
+    const SPLIT_FROM: usize = 32 << PART_BITS;
+    /// A split table of fewer keys becomes one again.
+    const ONE_BELOW: usize = 8 << PART_BITS;
+
+    fn part_of(hash: u32) -> usize {
+        (hash >> (u32::BITS - PART_BITS)) as usize
+    }
+
     pub(crate) fn len(&self) -> usize {
         match self {
             Table::Single(_) => 1,
@@ -70,7 +79,11 @@ impl Table {
         match self {
             Table::Single(_) => 0,
             Table::One(segment) => segment.heap_size(),
-            Table::Split(split) => size_of::<Split>() + size_of_val(&*split.parts) + split.heap,
+            Table::Split(split) => {
+                size_of::<Split<PART_BITS>>()
+                    + split.parts.len() * size_of::<Segment<PART_BITS>>()
+                    + split.heap
+            }
         }
     }
 
@@ -84,7 +97,7 @@ impl Table {
             }
             Table::One(segment) => (0, segment.locate(hash, key)),
             Table::Split(split) => {
-                let part = part_of(hash);
+                let part = Self::part_of(hash);
                 (part as u32, split.parts[part].locate(hash, key))
             }
         };
@@ -97,7 +110,7 @@ impl Table {
         match self {
             Table::Single(record) => Some(record),
             Table::One(segment) => segment.near(hash),
-            Table::Split(split) => split.parts[part_of(hash)].near(hash),
+            Table::Split(split) => split.parts[Self::part_of(hash)].near(hash),
         }
     }
 
@@ -134,13 +147,13 @@ impl Table {
             }
             Table::One(segment) => {
                 segment.insert(position.at as usize, record);
-                if segment.len() >= SPLIT_FROM {
+                if segment.len() >= Self::SPLIT_FROM {
                     let mut split = Split { parts: Vec::new(), len: segment.len(), heap: 0 };
-                    split.parts.resize_with(1 << PART_BITS, Segment::default);
+                    split.parts.resize_with(1 << PART_BITS, CopyOnWrite::default);
                     for record in std::mem::take(segment).into_records() {
-                        split.parts[part_of(record.hash())].push(record);
+                        split.parts[Self::part_of(record.hash())].push(record);
                     }
-                    split.heap = split.parts.iter().map(Segment::heap_size).sum();
+                    split.heap = split.parts.iter().map(|part| part.heap_size()).sum();
                     *self = Table::Split(Box::new(split));
                 }
             }
@@ -176,11 +189,11 @@ impl Table {
                 let record = part.remove(position.at as usize);
                 split.heap = split.heap - before + part.heap_size();
                 split.len -= 1;
-                if split.len < ONE_BELOW {
+                if split.len < Self::ONE_BELOW {
                     let mut one = Segment::default();
                     std::mem::take(&mut split.parts)
                         .into_iter()
-                        .flat_map(Segment::into_records)
+                        .flat_map(|part| part.into_inner().into_records())
                         .for_each(|record| one.push(record));
                     *self = Table::One(one);
                 }
@@ -199,12 +212,12 @@ impl Table {
         let (single, one, parts) = match self {
             Table::Single(record) => (Some(record), None, &[][..]),
             Table::One(segment) => (None, Some(segment), &[][..]),
-            Table::Split(split) => (None, None, &split.parts[part_of(hash)..]),
+            Table::Split(split) => (None, None, &split.parts[Self::part_of(hash)..]),
         };
         let single = single.into_iter().filter(move |record| record.hash() >= hash);
         let one = one.into_iter().flat_map(move |segment| segment.iter_from(hash));
         let first = parts.first().into_iter().flat_map(move |part| part.iter_from(hash));
-        let others = parts.iter().skip(1).flat_map(Segment::iter);
+        let others = parts.iter().skip(1).flat_map(|part| part.iter());
         single.chain(one).chain(first).chain(others).map(|record| (record.hash(), record))
     }
 
@@ -213,7 +226,7 @@ impl Table {
         let (single, one, part) = match self {
             Table::Single(record) => (Some(record), None, None),
             Table::One(segment) => (None, Some(segment), None),
-            Table::Split(split) => (None, None, split.parts.get(part_of(hash))),
+            Table::Split(split) => (None, None, split.parts.get(Self::part_of(hash))),
         };
         let single = single.into_iter().filter(move |record| record.hash() == hash);
         let one = one.into_iter().flat_map(move |segment| segment.iter_equal(hash));
@@ -230,7 +243,9 @@ mod tests {
     fn is_counted(table: &Table) -> bool {
         match table {
             Table::Single(_) | Table::One(_) => true,
-            Table::Split(split) => split.heap == split.parts.iter().map(Segment::heap_size).sum::<usize>(),
+            Table::Split(split) => {
+                split.heap == split.parts.iter().map(|part| part.heap_size()).sum::<usize>()
+            }
         }
     }
 

@@ -13,12 +13,14 @@ use meridian_command::{ReplyError, acl::ScriptReport};
 use meridian_topology::DatabaseId;
 
 use super::{
-    Access, Database, Due, Dues, KEYS, Keyspace, OwnSettings, PARTS, Place, Position, Reader, Record, Shared,
-    dues, reclaim::drop_due,
+    Access, Database, Due, Dues, Fill, KEYS, Keyspace, OwnSettings, PARTS, Place, Position, Reader, Record,
+    Shared, dues, reclaim::drop_due,
 };
 use crate::{
     answers::Answers,
+    budget::Meter,
     effect::{Effect, EventClass, KeyAt},
+    entry::{FORMAT_OF_BUDGETS, FORMAT_OF_CONTENTS},
     moves::Change,
     random::Random,
     scripts::Known,
@@ -57,6 +59,7 @@ pub(crate) struct Writer<'a> {
     numbered: u8,
     time_ms: u64,
     random: &'a Random,
+    meter: &'a Meter,
     /// How uses of keys are noted.
     access: Arc<Access>,
     uses: Uses,
@@ -69,6 +72,7 @@ impl<'a> Writer<'a> {
         database: &'a mut Database,
         shared: &'a mut Shared,
         random: &'a Random,
+        meter: &'a Meter,
         time_ms: u64,
     ) -> Writer<'a> {
         shared.note_writer(database.id);
@@ -80,6 +84,7 @@ impl<'a> Writer<'a> {
             numbered: 0,
             time_ms,
             random,
+            meter,
             access,
             uses: Uses::default(),
             told: ScriptReport::default(),
@@ -130,6 +135,11 @@ impl<'a> Writer<'a> {
     /// What is drawn at random: the same on all replicas.
     pub(crate) fn random(&self) -> &'a Random {
         self.random
+    }
+
+    /// The budget of the command under way.
+    pub(crate) fn meter(&self) -> &'a Meter {
+        self.meter
     }
 
     /// The replicated settings.
@@ -194,6 +204,7 @@ impl<'a> Writer<'a> {
             (self.database.id, Some(self.database)),
             self.shared,
             self.random,
+            self.meter,
             self.time_ms,
             self.time_ms,
         );
@@ -442,7 +453,14 @@ impl<'a> Writer<'a> {
         length_min: usize,
         change: impl FnOnce(&mut [u8]) -> R,
     ) -> Result<R, ReplyError> {
-        if !self.exists(key) {
+        let position = self.position(key);
+        let table = self.database.keyspace(self.numbered).and_then(|keyspace| keyspace.table(key.place.slot));
+        match position.zip(table).map(|(position, table)| table.at(position).value()) {
+            Some(ValueRef::Str { bytes, .. }) => self.meter.grow(length_min.saturating_sub(bytes.len()))?,
+            Some(_) => {}
+            None => self.meter.grow(length_min)?,
+        }
+        if position.is_none() {
             self.put(key, Record::string(key.bytes, &[], StringForm::Raw, None));
         }
         let changed = self.update(key, |record| record.string_mut(length_min).map(change));
@@ -497,16 +515,26 @@ impl<'a> Writer<'a> {
 
     /// Whether memory is full: what needs more is to be refused.
     pub(crate) fn is_full(&self) -> bool {
-        self.shared.full || self.database.full
+        self.shared.full || self.database.fill >= Fill::Full
+    }
+
+    /// Whether the database has used up its own memory limit. Scripts count against that since format 5.
+    pub(crate) fn is_over_quota(&self) -> bool {
+        self.database.fill >= Fill::Full && self.shared.format >= FORMAT_OF_BUDGETS
+    }
+
+    /// Whether the database holds twice its own memory limit.
+    pub(crate) fn is_far_over_quota(&self) -> bool {
+        self.database.fill == Fill::FarOver
     }
 
     /// Says that memory is full for the rest of the entry: that of the node for the first database, otherwise what the
     /// database may have.
-    pub(crate) fn note_full(&mut self) {
+    pub(crate) fn note_full(&mut self, fill: Fill) {
         if self.database.id == DatabaseId::DEFAULT.0 {
             self.shared.full = true;
         } else {
-            self.database.full = true;
+            self.database.fill = fill;
             self.shared.full_databases.push(self.database.id);
         }
     }
@@ -540,8 +568,11 @@ impl<'a> Writer<'a> {
         self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), numbered });
         self.database.home.begin_again(numbered);
         let Some(keyspace) = place.take() else { return };
-        self.shared.changed = true;
-        self.database.home.note(|| Change::Space { numbered });
+        // A replica that began with a snapshot has no keyspace where others have an empty one.
+        if keyspace.keys() > 0 || self.shared.format < FORMAT_OF_CONTENTS {
+            self.shared.changed = true;
+            self.database.home.note(|| Change::Space { numbered });
+        }
         self.shared.touch_contents(id, numbered, &[&keyspace]);
         self.shared.forget_expiries(id, numbered, &keyspace);
         if let Some(unneeded) = self.shared.walks.detach(id, numbered, keyspace) {

@@ -12,6 +12,7 @@ use super::{
     order::{put_runs, runs, shard},
 };
 use crate::{
+    entry::FORMAT_OF_OWNERSHIP,
     keyspace::{Database, Store},
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
@@ -139,8 +140,9 @@ impl Home {
         self.hides(slot) || self.away.get(slot).is_some()
     }
 
-    /// Where commands have to go that were planned with this version of the slots, if not here; 0 is not known.
-    pub(crate) fn refusal(&self, version: u64, commands: &[u8]) -> Option<Whereabouts> {
+    /// Where commands have to go that were planned with this version of the slots, if not here; 0 is not known. `format` is
+    /// that of their log entry.
+    pub(crate) fn refusal(&self, format: u8, version: u64, commands: &[u8]) -> Option<Whereabouts> {
         match &self.standing {
             Standing::Closed(lend) if lend.is_all() => return Some(lend.to),
             Standing::Coming(coming) if !coming.joins => return Some(coming.here()),
@@ -155,17 +157,21 @@ impl Home {
                 return Some(Whereabouts { shard: ShardId::META, version: self.changed });
             }
         }
-        if self.hidden().is_empty() {
+        let checks_away = format >= FORMAT_OF_OWNERSHIP && !self.away.is_empty();
+        if self.hidden().is_empty() && !checks_away {
             return None;
         }
-        // Who knows where the slots are does not ask here for those that are not served. Nobody may write to them all the same.
-        let mut keys = Records::new(commands).flatten().flat_map(|call| call.keys());
-        keys.find_map(|key| self.whereabouts_of(slot_of(key)))
+        // A proxy may be wrong about the slots although it has the right version.
+        let owner = |key: &[u8]| self.whereabouts_of(slot_of(key), checks_away);
+        Records::new(commands).flatten().find_map(|call| call.find_map_key(owner))
     }
 
-    /// Who serves a slot that is here and hidden.
-    fn whereabouts_of(&self, slot: Slot) -> Option<Whereabouts> {
-        have_slot(self.hidden(), slot).then(|| match &self.standing {
+    /// Who serves a slot that is hidden here, or with `checks_away` one that is not here at all.
+    fn whereabouts_of(&self, slot: Slot, checks_away: bool) -> Option<Whereabouts> {
+        if !have_slot(self.hidden(), slot) {
+            return self.away.get(slot).copied().filter(|_| checks_away);
+        }
+        Some(match &self.standing {
             Standing::Closed(lend) => lend.to,
             Standing::Coming(coming) => coming.here(),
             _ => self.away.get(slot).copied().unwrap_or_default(),

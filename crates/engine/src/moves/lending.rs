@@ -85,8 +85,42 @@ pub(crate) fn put_rest(
     Rest { time_ms, moment, settings, scripts, items: &changed }.encode()
 }
 
-/// About how many bytes that would be.
-pub(crate) fn bytes_left(database: &Database, lend: &Lend, have: u64) -> usize {
+/// How many bytes that would be, counted until there are more than `enough`. Equal on all replicas.
+pub(crate) fn bytes_left(
+    store: (&Database, &crate::answers::Answers),
+    lend: &Lend,
+    have: u64,
+    enough: usize,
+) -> usize {
+    let (mut left, mut encoded) = (0, Vec::new());
+    for (_, change) in lend.since(have) {
+        encoded.clear();
+        match change {
+            Change::Place { numbered, slot, hash } => {
+                // A large value is not encoded just to measure it.
+                let amounts = at(store.0, *numbered, *slot, *hash).map(|(_, record)| record.value().amount());
+                match amounts.map(|amount| amount.bytes.max(amount.elements)).sum::<usize>() {
+                    least if least > enough => left += least,
+                    _ => put_change(&mut encoded, store, change),
+                }
+            }
+            Change::Space { numbered } => {
+                if let Some(keyspace) = store.0.keyspace(*numbered) {
+                    put_from(&mut encoded, *numbered, (keyspace, &lend.runs), (0, 0), enough + 1);
+                }
+            }
+            Change::Answer { .. } => put_change(&mut encoded, store, change),
+        }
+        left += encoded.len();
+        if left > enough {
+            break;
+        }
+    }
+    left
+}
+
+/// The measure of entries before format 5: the memory of those changes, which may differ between replicas.
+pub(crate) fn memory_left(database: &Database, lend: &Lend, have: u64) -> usize {
     let size = |record: &Record| record.key().len() + record.heap_size();
     let sizes = lend.since(have).map(|(_, change)| match change {
         Change::Place { numbered, slot, hash } => {

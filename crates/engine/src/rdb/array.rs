@@ -25,30 +25,38 @@ const INTEGER_BITS: u32 = 62;
 
 /// Appends an array.
 pub(super) fn write(out: &mut Vec<u8>, array: &PlainArray) {
-    put_length(out, array.elements.len() as u64);
-    match array.next.checked_sub(1) {
+    write_head(out, array.elements.len() as u64, array.next);
+    for (index, text) in &array.elements {
+        write_element(out, *index, text);
+    }
+}
+
+pub(super) fn write_head(out: &mut Vec<u8>, count: u64, next: u64) {
+    put_length(out, count);
+    match next.checked_sub(1) {
         Some(last) => {
             put_length(out, 1);
             put_length(out, last);
         }
         None => put_length(out, 0),
     }
-    for (index, text) in &array.elements {
-        put_length(out, *index);
-        let unused = i64::BITS - INTEGER_BITS;
-        match (Item::of(text), double(text)) {
-            (Item::Integer(number), _) if number << unused >> unused == number => {
-                put_length(out, kept::INTEGER);
-                out.extend(number.to_le_bytes());
-            }
-            (_, Some(number)) => {
-                put_length(out, kept::DOUBLE);
-                out.extend(number.to_le_bytes());
-            }
-            _ => {
-                put_length(out, if text.len() <= SHORT_MAX { kept::SHORT_TEXT } else { kept::LONG_TEXT });
-                put_text(out, text);
-            }
+}
+
+pub(super) fn write_element(out: &mut Vec<u8>, index: u64, text: &[u8]) {
+    put_length(out, index);
+    let unused = i64::BITS - INTEGER_BITS;
+    match (Item::of(text), double(text)) {
+        (Item::Integer(number), _) if number << unused >> unused == number => {
+            put_length(out, kept::INTEGER);
+            out.extend(number.to_le_bytes());
+        }
+        (_, Some(number)) => {
+            put_length(out, kept::DOUBLE);
+            out.extend(number.to_le_bytes());
+        }
+        _ => {
+            put_length(out, if text.len() <= SHORT_MAX { kept::SHORT_TEXT } else { kept::LONG_TEXT });
+            put_text(out, text);
         }
     }
 }

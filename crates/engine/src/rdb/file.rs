@@ -3,6 +3,7 @@
 //! A value in the file is what DUMP would give, without its footer. So values are only measured here, not understood, and leave
 //! as payloads for RESTORE.
 
+mod pieces;
 mod stream;
 
 use std::io::{self, Read};
@@ -46,6 +47,18 @@ pub enum RdbItem {
         /// When it expires, in milliseconds since 1970.
         expires_at: Option<u64>,
     },
+    /// A piece of a large key, only from a file that is read [in pieces](RdbFile::in_pieces). The pieces of a key follow
+    /// each other.
+    Piece {
+        /// The name of the key.
+        key: Vec<u8>,
+        /// For RESTORE-PIECE.
+        payload: Vec<u8>,
+        /// When the key expires, in milliseconds since 1970.
+        expires_at: Option<u64>,
+        /// No other piece of the key follows.
+        is_last: bool,
+    },
 }
 
 /// A snapshot file that is being read.
@@ -56,6 +69,9 @@ pub struct RdbFile<R> {
     position: u64,
     /// What was read of the value at hand.
     value: Vec<u8>,
+    in_pieces: bool,
+    /// The key whose next piece comes next.
+    rest: Option<pieces::Rest>,
 }
 
 /// A length, or what a short text is written as instead.
@@ -76,7 +92,14 @@ impl<R: Read> RdbFile<R> {
         let version = head.strip_prefix(b"REDIS").or_else(|| head.strip_prefix(b"VALKEY"));
         let version = version.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
         let version = version.ok_or(RdbError::NotRdb)?;
-        Ok(RdbFile { from, version, position: head.len() as u64, value: Vec::new() })
+        Ok(RdbFile {
+            from,
+            version,
+            position: head.len() as u64,
+            value: Vec::new(),
+            in_pieces: false,
+            rest: None,
+        })
     }
 
     /// Bytes that were read.
@@ -89,6 +112,9 @@ impl<R: Read> RdbFile<R> {
     /// # Errors
     /// If the file ends too early or holds what is not known.
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbError> {
+        if let Some(rest) = self.rest.take() {
+            return self.next_piece(rest, false).map(Some);
+        }
         let mut expires_at = None;
         loop {
             self.value.clear();
@@ -116,13 +142,12 @@ impl<R: Read> RdbFile<R> {
                 kind => {
                     self.value.clear();
                     let key = self.text()?;
-                    let payload = self.payload(kind).map_err(|error| match error {
+                    return self.key(kind, key.clone(), expires_at).map(Some).map_err(|error| match error {
                         RdbError::Unknown(why) => {
                             RdbError::Unknown(format!("the key \"{}\": {why}", key.escape_ascii()))
                         }
                         error => error,
-                    })?;
-                    return Ok(Some(RdbItem::Key { key, payload, expires_at }));
+                    });
                 }
             }
         }
@@ -151,17 +176,13 @@ impl<R: Read> RdbFile<R> {
             | kind::HASH_LISTPACK
             | kind::ZSET_LISTPACK
             | kind::SET_LISTPACK => self.skip_text(),
-            kind::LIST | kind::SET | kind::LIST_QUICKLIST => self.repeat(RdbFile::skip_text),
-            kind::HASH => self.repeat(|file| file.skip_text().and_then(|()| file.skip_text())),
+            kind::LIST | kind::SET | kind::HASH | kind::ZSET_2 => self.repeat(|file| file.element(kind)),
+            kind::LIST_QUICKLIST => self.repeat(RdbFile::skip_text),
             kind::ZSET => self.repeat(|file| {
                 file.skip_text()?;
                 // A score as text; three lengths stand for what has none.
                 let length = file.byte()?;
                 if length < 253 { file.bytes(length.into()) } else { Ok(()) }
-            }),
-            kind::ZSET_2 => self.repeat(|file| {
-                file.skip_text()?;
-                file.bytes(8)
             }),
             kind::LIST_QUICKLIST_2 => self.repeat(|file| {
                 file.counts(1)?;
@@ -174,11 +195,7 @@ impl<R: Read> RdbFile<R> {
             VALKEY_HASH if self.version >= VALKEY => self.valkey_hash(),
             kind::HASH_METADATA => {
                 self.bytes(8)?;
-                self.repeat(|file| {
-                    file.counts(1)?;
-                    file.skip_text()?;
-                    file.skip_text()
-                })
+                self.repeat(|file| file.element(kind))
             }
             kind::HASH_LISTPACK_EX => {
                 self.bytes(8)?;
@@ -191,6 +208,19 @@ impl<R: Read> RdbFile<R> {
             | kind::STREAM_LISTPACKS_5 => self.stream(kind),
             kind::ARRAY => self.elements(),
             _ => Err(self.unknown(&format!("values of type {kind} are not known"))),
+        }
+    }
+
+    /// Reads one element of a list, set, hash or sorted set in its plainest encoding.
+    fn element(&mut self, kind: u8) -> Result<(), RdbError> {
+        if kind == kind::HASH_METADATA {
+            self.counts(1)?;
+        }
+        self.skip_text()?;
+        match kind {
+            kind::HASH | kind::HASH_METADATA => self.skip_text(),
+            kind::ZSET_2 => self.bytes(8),
+            _ => Ok(()),
         }
     }
 
@@ -350,7 +380,8 @@ impl<R: Read> RdbFile<R> {
 pub fn resigned(payload: &[u8]) -> Result<Vec<u8>, RdbError> {
     let (value, footer) = payload.split_at(payload.len().saturating_sub(FOOTER));
     let version = footer.first_chunk().map_or(0, |version| u16::from_le_bytes(*version).into());
-    let mut file = RdbFile { from: value, version, position: 0, value: Vec::new() };
+    let mut file =
+        RdbFile { from: value, version, position: 0, value: Vec::new(), in_pieces: false, rest: None };
     let kind = file.byte()?;
     let payload = file.payload(kind)?;
     if file.from.is_empty() { Ok(payload) } else { Err(file.unknown("there is more than a value")) }
@@ -373,6 +404,7 @@ fn put_count(buffer: &mut Vec<u8>, count: u64) {
 mod tests {
     use super::*;
     use crate::{
+        budget::Meter,
         entry::FORMAT_OF_ARRAYS,
         rdb::{Plain, PlainArray, read, write},
     };
@@ -402,7 +434,7 @@ mod tests {
             panic!("{items:?}");
         };
         assert_eq!((&key[..], *expires_at), (&b"k"[..], Some(5000)));
-        assert_eq!(read(payload, FORMAT_OF_ARRAYS), Ok(Plain::Text(b"7".to_vec())));
+        assert_eq!(read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited()), Ok(Plain::Text(b"7".to_vec())));
         assert!(matches!(second, RdbItem::Key { key, expires_at: None, .. } if key == b"-1"));
         assert_eq!(*library, RdbItem::Library(b"fnc".to_vec()));
     }
@@ -420,7 +452,7 @@ mod tests {
         assert_eq!(resigned(&dumped).unwrap(), *payload);
         let field = |name: &[u8], value: &[u8], at| (name.to_vec(), value.to_vec(), at);
         assert_eq!(
-            read(payload, FORMAT_OF_ARRAYS),
+            read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited()),
             Ok(Plain::Hash(vec![field(b"a", b"1", None), field(b"b", b"2", Some(9000))]))
         );
     }
@@ -435,7 +467,7 @@ mod tests {
         let parts: [&[u8]; 3] = [&[kind::ARRAY, 1, b'k'], value, &[kind::STRING, 1, b'l', 1, b'x']];
         let items = items(&file(b"REDIS0014", &parts));
         let [RdbItem::Key { payload, .. }, RdbItem::Key { .. }] = &items[..] else { panic!("{items:?}") };
-        assert_eq!(read(payload, FORMAT_OF_ARRAYS), Ok(array));
+        assert_eq!(read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited()), Ok(array));
         assert_eq!(resigned(payload).unwrap(), *payload);
     }
 

@@ -1,6 +1,10 @@
 //! Reads lengths, texts and numbers from the front of a payload.
 
 use super::{Corrupt, lzf};
+use crate::budget::{
+    Meter,
+    cost::{ELEMENT, ELEMENT_BYTES},
+};
 
 /// What the compressed texts of a payload may come to: no more than the longest payload that is not compressed.
 const UNPACKED_MAX: usize = 512 << 20;
@@ -11,6 +15,8 @@ pub(super) struct Input<'p> {
     rest: &'p [u8],
     /// So many bytes compressed texts may still come to.
     unpacked_left: usize,
+    /// The budget of the command that reads it.
+    meter: Option<&'p Meter>,
 }
 
 /// A length, or how a text is encoded that has none.
@@ -21,7 +27,41 @@ enum Length {
 
 impl<'p> Input<'p> {
     pub(super) fn new(rest: &'p [u8]) -> Input<'p> {
-        Input { rest, unpacked_left: UNPACKED_MAX }
+        Input { rest, unpacked_left: UNPACKED_MAX, meter: None }
+    }
+
+    /// Reads within the budget of a command.
+    pub(super) fn metered(rest: &'p [u8], meter: &'p Meter) -> Input<'p> {
+        Input { meter: Some(meter), ..Input::new(rest) }
+    }
+
+    /// Bytes of temporary memory that the budget allows.
+    pub(super) fn memory(&self) -> usize {
+        self.meter.map_or(usize::MAX, |meter| meter.limits().memory)
+    }
+
+    /// Charges the reading and storing of elements with so many bytes together.
+    pub(super) fn charge(&self, elements: usize, bytes: usize) -> Result<(), Corrupt> {
+        let Some(meter) = self.meter else { return Ok(()) };
+        let spent = meter.spend(elements.saturating_mul(ELEMENT).saturating_add(bytes / 16));
+        spent.and_then(|()| meter.reserve(elements * ELEMENT_BYTES + bytes)).map_err(|_| Corrupt::TooLarge)
+    }
+
+    /// The elements of a text that holds several, each of which may be two bytes there.
+    pub(super) fn container(
+        &mut self,
+        elements: impl FnOnce(&[u8]) -> Result<Vec<Vec<u8>>, Corrupt>,
+    ) -> Result<Vec<Vec<u8>>, Corrupt> {
+        let text = self.text()?;
+        self.check_dense(text.len())?;
+        let elements = elements(&text)?;
+        self.charge(elements.len(), 0)?;
+        Ok(elements)
+    }
+
+    /// Refuses a text whose elements could outgrow the budget before they are counted.
+    pub(super) fn check_dense(&self, bytes: usize) -> Result<(), Corrupt> {
+        if bytes / 8 > self.memory() / ELEMENT_BYTES { Err(Corrupt::TooLarge) } else { Ok(()) }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -81,6 +121,7 @@ impl<'p> Input<'p> {
 
     pub(super) fn text(&mut self) -> Result<Vec<u8>, Corrupt> {
         let size = |length: u64| usize::try_from(length).map_err(|_| Corrupt::Value);
+        self.charge(1, 0)?;
         match self.any_length()? {
             Length::Plain(length) => self.take(size(length)?).map(<[u8]>::to_vec),
             Length::Encoded(0) => Ok(decimal(i64::from(self.byte()? as i8))),
@@ -89,6 +130,7 @@ impl<'p> Input<'p> {
             Length::Encoded(3) => {
                 let (packed, length) = (size(self.length()?)?, size(self.length()?)?);
                 self.unpacked_left = self.unpacked_left.checked_sub(length).ok_or(Corrupt::Value)?;
+                self.charge(0, length)?;
                 lzf::unpack(self.take(packed)?, length)
             }
             Length::Encoded(_) => Err(Corrupt::Value),

@@ -7,6 +7,7 @@ use super::{
     input::Input, kind, listpack, module, old, stream,
 };
 use crate::{
+    budget::Meter,
     entry::FORMAT_OF_ARRAYS,
     value::{FIELD_EXPIRY_MAX_MS, json},
 };
@@ -16,7 +17,7 @@ const PLAIN_NODE: u64 = 1;
 const PACKED_NODE: u64 = 2;
 
 /// The value of a payload, as replicas read it in that format of the cluster.
-pub(crate) fn read(payload: &[u8], format: u8) -> Result<Plain, Corrupt> {
+pub(crate) fn read(payload: &[u8], format: u8, meter: &Meter) -> Result<Plain, Corrupt> {
     let newest = if format < FORMAT_OF_ARRAYS { VERSION_MAX_BEFORE_ARRAYS } else { VERSION_MAX };
     let length = payload.len().checked_sub(FOOTER).ok_or(Corrupt::Footer)?;
     let (signed, crc) = payload.split_at(length + 2);
@@ -25,7 +26,7 @@ pub(crate) fn read(payload: &[u8], format: u8) -> Result<Plain, Corrupt> {
     if version > newest || crc != crc64(signed).to_le_bytes() {
         return Err(Corrupt::Footer);
     }
-    let mut input = Input::new(value);
+    let mut input = Input::metered(value, meter);
     let kind = input.byte()?;
     let value = match kind {
         kind::ARRAY if newest == VERSION_MAX => Plain::Array(array::read(&mut input)?),
@@ -38,18 +39,18 @@ fn value_of(kind: u8, input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     Ok(match kind {
         kind::STRING => Plain::Text(input.text()?),
         kind::LIST => Plain::List(texts(input)?),
-        kind::LIST_ZIPLIST => Plain::List(some(old::ziplist(&input.text()?)?)?),
+        kind::LIST_ZIPLIST => Plain::List(some(input.container(old::ziplist)?)?),
         kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => Plain::List(nodes(kind, input)?),
         kind::SET => set(texts(input)?)?,
-        kind::SET_INTSET => set(old::intset(&input.text()?)?)?,
-        kind::SET_LISTPACK => set(listpack::entries(&input.text()?)?)?,
+        kind::SET_INTSET => set(input.container(old::intset)?)?,
+        kind::SET_LISTPACK => set(input.container(listpack::entries)?)?,
         kind::ZSET | kind::ZSET_2 => members(kind, input)?,
-        kind::ZSET_ZIPLIST => scored(old::ziplist(&input.text()?)?)?,
-        kind::ZSET_LISTPACK => scored(listpack::entries(&input.text()?)?)?,
+        kind::ZSET_ZIPLIST => scored(input.container(old::ziplist)?)?,
+        kind::ZSET_LISTPACK => scored(input.container(listpack::entries)?)?,
         kind::HASH => hash_table(input)?,
-        kind::HASH_ZIPMAP => fields(old::zipmap(&input.text()?)?)?,
-        kind::HASH_ZIPLIST => fields(old::ziplist(&input.text()?)?)?,
-        kind::HASH_LISTPACK => fields(listpack::entries(&input.text()?)?)?,
+        kind::HASH_ZIPMAP => fields(input.container(old::zipmap)?)?,
+        kind::HASH_ZIPLIST => fields(input.container(old::ziplist)?)?,
+        kind::HASH_LISTPACK => fields(input.container(listpack::entries)?)?,
         kind::HASH_METADATA => expiring_table(input)?,
         kind::HASH_LISTPACK_EX => expiring_listpack(input)?,
         kind::STREAM_LISTPACKS | kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_3 => {
@@ -72,12 +73,12 @@ fn nodes(kind: u8, input: &mut Input<'_>) -> Result<Vec<Vec<u8>>, Corrupt> {
     let mut elements = Vec::new();
     for _ in 0..input.count()? {
         if kind == kind::LIST_QUICKLIST {
-            elements.extend(old::ziplist(&input.text()?)?);
+            elements.extend(input.container(old::ziplist)?);
             continue;
         }
         match input.length()? {
             PLAIN_NODE => elements.push(input.text()?),
-            PACKED_NODE => elements.extend(listpack::entries(&input.text()?)?),
+            PACKED_NODE => elements.extend(input.container(listpack::entries)?),
             _ => return Err(Corrupt::Value),
         }
     }
@@ -187,7 +188,7 @@ fn expiring_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
 /// Names, values and expiries (0 for none) in turn.
 fn expiring_listpack(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     let _earliest = input.time_ms()?;
-    let entries = listpack::entries(&input.text()?)?;
+    let entries = input.container(listpack::entries)?;
     if !entries.len().is_multiple_of(3) {
         return Err(Corrupt::Value);
     }
@@ -220,6 +221,7 @@ fn json_value(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     if input.length()? != module::END {
         return Err(Corrupt::Value);
     }
+    input.charge(memchr::memchr3_iter(b',', b'[', b'{', &text).count(), 0)?;
     json::parse(&text).map(Plain::Json).map_err(|_| Corrupt::Value)
 }
 

@@ -32,7 +32,7 @@ const UNKNOWN: u64 = u64::MAX;
 type Id = (u64, u64);
 
 /// An entry: its id, its fields and values in turn.
-pub(crate) type PlainEntry = (Id, Vec<Vec<u8>>);
+pub(super) type PlainEntry = (Id, Vec<Vec<u8>>);
 
 /// A stream without any encoding. Entries stand in the order of their ids.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -73,12 +73,15 @@ pub(crate) struct PlainConsumer {
 
 pub(super) fn read(kind: u8, input: &mut Input<'_>) -> Result<PlainStream, Corrupt> {
     let mut stream = PlainStream::default();
-    let mut shared_left = input.left().saturating_mul(SHARED_TIMES).saturating_add(SHARED_BYTES);
+    let shared_max =
+        input.left().saturating_mul(SHARED_TIMES).saturating_add(SHARED_BYTES).min(input.memory());
+    let mut shared_left = shared_max;
     for _ in 0..input.length()? {
         let key = input.text()?;
         let master = key.as_slice().try_into().map(id_of).map_err(|_| Corrupt::Value)?;
-        read_node(&listpack::entries(&input.text()?)?, master, &mut stream.entries, &mut shared_left)?;
+        read_node(&input.container(listpack::entries)?, master, &mut stream.entries, &mut shared_left)?;
     }
+    input.charge(0, shared_max - shared_left)?;
     let length = input.length()?;
     stream.last_id = (input.length()?, input.length()?);
     let in_order = stream.entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
@@ -254,12 +257,20 @@ fn read_group(kind: u8, input: &mut Input<'_>) -> Result<PlainGroup, Corrupt> {
 pub(super) fn write(out: &mut Vec<u8>, stream: &PlainStream) {
     let nodes = nodes(&stream.entries);
     put_length(out, nodes.len() as u64);
+    write_nodes(out, &nodes);
+    write_end(out, stream, stream.entries.len(), stream.entries.first().map_or((0, 0), |(id, _)| *id));
+}
+
+pub(super) fn write_nodes(out: &mut Vec<u8>, nodes: &[&[PlainEntry]]) {
     for node in nodes {
         put_text(out, &id_bytes(node[0].0));
         put_text(out, &written_node(node));
     }
-    put_length(out, stream.entries.len() as u64);
-    let first_id = stream.entries.first().map_or((0, 0), |(id, _)| *id);
+}
+
+/// Writes what stands behind the nodes of a stream of `length` entries.
+pub(super) fn write_end(out: &mut Vec<u8>, stream: &PlainStream, length: usize, first_id: Id) {
+    put_length(out, length as u64);
     for (ms, seq) in [stream.last_id, first_id, stream.max_deleted_id] {
         put_length(out, ms);
         put_length(out, seq);
@@ -271,7 +282,7 @@ pub(super) fn write(out: &mut Vec<u8>, stream: &PlainStream) {
     }
 }
 
-fn nodes(mut entries: &[PlainEntry]) -> Vec<&[PlainEntry]> {
+pub(super) fn nodes(mut entries: &[PlainEntry]) -> Vec<&[PlainEntry]> {
     let mut nodes = Vec::new();
     while !entries.is_empty() {
         let mut bytes = 0;

@@ -3,10 +3,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{entry::FORMAT_OF_ARRAYS, value::FIELD_EXPIRY_MAX_MS};
+use crate::{budget::Meter, entry::FORMAT_OF_ARRAYS, value::FIELD_EXPIRY_MAX_MS};
 
 fn read(payload: &[u8]) -> Result<Plain, Corrupt> {
-    super::read(payload, FORMAT_OF_ARRAYS)
+    super::read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited())
 }
 
 fn text() -> impl Strategy<Value = Vec<u8>> {
@@ -143,7 +143,7 @@ fn arrays_are_those_of_redis() {
     assert_eq!(write(&array), payload);
     assert_eq!(read(&payload), Ok(array));
     // Replicas of earlier versions say so.
-    assert_eq!(super::read(&payload, FORMAT_OF_ARRAYS - 1), Err(Corrupt::Footer));
+    assert_eq!(super::read(&payload, FORMAT_OF_ARRAYS - 1, &Meter::unlimited()), Err(Corrupt::Footer));
     assert_eq!(read(&sealed(vec![28, 0, 0])), Err(Corrupt::Value));
 }
 

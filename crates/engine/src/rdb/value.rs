@@ -2,11 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::{Plain, PlainArray, PlainConsumer, PlainGroup, PlainPending, PlainStream};
+use meridian_command::ReplyError;
+
+use super::{
+    Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainPending, PlainStream, stream::PlainEntry,
+};
 use crate::{
+    keyspace::{Key, Writer},
     settings::Settings,
     value::{
-        End, FieldExpiry, Hash, List, Set, SortedSet, StringForm, StringValue, Value, ValueRef, Variant,
+        Collection, End, FieldExpiry, Hash, List, Set, SortedSet, StringForm, StringValue, Value, ValueRef,
+        Variant,
         array::{Array, INDEX_MAX},
         json::{DEPTH_MAX, Document},
         stream::{Group, NewId, NodeLimits, Pending, Stream, StreamId},
@@ -56,55 +62,92 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
 
 /// The value of a plain form.
 pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &Settings) -> Result<Value, NotRestored> {
-    Ok(match plain {
-        Plain::Text(text) => Value::Str(StringValue::new(text, StringForm::Auto)),
-        Plain::List(elements) => {
-            let mut list = List::default();
-            list.prepare(&elements.iter().map(Vec::as_slice).collect::<Vec<_>>(), settings);
-            for element in &elements {
-                list.push(End::Back, element);
-            }
-            list.into_value()
+    let mut value = match plain {
+        Plain::Text(text) => return Ok(Value::Str(StringValue::new(text, StringForm::Auto))),
+        Plain::Json(json) if json.depth() > DEPTH_MAX => return Err(NotRestored::Corrupt),
+        Plain::Json(json) => return Ok(Document::new(json).into_value()),
+        Plain::List(_) => List::default().into_value(),
+        Plain::Set(_) => Set::default().into_value(),
+        Plain::Hash(_) => Hash::default().into_value(),
+        Plain::SortedSet(_) => SortedSet::default().into_value(),
+        Plain::Stream(_) => Box::<Stream>::default().into_value(),
+        Plain::Array(_) => Box::<Array>::default().into_value(),
+    };
+    match (&mut value, &plain) {
+        (Value::List(list), Plain::List(elements)) => extend_list(list, elements, settings),
+        (Value::Set(set), Plain::Set(members)) => extend_set(set, members, settings),
+        (Value::Hash(hash), Plain::Hash(fields)) => extend_hash(hash, fields, now_ms, settings),
+        (Value::SortedSet(set), Plain::SortedSet(members)) => extend_sorted_set(set, members, settings),
+        (Value::Stream(stream), Plain::Stream(plain)) => extend_stream(stream, plain, settings)?,
+        (Value::Array(array), Plain::Array(plain)) => extend_array(array, plain)?,
+        _ => {}
+    }
+    if matches!(&value, Value::Hash(hash) if hash.is_empty()) { Err(NotRestored::Gone) } else { Ok(value) }
+}
+
+/// Adds the elements of a piece to the collection of a key.
+///
+/// # Errors
+/// If the key holds another type, or the piece does not follow what it holds.
+pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain) -> Result<(), ReplyError> {
+    let now_ms = writer.time_ms();
+    let extended = match piece {
+        Plain::List(items) => {
+            writer.change(key, |list, settings| extend_list(list, items, settings))?.map(Ok)
         }
         Plain::Set(members) => {
-            let mut set = Set::default();
-            set.expect(members.len(), settings);
-            for member in &members {
-                set.add(member, settings);
-            }
-            set.into_value()
+            writer.change(key, |set, settings| extend_set(set, members, settings))?.map(Ok)
         }
-        Plain::Hash(mut fields) => {
-            fields.retain(|(.., expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms));
-            if fields.is_empty() {
-                return Err(NotRestored::Gone);
-            }
-            let mut hash = Hash::default();
-            for (name, value, expiry) in &fields {
-                let expiry = expiry.map_or(FieldExpiry::Clear, FieldExpiry::At);
-                hash.set(name, value, expiry, settings);
-            }
-            hash.into_value()
+        Plain::Hash(fields) => {
+            writer.change(key, |hash, settings| extend_hash(hash, fields, now_ms, settings))?.map(Ok)
         }
         Plain::SortedSet(members) => {
-            let mut set = SortedSet::default();
-            for (member, score) in &members {
-                set.set(member, *score, settings);
-            }
-            set.into_value()
+            writer.change(key, |set, settings| extend_sorted_set(set, members, settings))?.map(Ok)
         }
-        Plain::Stream(stream) => Box::new(restored_stream(&stream, settings)?).into_value(),
-        Plain::Array(plain) => {
-            let mut array = Box::<Array>::default();
-            array.seek(plain.next);
-            if !plain.elements.iter().all(|(index, text)| array.set(*index, text)) {
-                return Err(NotRestored::Corrupt);
-            }
-            array.into_value()
+        Plain::Stream(plain) => {
+            writer.change(key, |stream: &mut Box<Stream>, settings| extend_stream(stream, plain, settings))?
         }
-        Plain::Json(json) if json.depth() > DEPTH_MAX => return Err(NotRestored::Corrupt),
-        Plain::Json(json) => Document::new(json).into_value(),
-    })
+        Plain::Array(plain) => writer.change(key, |array: &mut Box<Array>, _| extend_array(array, plain))?,
+        Plain::Text(_) | Plain::Json(_) => None,
+    };
+    extended.and_then(Result::ok).ok_or(ReplyError::PAYLOAD)
+}
+
+fn extend_list(list: &mut List, elements: &[Vec<u8>], settings: &Settings) {
+    list.prepare(&elements.iter().map(Vec::as_slice).collect::<Vec<_>>(), settings);
+    for element in elements {
+        list.push(End::Back, element);
+    }
+}
+
+fn extend_set(set: &mut Set, members: &[Vec<u8>], settings: &Settings) {
+    set.expect(members.len(), settings);
+    for member in members {
+        set.add(member, settings);
+    }
+}
+
+fn extend_hash(hash: &mut Hash, fields: &[PlainField], now_ms: u64, settings: &Settings) {
+    for (name, value, expiry) in
+        fields.iter().filter(|(.., expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms))
+    {
+        hash.set(name, value, expiry.map_or(FieldExpiry::Clear, FieldExpiry::At), settings);
+    }
+}
+
+fn extend_sorted_set(set: &mut SortedSet, members: &[(Vec<u8>, f64)], settings: &Settings) {
+    for (member, score) in members {
+        set.set(member, *score, settings);
+    }
+}
+
+fn extend_array(array: &mut Array, plain: &PlainArray) -> Result<(), NotRestored> {
+    array.seek(plain.next);
+    if plain.elements.iter().all(|(index, text)| array.set(*index, text)) {
+        Ok(())
+    } else {
+        Err(NotRestored::Corrupt)
+    }
 }
 
 fn pair(id: StreamId) -> (u64, u64) {
@@ -116,12 +159,27 @@ fn id((ms, seq): (u64, u64)) -> StreamId {
 }
 
 fn plain_stream(stream: &Stream) -> PlainStream {
-    let entries = stream.range(StreamId::MIN, StreamId::MAX).map(|entry| {
+    let (entries, _) = plain_entries(stream, StreamId::MIN, usize::MAX);
+    PlainStream { entries, ..plain_stream_without_entries(stream) }
+}
+
+/// So many entries from an id on, and the id of the next one.
+pub(super) fn plain_entries(
+    stream: &Stream,
+    from: StreamId,
+    count: usize,
+) -> (Vec<PlainEntry>, Option<StreamId>) {
+    let mut entries = stream.range(from, StreamId::MAX);
+    let plain = entries.by_ref().take(count).map(|entry| {
         let parts = entry.fields.flat_map(|(name, value)| [name.to_vec(), value.to_vec()]);
         (pair(entry.id), parts.collect())
     });
+    (plain.collect(), entries.next().map(|entry| entry.id))
+}
+
+pub(super) fn plain_stream_without_entries(stream: &Stream) -> PlainStream {
     PlainStream {
-        entries: entries.collect(),
+        entries: Vec::new(),
         last_id: pair(stream.last_id()),
         max_deleted_id: pair(stream.max_deleted_id()),
         entries_added: stream.entries_added(),
@@ -158,9 +216,8 @@ fn plain_group(name: &[u8], group: &Group) -> PlainGroup {
     }
 }
 
-fn restored_stream(plain: &PlainStream, settings: &Settings) -> Result<Stream, NotRestored> {
+fn extend_stream(stream: &mut Stream, plain: &PlainStream, settings: &Settings) -> Result<(), NotRestored> {
     let limits = NodeLimits::of(settings);
-    let mut stream = Stream::default();
     for (entry, parts) in &plain.entries {
         let (pairs, _) = parts.as_chunks::<2>();
         let pairs: Vec<[&[u8]; 2]> = pairs.iter().map(|[name, value]| [&name[..], &value[..]]).collect();
@@ -182,5 +239,5 @@ fn restored_stream(plain: &PlainStream, settings: &Settings) -> Result<Stream, N
         }
         stream.make_group(&plain.name, group);
     }
-    Ok(stream)
+    Ok(())
 }

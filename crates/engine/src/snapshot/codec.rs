@@ -13,14 +13,18 @@ use crate::{
 /// Appends `kind u8 | has expiry u8 | key | expiry u64, if it has | value`.
 pub(crate) fn encode_record(buffer: &mut Vec<u8>, record: &Record) {
     let value = record.value();
-    buffer.push(value.kind());
-    let expiry = record.expiry();
+    encode_record_head(buffer, value.kind(), record.key(), record.expiry());
+    value.encode(buffer);
+}
+
+/// Appends what stands in front of the value of a record.
+pub(super) fn encode_record_head(buffer: &mut Vec<u8>, kind: u8, key: &[u8], expiry: Option<u64>) {
+    buffer.push(kind);
     buffer.push(u8::from(expiry.is_some()));
-    put_bytes(buffer, record.key());
+    put_bytes(buffer, key);
     if let Some(at_ms) = expiry {
         buffer.extend_from_slice(&at_ms.to_le_bytes());
     }
-    value.encode(buffer);
 }
 
 /// Reads one record.

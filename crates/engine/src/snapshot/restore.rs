@@ -3,13 +3,14 @@
 use meridian_topology::Slot;
 
 use super::{
-    ANSWERS, ATTENTION, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, RECORDS, SCRIPTS, VERSION,
-    WITHOUT_SETTINGS,
+    ANSWERS, ATTENTION, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE,
+    VERSION, WITHOUT_SETTINGS,
     codec::{self, Input},
 };
 use crate::{
     Engine,
     attention::Attention,
+    budget::throttle::Throttle,
     keyspace::{Database, NUMBERED_COUNT, Store},
     scripts::Scripts,
     session::Sessions,
@@ -53,6 +54,8 @@ pub struct Restorer {
     seed: u128,
     keys: u64,
     state: State,
+    /// The pieces of an item that is not complete yet.
+    pieces: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +106,7 @@ impl Restorer {
             seed: hash_seed,
             keys: 0,
             state: State::Start,
+            pieces: Vec::new(),
         }
     }
 
@@ -118,12 +122,14 @@ impl Restorer {
                 (State::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (State::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
                 (State::Records, HOMES) => self.store.decode_homes(&mut input)?,
+                (State::Records, THROTTLE) => self.store.shared.throttle = Throttle::decode(&mut input)?,
+                (State::Records, PIECE) => self.piece(&mut input)?,
                 (State::Records, ANSWERS) => {
                     for _ in 0..input.varint()? {
                         self.store.shared.answers.decode(&mut input)?;
                     }
                 }
-                (State::Records, END) => {
+                (State::Records, END) if self.pieces.is_empty() => {
                     let expected = input.u64()?;
                     if expected != self.keys {
                         return Err(CorruptSnapshot::Count { expected, found: self.keys });
@@ -142,6 +148,21 @@ impl Restorer {
             return Err(CorruptSnapshot::Incomplete);
         }
         Ok(Engine::restored(self.seed, self.store, self.sessions, self.time_ms, self.index))
+    }
+
+    fn piece(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
+        let is_last = input.byte()? != 0;
+        self.pieces.extend_from_slice(input.bytes()?);
+        if !is_last {
+            return Ok(());
+        }
+        let item = std::mem::take(&mut self.pieces);
+        let mut item = Input::new(&item);
+        if item.byte()? != RECORDS {
+            return Err(CorruptSnapshot::Malformed);
+        }
+        self.records(&mut item)?;
+        if item.is_empty() { Ok(()) } else { Err(CorruptSnapshot::Malformed) }
     }
 
     fn scripts(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {

@@ -3,8 +3,8 @@
 //! The walk goes through databases, numbered databases, slots and hashes in order. Everything before its position is
 //! written. A place that is written to while it still lies ahead is copied first, and skipped later; so a write waits
 //! for the copy of one key, and memory grows with the keys that are written meanwhile. A numbered database that is
-//! flushed is not copied: the walk takes it over and writes it from there. The result is exactly the state at the
-//! beginning.
+//! flushed is not copied: the walk takes it over and writes it from there. A large value is frozen instead of copied,
+//! and written in pieces. The result is exactly the state at the beginning.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,12 +14,14 @@ use std::{
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
-    ANSWERS, ATTENTION, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, RECORDS, SCRIPTS, VERSION, codec,
+    ANSWERS, ATTENTION, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE,
+    VERSION, codec, put_bytes,
 };
 use crate::{
     answers::Written,
     keyspace::{Database, Keyspace, NUMBERED_COUNT, Place, Shared, Store, Table},
     session::Sessions,
+    value::{Cursor, Frozen},
 };
 
 /// See the module.
@@ -45,6 +47,27 @@ pub(crate) struct Walk {
     /// What was written of each database.
     bytes: BTreeMap<u32, u64>,
     ended: bool,
+    /// Large records that are not yet (wholly) written. `None`: they are written like all others.
+    large: Option<VecDeque<LargeRecord>>,
+    /// The place of the next piece of the first of them, unless that is its first piece.
+    cursor: Option<Cursor>,
+    /// Values that are written. Freeing them may take long.
+    written: Vec<Frozen>,
+}
+
+/// A record with a large value, as it was at the beginning.
+#[derive(Debug)]
+pub(crate) struct LargeRecord {
+    at: Spot,
+    pub(crate) key: Box<[u8]>,
+    pub(crate) expiry: Option<u64>,
+    pub(crate) value: Frozen,
+}
+
+impl LargeRecord {
+    pub(crate) fn numbered(&self) -> u8 {
+        self.at.numbered
+    }
 }
 
 /// Reserved for a chunk at most before it is filled.
@@ -109,12 +132,31 @@ impl Walk {
             ready.push(HOMES);
             ready.extend_from_slice(&homes);
         }
+        if !shared.throttle.is_empty() {
+            ready.push(THROTTLE);
+            shared.throttle.encode(&mut ready);
+        }
         Walk { ready, answers: Written::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
     }
 
-    /// Begins with the keys of one database, and ends behind them.
+    /// Has large values written in pieces, which replicas before format 5 cannot read.
+    pub(crate) fn in_pieces(self, wanted: bool) -> Walk {
+        Walk { large: wanted.then(VecDeque::new), ..self }
+    }
+
+    /// Takes the large records of a copy, which its chunks leave out.
+    pub(crate) fn take_large(&mut self) -> VecDeque<LargeRecord> {
+        self.large.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Takes the large values that are written.
+    pub(crate) fn take_written(&mut self) -> impl Iterator<Item = Frozen> + use<> {
+        std::mem::take(&mut self.written).into_iter()
+    }
+
+    /// Begins with the keys of one database, and ends behind them. Its large records have to be [taken](Walk::take_large).
     pub(crate) fn of_database(database: u32) -> Walk {
-        Walk { only: Some(database), ..Walk::from(Spot::beginning(database, 0)) }
+        Walk { only: Some(database), ..Walk::from(Spot::beginning(database, 0)) }.in_pieces(true)
     }
 
     fn from(position: Spot) -> Walk {
@@ -130,6 +172,9 @@ impl Walk {
             keys: 0,
             bytes: BTreeMap::new(),
             ended: false,
+            large: None,
+            cursor: None,
+            written: Vec::new(),
         }
     }
 
@@ -149,7 +194,7 @@ impl Walk {
         let mut equal = table.into_iter().flat_map(|table| table.iter_equal(place.hash)).peekable();
         if equal.peek().is_some() {
             let mut run = Run::begin(&mut self.ready, spot);
-            equal.for_each(|record| run.push(record));
+            equal.for_each(|record| run.push(record, &mut self.large));
             let written = run.end();
             self.note(database, written);
         }
@@ -208,7 +253,7 @@ impl Walk {
             chunk.push(ANSWERS);
             self.answers.chunk(&mut chunk, budget);
         }
-        while chunk.len() < budget && self.step(databases, &mut chunk, budget) {}
+        while chunk.len() < budget && (self.piece(&mut chunk) || self.step(databases, &mut chunk, budget)) {}
         let is_done = self.position.is_none() && self.detached.is_empty() && self.answers.is_empty();
         if is_done && !self.ended && chunk.len() < budget {
             chunk.push(END);
@@ -218,11 +263,33 @@ impl Walk {
         (!chunk.is_empty()).then_some(chunk)
     }
 
+    /// Writes the next piece of a large record of a snapshot. False if none waits.
+    fn piece(&mut self, chunk: &mut Vec<u8>) -> bool {
+        let Some(large) = self.large.as_mut().filter(|_| self.only.is_none()) else { return false };
+        let Some(LargeRecord { at, key, expiry, value }) = large.front() else { return false };
+        let (mut piece, database) = (Vec::new(), at.database);
+        if self.cursor.is_none() {
+            let mut run = Run::begin(&mut piece, *at);
+            codec::encode_record_head(run.buffer, value.kind, key, *expiry);
+            run.count = 1;
+            run.end();
+        }
+        self.cursor = value.encode(self.cursor.unwrap_or_default(), &mut piece);
+        let is_last = self.cursor.is_none();
+        if is_last {
+            self.written.extend(large.pop_front().map(|record| record.value));
+        }
+        chunk.extend([PIECE, u8::from(is_last)]);
+        put_bytes(chunk, &piece);
+        self.note(database, Extent { keys: u64::from(is_last), bytes: piece.len() as u64 });
+        true
+    }
+
     /// Writes one run of records. False when there is nothing left to write.
     fn step(&mut self, databases: &BTreeMap<u32, Database>, chunk: &mut Vec<u8>, budget: usize) -> bool {
         if let Some((at, keyspace)) = self.detached.front_mut() {
             let database = at.database;
-            match walk_run(chunk, keyspace, at, &self.ahead, budget) {
+            match walk_run(chunk, keyspace, at, &self.ahead, &mut self.large, budget) {
                 Some(written) => self.note(database, written),
                 None => drop(self.detached.pop_front()),
             }
@@ -233,7 +300,9 @@ impl Walk {
         let now_at = self.moved.get(&id).copied().unwrap_or(id.1);
         let keyspace = databases.get(&id.0).and_then(|database| database.keyspace(now_at));
         let keyspace = keyspace.filter(|_| !self.replaced.contains(&id));
-        let run = keyspace.and_then(|keyspace| walk_run(chunk, keyspace, &mut position, &self.ahead, budget));
+        let run = keyspace.and_then(|keyspace| {
+            walk_run(chunk, keyspace, &mut position, &self.ahead, &mut self.large, budget)
+        });
         self.position = match run {
             Some(written) => {
                 self.note(id.0, written);
@@ -267,6 +336,7 @@ fn walk_run(
     keyspace: &Keyspace,
     at: &mut Spot,
     ahead: &BTreeSet<Spot>,
+    large: &mut Option<VecDeque<LargeRecord>>,
     budget: usize,
 ) -> Option<Extent> {
     let Some((slot, table)) = keyspace.tables_from(Slot::new(at.slot)?).next() else {
@@ -289,7 +359,7 @@ fn walk_run(
         last = Some(hash);
         while written.next_if(|written| *written < hash).is_some() {}
         if written.peek() != Some(&hash) {
-            run.push(record);
+            run.push(record, large);
         }
     }
     *at = next;
@@ -302,6 +372,7 @@ struct Run<'a> {
     start: usize,
     count_at: usize,
     count: u32,
+    at: Spot,
 }
 
 impl<'a> Run<'a> {
@@ -313,10 +384,20 @@ impl<'a> Run<'a> {
         buffer.extend_from_slice(&at.slot.to_le_bytes());
         let count_at = buffer.len();
         buffer.extend_from_slice(&[0; 4]);
-        Run { buffer, start, count_at, count: 0 }
+        Run { buffer, start, count_at, count: 0, at }
     }
 
-    fn push(&mut self, record: &crate::keyspace::Record) {
+    fn push(&mut self, record: &crate::keyspace::Record, large: &mut Option<VecDeque<LargeRecord>>) {
+        if let Some(large) = large
+            && let Some(value) = Frozen::of(record)
+        {
+            return large.push_back(LargeRecord {
+                at: self.at,
+                key: record.key().into(),
+                expiry: record.expiry(),
+                value,
+            });
+        }
         codec::encode_record(self.buffer, record);
         self.count += 1;
     }

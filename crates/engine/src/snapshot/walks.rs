@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::Walk;
-use crate::keyspace::{Database, Keyspace, Place, Table};
+use crate::keyspace::{Keyspace, Place, Table};
 
 /// The number of the snapshot of the whole shard.
 pub(crate) const WHOLE: u64 = 0;
@@ -12,7 +12,6 @@ pub(crate) const WHOLE: u64 = 0;
 #[derive(Debug, Default)]
 pub(crate) struct Walks {
     under_way: BTreeMap<u64, Walk>,
-    last: u64,
 }
 
 impl Walks {
@@ -26,21 +25,18 @@ impl Walks {
         self.under_way.insert(WHOLE, walk);
     }
 
-    /// Begins a copy. Returns its number.
-    pub(crate) fn begin(&mut self, walk: Walk) -> u64 {
-        self.last += 1;
-        self.under_way.insert(self.last, walk);
-        self.last
+    /// Begins a copy under a number that no other has. False if one does.
+    pub(crate) fn begin(&mut self, number: u64, walk: Walk) -> bool {
+        let is_new = number != WHOLE && !self.under_way.contains_key(&number);
+        if is_new {
+            self.under_way.insert(number, walk);
+        }
+        is_new
     }
 
-    /// The next chunk; `None` after the last, and if there is no such snapshot.
-    pub(crate) fn chunk(
-        &mut self,
-        number: u64,
-        databases: &BTreeMap<u32, Database>,
-        budget: usize,
-    ) -> Option<Vec<u8>> {
-        self.under_way.get_mut(&number)?.chunk(databases, budget)
+    /// The one of that number, if it is under way.
+    pub(crate) fn get(&mut self, number: u64) -> Option<&mut Walk> {
+        self.under_way.get_mut(&number)
     }
 
     /// Ends one, whether or not all of it was read.

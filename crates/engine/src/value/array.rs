@@ -13,12 +13,14 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use meridian_topology::CopyOnWrite;
 use slice::Slice;
 
 use super::{Collection, Item};
 use crate::{
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
+    value::Amount,
 };
 
 /// Positions of a slice, as many as in Redis.
@@ -31,7 +33,8 @@ pub(crate) const INDEX_MAX: u64 = u64::MAX - 1;
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Array {
-    slices: BTreeMap<u64, Slice>,
+    /// Shared with the snapshots that still need them.
+    slices: BTreeMap<u64, CopyOnWrite<Slice>>,
     count: u64,
     /// Where the next text is put that names no index; [`u64::MAX`] once the last index is taken so.
     next: u64,
@@ -45,6 +48,21 @@ fn place(index: u64) -> (u64, u16) {
 }
 
 impl Array {
+    /// Appends `count` elements from the index `first` on to a snapshot. Returns the index behind them, if elements are left.
+    pub(super) fn encode_piece(&self, first: u64, count: usize, out: &mut Vec<u8>) -> Option<u64> {
+        if first == 0 {
+            put_varint(out, self.next);
+            put_varint(out, self.count);
+        }
+        let (mut expected, mut elements) = (first, self.range(first, INDEX_MAX));
+        for (index, item) in elements.by_ref().take(count) {
+            put_varint(out, index - expected);
+            put_bytes(out, &item.text());
+            expected = index + 1;
+        }
+        elements.next().map(|_| expected)
+    }
+
     /// How many indexes are taken.
     pub(crate) fn count(&self) -> u64 {
         self.count
@@ -135,6 +153,10 @@ impl Array {
 }
 
 impl Collection for Box<Array> {
+    fn amount(&self) -> Amount {
+        Amount { elements: usize::try_from(self.count()).unwrap_or(usize::MAX), bytes: self.data_bytes() }
+    }
+
     fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -150,14 +172,7 @@ impl Collection for Box<Array> {
 
     /// The next index, how many there are, and each with how many indexes before it are empty.
     fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.next);
-        put_varint(out, self.count);
-        let mut expected = 0;
-        for (index, item) in self.range(0, INDEX_MAX) {
-            put_varint(out, index - expected);
-            put_bytes(out, &item.text());
-            expected = index + 1;
-        }
+        self.encode_piece(0, usize::MAX, out);
     }
 
     fn decode(input: &mut Input<'_>) -> Result<Box<Array>, CorruptSnapshot> {

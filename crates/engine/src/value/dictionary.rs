@@ -13,9 +13,12 @@ use crate::{
 };
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Dictionary {
-    table: Table,
+    /// In many parts: a write during a snapshot copies one of them.
+    table: Table<14>,
+    /// Bytes of all keys and values.
+    text_bytes: usize,
     seed: u64,
     record_bytes: usize,
 }
@@ -33,16 +36,6 @@ const RANGE_BITS: u32 = 4;
 /// Draws before something is taken that is not quite random: never reached by keyed hashes.
 const DRAWS_MAX: usize = 10_000;
 
-impl Clone for Dictionary {
-    fn clone(&self) -> Dictionary {
-        let mut copy = Dictionary::new(self.seed);
-        for record in self.iter() {
-            copy.set(record.key(), text(record), record.expiry());
-        }
-        copy
-    }
-}
-
 /// The value of an entry.
 pub(crate) fn text(record: &Record) -> &[u8] {
     match record.value() {
@@ -53,7 +46,7 @@ pub(crate) fn text(record: &Record) -> &[u8] {
 
 impl Dictionary {
     pub(crate) fn new(seed: u64) -> Dictionary {
-        Dictionary { table: Table::default(), seed, record_bytes: 0 }
+        Dictionary { table: Table::default(), seed, record_bytes: 0, text_bytes: 0 }
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
@@ -63,6 +56,11 @@ impl Dictionary {
 
     pub(crate) fn len(&self) -> usize {
         self.table.len()
+    }
+
+    /// Bytes of all keys and values.
+    pub(crate) fn text_bytes(&self) -> usize {
+        self.text_bytes
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -86,6 +84,7 @@ impl Dictionary {
             Ok(position) => {
                 let record = self.table.at_mut(position);
                 self.record_bytes -= record.heap_size();
+                self.text_bytes = self.text_bytes - text(record).len() + value.len();
                 record.set_string(value, StringForm::Auto, expiry);
                 self.record_bytes += record.heap_size();
                 false
@@ -93,6 +92,7 @@ impl Dictionary {
             Err(position) => {
                 let mut record = Record::string(key, value, StringForm::Auto, expiry);
                 record.set_hash(hash);
+                self.text_bytes += key.len() + value.len();
                 self.record_bytes += record.heap_size();
                 self.table.insert(position, record);
                 true
@@ -103,6 +103,7 @@ impl Dictionary {
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Record> {
         let position = self.table.locate(self.hash(key), key).ok()?;
         let record = self.table.remove(position);
+        self.text_bytes -= key.len() + text(&record).len();
         self.record_bytes -= record.heap_size();
         Some(record)
     }
@@ -153,13 +154,16 @@ impl Dictionary {
 
     /// Appends seed, count and for each entry `key | value | expiry as LEB128, 0 for none`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_head(out);
+        for record in self.iter() {
+            encode_field(out, record.key(), text(record), record.expiry());
+        }
+    }
+
+    /// Appends what stands in front of the fields in a snapshot.
+    pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.seed.to_le_bytes());
         put_varint(out, self.len() as u64);
-        for record in self.iter() {
-            put_bytes(out, record.key());
-            put_bytes(out, text(record));
-            put_varint(out, record.expiry().unwrap_or(0));
-        }
     }
 
     /// Reads what [`Dictionary::encode`] wrote; an empty one, or one that holds something twice, is refused.
@@ -177,6 +181,13 @@ impl Dictionary {
         }
         Ok(dictionary)
     }
+}
+
+/// Appends one field to a snapshot.
+pub(super) fn encode_field(out: &mut Vec<u8>, key: &[u8], value: &[u8], expiry: Option<u64>) {
+    put_bytes(out, key);
+    put_bytes(out, value);
+    put_varint(out, expiry.unwrap_or(0));
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::{
     random::Random,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input},
+    value::Amount,
 };
 
 /// See the module.
@@ -87,6 +88,15 @@ const TABLE: u8 = 2;
 const DUE_BYTES: usize = 40;
 
 impl Collection for Hash {
+    fn amount(&self) -> Amount {
+        let bytes = match self {
+            Hash::Packed(packed) => packed.bytes().len(),
+            Hash::Expiring(expiring) => expiring.heap_size(),
+            Hash::Table(table) => table.fields.text_bytes(),
+        };
+        Amount { elements: self.len(0), bytes }
+    }
+
     fn is_empty(&self) -> bool {
         match self {
             Hash::Packed(packed) => packed.is_empty(),
@@ -205,6 +215,11 @@ fn field<'a>(items: &mut Items<'a>) -> Option<Field<'a>> {
 }
 
 impl Hash {
+    /// Its table and the byte in front of that in a snapshot, if it is large.
+    pub(super) fn table(&self) -> Option<(u8, &Dictionary)> {
+        if let Hash::Table(table) = self { Some((TABLE, &table.fields)) } else { None }
+    }
+
     /// How many fields there are, without those whose time has come.
     pub(crate) fn len(&self, at_ms: u64) -> usize {
         match self {

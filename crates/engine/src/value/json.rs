@@ -4,6 +4,8 @@
 //! bounded by [`DEPTH_MAX`], which whatever changes a document must keep. A key holds a
 //! [`Document`].
 
+use super::Amount;
+
 mod document;
 mod number;
 mod object;
@@ -112,6 +114,23 @@ impl Json {
             Json::Array(elements) => 4 + elements.iter().map(Json::weight).sum::<usize>(),
             Json::Object(object) => 4 + object.iter().map(|member| 4 + member.value.weight()).sum::<usize>(),
             _ => 4,
+        }
+    }
+
+    /// Its values, and 16 bytes for each besides its text. Takes a walk.
+    pub(crate) fn amount(&self) -> Amount {
+        let own = |bytes: usize| Amount { elements: 1, bytes: size_of::<u128>() + bytes };
+        let add = |sum: Amount, (name, value): (usize, &Json)| {
+            let inner = value.amount();
+            Amount { elements: sum.elements + inner.elements, bytes: sum.bytes + name + inner.bytes }
+        };
+        match self {
+            Json::Text(text) => own(text.len()),
+            Json::Array(elements) => elements.iter().map(|element| (0, element)).fold(own(0), add),
+            Json::Object(object) => {
+                object.iter().map(|member| (member.name.len(), &member.value)).fold(own(0), add)
+            }
+            _ => own(0),
         }
     }
 

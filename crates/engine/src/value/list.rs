@@ -15,6 +15,7 @@ use super::{Collection, Item, Packed};
 use crate::{
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
+    value::Amount,
 };
 
 /// A list; see the module.
@@ -54,6 +55,12 @@ impl Default for List {
 }
 
 impl List {
+    /// Appends what stands in front of the elements in a snapshot.
+    pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.is_listpack()));
+        put_varint(out, self.len() as u64);
+    }
+
     pub(crate) fn len(&self) -> usize {
         match &self.0 {
             Body::Short(packed) => packed.count(),
@@ -317,6 +324,10 @@ fn listpack_entry_bytes(item: Item<'_>) -> usize {
 }
 
 impl Collection for List {
+    fn amount(&self) -> Amount {
+        Amount { elements: self.len(), bytes: self.listpack_bytes() }
+    }
+
     fn is_empty(&self) -> bool {
         match &self.0 {
             Body::Short(packed) => packed.is_empty(),
@@ -351,8 +362,7 @@ impl Collection for List {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(self.is_listpack()));
-        put_varint(out, self.len() as u64);
+        self.encode_head(out);
         self.walk(0..usize::MAX, |_, item| put_bytes(out, &item.text()));
     }
 

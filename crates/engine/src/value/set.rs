@@ -14,6 +14,7 @@ use crate::{
     random::Random,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input},
+    value::Amount,
 };
 
 /// See the module.
@@ -35,6 +36,15 @@ const PACKED: u8 = 1;
 const TABLE: u8 = 2;
 
 impl Collection for Set {
+    fn amount(&self) -> Amount {
+        let bytes = match self {
+            Set::Integers(_) => self.len() * 8,
+            Set::Packed(packed) => packed.bytes().len(),
+            Set::Table(table) => table.text_bytes(),
+        };
+        Amount { elements: self.len(), bytes }
+    }
+
     fn is_empty(&self) -> bool {
         match self {
             Set::Integers(integers) => integers.is_empty(),
@@ -126,6 +136,11 @@ impl<'a> Iterator for Members<'a> {
 }
 
 impl Set {
+    /// Its table and the byte in front of that in a snapshot, if it is large.
+    pub(super) fn table(&self) -> Option<(u8, &Dictionary)> {
+        if let Set::Table(table) = self { Some((TABLE, table)) } else { None }
+    }
+
     pub(crate) fn len(&self) -> usize {
         match self {
             Set::Integers(integers) => integers.len(),

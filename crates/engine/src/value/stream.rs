@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub(crate) use group::{ConsumerId, Group, Pending};
 pub(crate) use id::{NewId, StreamId};
+use meridian_topology::CopyOnWrite;
 use node::Node;
 pub(crate) use range::Entry;
 pub(crate) use trim::{References, Removal, Trim, TrimBy};
@@ -26,6 +27,7 @@ use super::Collection;
 use crate::{
     settings::Settings,
     snapshot::{CorruptSnapshot, Input},
+    value::Amount,
 };
 
 /// A node is never larger, nor an entry: Redis' limit for both.
@@ -67,7 +69,8 @@ pub(crate) enum NotAdded {
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
-    nodes: VecDeque<Node>,
+    /// Shared with the snapshots that still need them.
+    nodes: VecDeque<CopyOnWrite<Node>>,
     length: usize,
     /// Of the first entry; 0-0 without any. Follows from the nodes.
     first_id: StreamId,
@@ -133,7 +136,7 @@ impl Stream {
                 }
                 let node = Node::new(id, pairs);
                 self.node_bytes += node.heap_size();
-                self.nodes.push_back(node);
+                self.nodes.push_back(node.into());
             }
         }
         if self.length == 0 {
@@ -299,6 +302,17 @@ fn radix_nodes(keys: &[u128], depth: usize) -> usize {
 }
 
 impl Collection for Box<Stream> {
+    fn amount(&self) -> Amount {
+        Amount { elements: self.len(), bytes: 0 }
+    }
+
+    fn whole_amount(&self) -> Amount {
+        let held: usize =
+            self.groups().map(|(_, group)| 1 + group.pending_count() + group.consumers().len()).sum();
+        let nodes: usize = self.nodes.iter().map(|node| node.listpack_bytes()).sum();
+        Amount { elements: self.len() + held, bytes: nodes + held * 32 }
+    }
+
     /// A stream without entries is still there: it has a past and may have groups.
     fn is_empty(&self) -> bool {
         false

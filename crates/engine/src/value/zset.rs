@@ -5,6 +5,7 @@
 //! and never becomes small again. Everything that is asked of either is a range of ranks; a bound of any other kind is
 //! turned into a rank by [`SortedSet::rank_where`].
 
+mod chunks;
 mod large;
 mod small;
 mod table;
@@ -12,6 +13,7 @@ mod tree;
 
 use std::{cmp::Ordering, ops::Range};
 
+pub(super) use self::large::Ranked;
 use large::Large;
 use small::Small;
 
@@ -19,6 +21,7 @@ use super::Collection;
 use crate::{
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
+    value::Amount,
 };
 
 /// A sorted set; see the module.
@@ -43,6 +46,11 @@ fn order(left: (f64, &[u8]), right: (f64, &[u8])) -> Ordering {
 }
 
 impl SortedSet {
+    /// Its members as they are now, if it is large.
+    pub(super) fn freeze(&self) -> Option<Ranked> {
+        if let Body::Large(large) = &self.0 { Some(large.freeze()) } else { None }
+    }
+
     pub(crate) fn len(&self) -> usize {
         match &self.0 {
             Body::Small(small) => small.len(),
@@ -100,6 +108,32 @@ impl SortedSet {
             }
             Body::Large(large) => large.rank_where(is_before),
         }
+    }
+
+    /// [`SortedSet::span`] for a large set whose scores differ, and bounds by bytes. It halves the ranks: a descent in the tree would end
+    /// elsewhere on a replica whose tree has another shape. `None` for other sets.
+    pub(crate) fn span_by_halving(
+        &self,
+        is_low: impl Fn(f64, &[u8]) -> bool,
+        is_high: impl Fn(f64, &[u8]) -> bool,
+    ) -> Option<Range<usize>> {
+        let score = |rank| self.at(rank).map(|(_, score)| score);
+        if matches!(self.0, Body::Small(_)) || score(0) == score(self.len().saturating_sub(1)) {
+            return None;
+        }
+        let first_not = |is_before: &dyn Fn(f64, &[u8]) -> bool| {
+            let mut open = 0..self.len();
+            while !open.is_empty() {
+                let middle = open.start.midpoint(open.end);
+                match self.at(middle).is_some_and(|(member, score)| is_before(score, member)) {
+                    true => open.start = middle + 1,
+                    false => open.end = middle,
+                }
+            }
+            open.start
+        };
+        let (start, end) = (first_not(&is_low), first_not(&|score, member| !is_high(score, member)));
+        Some(start..end.max(start))
     }
 
     /// The ranks between two bounds. Where the order of members is not that of the bounds (members of different scores
@@ -196,6 +230,14 @@ impl SortedSet {
 }
 
 impl Collection for SortedSet {
+    fn amount(&self) -> Amount {
+        let bytes = match &self.0 {
+            Body::Small(small) => small.bytes().len(),
+            Body::Large(large) => large.member_bytes(),
+        };
+        Amount { elements: self.len(), bytes }
+    }
+
     fn is_empty(&self) -> bool {
         match &self.0 {
             Body::Small(small) => small.is_empty(),

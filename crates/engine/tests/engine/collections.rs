@@ -140,3 +140,16 @@ fn a_field_is_gone_when_its_time_has_come() {
     run(&mut engine, 1550 + FIELDS_WAIT_MS, "EXISTS h");
     assert_eq!((engine.next_due_ms(), engine.stats().keyspaces.len()), (None, 0));
 }
+
+#[test]
+fn a_range_by_name_over_mixed_scores_is_the_same_on_a_replica_that_was_restored() {
+    let mut grown = Engine::new(7);
+    for member in 0..1000 {
+        run(&mut grown, 1, &format!("ZADD board {} user{member}", member * 7919 % 100));
+    }
+    let mut restored = crate::support::restored(&mut grown);
+    for line in ["ZRANGESTORE part board [user2 (user7 BYLEX", "ZREMRANGEBYLEX board [user2 (user7"] {
+        assert_eq!(run(&mut grown, 1, line), run(&mut restored, 1, line), "{line}");
+    }
+    assert_eq!(grown.digest(), restored.digest());
+}

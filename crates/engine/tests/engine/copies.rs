@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::Protocol;
-use meridian_engine::{Copying, Engine, RdbFile, RdbItem, SectionResult};
+use meridian_engine::{Copied, CopyLost, Copying, Engine, RdbFile, RdbItem, SectionResult};
 use meridian_topology::{DatabaseId, Slot, slot_of};
 
 use crate::support::{apply, call_in, entry, unframed, words};
@@ -28,12 +28,16 @@ fn slots(range: impl Iterator<Item = u16>) -> BTreeSet<Slot> {
     range.filter_map(Slot::new).collect()
 }
 
+fn items(mut copied: Copied, slots: &BTreeSet<Slot>) -> Vec<u8> {
+    std::iter::from_fn(|| copied.next_items(slots)).flat_map(|items| items.unwrap().0).collect()
+}
+
 /// The whole file of a copy that was begun.
 fn file(engine: &mut Engine, copying: &Copying, slots: &BTreeSet<Slot>, budget: usize) -> Vec<u8> {
     assert_eq!(copying.libraries, [LIBRARY]);
     let mut file = b"REDIS0010".to_vec();
-    while let Some(copied) = engine.copied(copying, budget) {
-        file.extend(copied.items(slots).unwrap().0);
+    while let Some(copied) = engine.copied(copying, budget).unwrap() {
+        file.extend(items(copied, slots));
     }
     // The end, and a checksum that is not given.
     file.push(255);
@@ -53,7 +57,9 @@ fn read(file: &[u8]) -> Keys {
     while let Some(item) = rdb.next_item().unwrap() {
         match item {
             RdbItem::Database(number) => numbered = number,
-            RdbItem::Library(_) => panic!("libraries stand beside the copy"),
+            RdbItem::Library(_) | RdbItem::Piece { .. } => {
+                panic!("libraries stand beside the copy, and keys are whole")
+            }
             RdbItem::Key { key, payload, expires_at } => {
                 let value = payload[..payload.len() - FOOTER].to_vec();
                 assert_eq!(keys.insert((numbered, key), (value, expires_at)), None);
@@ -94,12 +100,12 @@ fn a_copy_is_of_one_moment_and_one_database() {
         }
         let all = slots(0..16384);
         let lower = slots(0..8192);
-        let whole = engine.begin_copy(DatabaseId(0), 0, &all).unwrap();
+        let whole = engine.begin_copy(DatabaseId(0), 0, &all, 1).unwrap();
         engine.begin_snapshot();
-        let half = engine.begin_copy(DatabaseId(0), 0, &lower).unwrap();
+        let half = engine.begin_copy(DatabaseId(0), 0, &lower, 2).unwrap();
         run(&mut engine, 0, 0, "SET k1 changed");
         run(&mut engine, 0, 0, "SET new v");
-        let first = engine.copied(&whole, budget).unwrap().items(&all).unwrap().0;
+        let first = items(engine.copied(&whole, budget).unwrap().unwrap(), &all);
         run(&mut engine, 0, 0, "SWAPDB 0 3");
         run(&mut engine, 0, 0, "FLUSHDB");
         run(&mut engine, 0, 3, "DEL k2 z");
@@ -113,4 +119,10 @@ fn a_copy_is_of_one_moment_and_one_database() {
         expected.retain(|(_, key), _| is_lower(key));
         assert!(found == expected, "budget {budget}");
     }
+}
+
+#[test]
+fn a_copy_of_a_state_that_was_replaced_does_not_end_as_if_it_were_whole() {
+    let copying = Engine::new(7).begin_copy(DatabaseId(0), 0, &slots(0..16384), 1).unwrap();
+    assert_eq!(Engine::new(7).copied(&copying, 100).err(), Some(CopyLost));
 }

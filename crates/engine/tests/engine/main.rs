@@ -4,6 +4,7 @@
 
 mod arrays;
 mod blocking;
+mod budgets;
 mod collections;
 mod copies;
 mod databases;

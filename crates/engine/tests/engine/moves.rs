@@ -6,7 +6,9 @@ use meridian_engine::{
     Arrival, Engine, MoveAnswer, MoveOrder, ReadError, SectionResult, Waiting,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, Whereabouts, all_slots, slot_of};
+use meridian_topology::{
+    DatabaseId, ShardId, SlotMap, SlotRange, Whereabouts, all_slots, have_slot, slot_of,
+};
 use proptest::prelude::*;
 
 use crate::support::{apply, call, call_in, entry, restored, unframed, words};
@@ -579,4 +581,62 @@ proptest! {
             prop_assert_eq!(replica.digest(), engine.digest());
         }
     }
+}
+
+/// Shards between which the slots of the key `goes` are about to move. The key `stays` is in the other half.
+fn parting(from: Engine) -> Shards {
+    let halves = SlotMap::spread(&[FROM, TO]);
+    let run = halves
+        .ranges()
+        .iter()
+        .map(|(run, _)| *run)
+        .find(|run| have_slot(&[*run], slot_of(b"{a}goes")))
+        .unwrap();
+    assert!(!have_slot(&[run], slot_of(b"{b}stays")));
+    Shards { runs: vec![run], ..Shards::new(from) }
+}
+
+#[test]
+fn a_shard_refuses_a_slot_that_it_has_handed_over_whatever_the_version() {
+    let mut shards = parting(Engine::new(SEED));
+    shards.begin(1);
+    shards.finish(1, 1000);
+    for version in [0, 2, 3] {
+        for line in ["INCR {a}goes", "MSET {b}stays 1 {a}goes 1"] {
+            let reply = run(&mut shards.from, (2, version), 0, &words(line));
+            assert_eq!(reply, Err(Whereabouts { shard: TO, version: 2 }), "{line}");
+            assert!(shards.from.sends_away(DatabaseId(SHOP), version, &call(&words(line))));
+        }
+    }
+    assert_eq!(say(&mut shards.from, 2, "INCR {b}stays"), ":1\r\n");
+}
+
+#[test]
+fn replicas_close_alike_whatever_capacity_their_values_have() {
+    let mut grown = Engine::new(SEED);
+    say(&mut grown, 1, &format!("SET {{a}}goes {}", "x".repeat(600_000)));
+    say(&mut grown, 1, "APPEND {a}goes y");
+    let [grown, restored] = [restored(&mut grown), grown].map(|from| {
+        let mut shards = parting(from);
+        shards.begin(1);
+        while !shards.copy(1, 1 << 20) {}
+        say(&mut shards.from, 1, "PEXPIRE {a}goes 100000");
+        shards.close(1)
+    });
+    assert!(matches!(grown, Said::Rest(_)) && grown == restored);
+}
+
+#[test]
+fn replicas_number_changes_alike_after_a_flush_of_an_emptied_database() {
+    let mut emptied = Engine::new(SEED);
+    say(&mut emptied, 1, "SET {a}goes 1");
+    say(&mut emptied, 1, "DEL {a}goes");
+    let [one, other] = [restored(&mut emptied), emptied].map(|from| {
+        let mut shards = parting(from);
+        shards.begin(1);
+        say(&mut shards.from, 1, "FLUSHDB");
+        say(&mut shards.from, 1, "SET {a}goes 2");
+        shards.from.digest()
+    });
+    assert_eq!(one, other);
 }

@@ -1,7 +1,7 @@
 //! Scripts that call commands of the engine.
 
 use crate::support::{apply, call, entry, read, restored, run, set, words};
-use meridian_engine::{Engine, in_place_of_scripts};
+use meridian_engine::{Engine, in_place_of_reads};
 
 /// Evaluates a script with the key `k`.
 fn eval(engine: &mut Engine, script: &str) -> String {
@@ -122,7 +122,7 @@ fn what_stands_in_the_log_for_a_script_that_reads_leaves_the_same_state_as_the_s
     ] {
         let record = call(&words(line));
         run(&mut runs, 1, line);
-        let (count, records) = in_place_of_scripts(&record).unwrap();
+        let (count, records) = in_place_of_reads(&record).unwrap();
         let records = if count == 0 { Vec::new() } else { vec![records] };
         apply(&mut learns, &entry(1, 1, 0, &records));
         assert_eq!(learns.digest(), runs.digest(), "{line}");
@@ -133,9 +133,9 @@ fn what_stands_in_the_log_for_a_script_that_reads_leaves_the_same_state_as_the_s
 #[test]
 fn what_may_write_or_is_no_script_is_executed_by_every_replica() {
     let batch = |lines: &[&str]| lines.iter().flat_map(|line| call(&words(line))).collect::<Vec<u8>>();
-    assert!(in_place_of_scripts(&batch(&["GET k", "EVAL_RO 0-16383 return\t1 0"])).is_some());
+    assert!(in_place_of_reads(&batch(&["GET k", "EVAL_RO 0-16383 return\t1 0"])).is_some());
     for lines in [&["GET k"][..], &["EVAL 0-16383 return\t1 0"], &["EVAL_RO 0-16383 return\t1 0", "SET k 1"]]
     {
-        assert_eq!(in_place_of_scripts(&batch(lines)), None, "{lines:?}");
+        assert_eq!(in_place_of_reads(&batch(lines)), None, "{lines:?}");
     }
 }

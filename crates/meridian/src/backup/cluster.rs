@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use meridian_node::Follower;
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::disk::RealDisk;
-use meridian_topology::ListedDatabase;
+use meridian_topology::{AdminRole, ListedDatabase};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -30,11 +30,12 @@ impl Cluster {
     /// Finds the cluster.
     ///
     /// # Errors
-    /// If nobody answers, or there is no cluster yet.
-    pub(super) async fn reach(target: &Target) -> Result<Cluster, Failure> {
+    /// If nobody answers, there is no cluster yet, or the credential lacks `role`.
+    pub(super) async fn reach(target: &Target, role: AdminRole) -> Result<Cluster, Failure> {
         let admin = target.admin()?;
         // Says why, if there is no answer.
         let (map, _) = admin.nodes(ANSWER).await?;
+        admin.require(role, ANSWER).await?;
         let folder =
             tempfile::tempdir().map_err(|error| Failure::running(format!("temporary folder: {error}")))?;
         let dialer = admin.dialer().clone();

@@ -1,7 +1,7 @@
 //! `meridian backup create`.
 
 use meridian_proxy::Snapshot;
-use meridian_topology::ListedDatabase;
+use meridian_topology::{AdminRole, ListedDatabase};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -43,7 +43,7 @@ pub(super) struct Arguments {
 pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Result<(), Failure> {
     let store = Store::open_or_make(&arguments.place.destination)?;
     let (cluster, databases) = unless(stop, async {
-        let cluster = Cluster::reach(&arguments.target).await?;
+        let cluster = Cluster::reach(&arguments.target, AdminRole::Backup).await?;
         let databases = cluster.databases().await?;
         Ok((cluster, chosen(databases, &arguments.databases, |listed| &listed.database.name)?))
     })

@@ -4,7 +4,7 @@
 //! `manifest.json`. Without a manifest it was not finished.
 
 use meridian_rt::clock::{rfc3339, wall_micros};
-use meridian_topology::{Database, UserChange};
+use meridian_topology::{Database, Token, UserChange};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -52,6 +52,13 @@ pub(super) struct Saved {
 pub(super) struct SavedUser {
     name: String,
     rules: Vec<String>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    label: String,
+    /// Milliseconds since 1970, as the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    created_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires_ms: Option<u64>,
 }
 
 impl SavedUser {
@@ -61,6 +68,9 @@ impl SavedUser {
         let users = database.users.iter().map(|(name, user)| SavedUser {
             name: escaped(name),
             rules: user.rules.iter().map(|rule| escaped(rule)).collect(),
+            label: user.token.label.clone(),
+            created_ms: user.token.created_ms,
+            expires_ms: user.token.expires_ms,
         });
         users.collect()
     }
@@ -69,7 +79,9 @@ impl SavedUser {
     pub(super) fn change(&self) -> UserChange {
         let bytes = |text: &str| percent_decode_str(text).collect::<Vec<u8>>();
         let rules = self.rules.iter().map(|rule| bytes(rule)).collect();
-        UserChange { name: bytes(&self.name), revision: 0, rules: Some(rules) }
+        let token =
+            Token { label: self.label.clone(), created_ms: self.created_ms, expires_ms: self.expires_ms };
+        UserChange { name: bytes(&self.name), revision: 0, rules: Some(rules), token }
     }
 }
 
@@ -161,11 +173,15 @@ mod tests {
     fn users_come_back_with_every_byte() {
         let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
         let rules = vec![b"on".to_vec(), b"~100%\xff\n".to_vec()];
-        database.users.insert(b"caf\xc3\xa9%".to_vec(), User { made: 3, revision: 4, rules: rules.clone() });
+        let token = Token { label: "web".to_owned(), created_ms: Some(1), expires_ms: Some(2) };
+        database.users.insert(
+            b"caf\xc3\xa9%".to_vec(),
+            User { made: 3, revision: 4, rules: rules.clone(), token: token.clone() },
+        );
         let saved = SavedUser::of(&database);
         let text = serde_json::to_vec(&saved).expect("plain data");
         let read: Vec<SavedUser> = serde_json::from_slice(&text).expect("as written");
-        let change = UserChange { name: b"caf\xc3\xa9%".to_vec(), revision: 0, rules: Some(rules) };
+        let change = UserChange { name: b"caf\xc3\xa9%".to_vec(), revision: 0, rules: Some(rules), token };
         assert_eq!(read.iter().map(SavedUser::change).collect::<Vec<_>>(), [change]);
     }
 

@@ -49,13 +49,14 @@ impl Trouble {
     }
 }
 
-/// Reads the file of a database. `take` gets what it holds, in its order, while it is read.
+/// Reads the file of a database. `take` gets what it holds, in its order, while it is read; large keys in pieces if `in_pieces`.
 ///
 /// # Errors
 /// If the file is damaged, which may show at its end only, if it cannot be read, or if `take` fails.
 pub(super) async fn read(
     (store, backup, saved): (&Store, &str, &Saved),
     pace: &mut Pace,
+    in_pieces: bool,
     mut take: impl AsyncFnMut(Vec<RdbItem>) -> Result<(), Failure>,
 ) -> Result<(), Trouble> {
     let failed = |error: Error| match error {
@@ -68,7 +69,7 @@ pub(super) async fn read(
     }
     let (to_parser, from_store) = mpsc::channel(WAITING);
     let (to_taker, mut from_parser) = mpsc::channel(WAITING);
-    let parsed = spawn_blocking(move || parse(Pieces::new(from_store), &to_taker));
+    let parsed = spawn_blocking(move || parse(Pieces::new(from_store), in_pieces, &to_taker));
     let feed = async {
         let mut pieces = std::pin::pin!(pieces);
         while let Some(piece) = pieces.next().await.transpose().map_err(failed)? {
@@ -105,13 +106,13 @@ struct Parsed {
 }
 
 /// Takes a file apart. Ends early if nobody takes what is in it.
-fn parse(mut pieces: Pieces, to: &mpsc::Sender<Vec<RdbItem>>) -> Result<Parsed, String> {
+fn parse(mut pieces: Pieces, in_pieces: bool, to: &mpsc::Sender<Vec<RdbItem>>) -> Result<Parsed, String> {
     let mut keys = 0;
-    let mut file = RdbFile::open(&mut pieces).map_err(|error| error.to_string())?;
+    let mut file = RdbFile::open(&mut pieces).map_err(|error| error.to_string())?.in_pieces(in_pieces);
     let (mut bunch, mut bytes) = (Vec::new(), 0);
     while let Some(item) = file.next_item().map_err(|error| error.to_string())? {
-        if let RdbItem::Key { payload, .. } = &item {
-            keys += 1;
+        if let RdbItem::Key { payload, .. } | RdbItem::Piece { payload, .. } = &item {
+            keys += u64::from(!matches!(item, RdbItem::Piece { is_last: false, .. }));
             bytes += payload.len();
         }
         bunch.push(item);

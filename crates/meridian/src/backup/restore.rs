@@ -1,10 +1,19 @@
 //! `meridian backup restore`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use meridian_topology::{ClusterMap, Database, DatabaseChange, DatabaseId, Limits, Placement, ReadLevel};
+use meridian_command::quotes::printable;
+use meridian_proto::admin::{
+    RecordRestoreRequest, RecordRestoreResponse, admin_service_client::AdminServiceClient,
+};
+use meridian_rt::net::Channel;
+use meridian_topology::{
+    AdminRole, ClusterMap, DEFAULT_USER, Database, DatabaseChange, DatabaseId, Format, Limits, Placement,
+    ReadLevel,
+};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
+use tonic::{Code, Response};
 
 use super::{
     Place,
@@ -16,7 +25,13 @@ use super::{
     unless, verify,
     write::{Writer, Written, count},
 };
-use crate::{admin::Target, config::Size, failure::Failure, output, progress::Progress};
+use crate::{
+    admin::{Admin, Target},
+    config::Size,
+    failure::Failure,
+    output,
+    progress::Progress,
+};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
@@ -33,6 +48,9 @@ pub(super) struct Arguments {
     /// Restore into databases that have keys: those of the backup replace keys of the same names, all others stay
     #[arg(long)]
     replace: bool,
+    /// Add the users of the backup to a database that exists. Tokens that were revoked since then become valid again
+    #[arg(long, conflicts_with = "renamed")]
+    users: bool,
     /// Begin to write before the whole backup was read and checked, which takes half the time. If a file is damaged, a part
     /// of it is restored
     #[arg(long)]
@@ -51,6 +69,8 @@ pub(super) struct Arguments {
 struct Task {
     saved: Saved,
     name: String,
+    /// Its users are restored too.
+    with_users: bool,
 }
 
 /// What has become of a database.
@@ -61,6 +81,8 @@ struct Restored {
     /// Users that were made, and those whose names were taken.
     users: Vec<String>,
     left_out: Vec<String>,
+    /// Users that the cluster lacks, and that were not made.
+    withheld: Vec<String>,
 }
 
 pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Result<(), Failure> {
@@ -73,7 +95,18 @@ pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Resu
     let mut done = Vec::new();
     for task in &tasks {
         let restoring = Restoring { store: &store, cluster: &cluster, backup: &backup };
+        let admin = arguments.target.admin()?;
+        let record = RecordRestoreRequest {
+            backup: backup.clone(),
+            database: task.name.clone(),
+            ..Default::default()
+        };
+        audit(&admin, record.clone()).await?;
         let restored = unless(stop, restoring.database(task, &mut pace)).await;
+        let error = restored.as_ref().err().map(ToString::to_string);
+        if let Err(failure) = audit(&admin, RecordRestoreRequest { ended: true, error, ..record }).await {
+            output::note(&format!("the audit log lacks the end of the restore: {failure}"));
+        }
         let restored = restored.map_err(|failure| {
             let rest = "the database may be there in part: repeat the command with --replace";
             Failure::running(format!("{}: {failure}", task.name)).with_advice(rest)
@@ -90,6 +123,20 @@ pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Resu
     Ok(())
 }
 
+/// Has the audit log of a node say that a restore begins or has ended.
+async fn audit(admin: &Admin, record: RecordRestoreRequest) -> Result<(), Failure> {
+    let call = |mut client: AdminServiceClient<Channel>| async move {
+        match client.record_restore(record).await {
+            // A node of an earlier version has no such record.
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(Response::new(RecordRestoreResponse {}))
+            }
+            answer => answer,
+        }
+    };
+    admin.call(Duration::from_secs(10), call).await.map(drop)
+}
+
 /// Looks whether all can be restored. Nothing is written before.
 async fn prepare(
     arguments: &Arguments,
@@ -98,19 +145,26 @@ async fn prepare(
 ) -> Result<(Cluster, String, Vec<Task>), Failure> {
     let (backup, manifest) = store.find(arguments.backup.as_deref()).await?;
     let saved = chosen(manifest.databases, &arguments.databases, |saved| &saved.name)?;
-    let cluster = Cluster::reach(&arguments.target).await?;
+    let cluster = Cluster::reach(&arguments.target, AdminRole::Admin).await?;
     let map = cluster.router.map();
+    let mut lacking = Vec::new();
     for saved in &saved {
         let name = arguments.renamed.as_ref().unwrap_or(&saved.name);
         // Says what is wrong with it before anything is done.
         let (create, _) = meridian_http::made_like(name, &saved.settings).map_err(Failure::running)?;
-        let Some((id, _)) = map.database_named(name) else {
+        let Some((id, database)) = map.database_named(name) else {
+            lacking.push(name.clone());
             if let DatabaseChange::Create { name, .. } = &create {
                 map.check_new_database(name, std::iter::empty()).map_err(Failure::usage)?;
             }
             continue;
         };
         let keys = count(&cluster.router, id).await?;
+        // Every cluster has `default`. Another one lacks it as long as nobody has put keys or credentials there.
+        let is_unused = keys == 0 && database.users.keys().all(|user| user == DEFAULT_USER);
+        if id == DatabaseId::DEFAULT && is_unused && manifest.cluster != cluster.id {
+            lacking.push(name.clone());
+        }
         if keys > 0 && !arguments.replace {
             return Err(Failure::running(format!(
                 "the database \"{name}\" has {keys} keys: empty it, restore it under another name with --as, or let keys of \
@@ -130,7 +184,11 @@ async fn prepare(
         }
     }
     let name_of = |saved: &Saved| arguments.renamed.clone().unwrap_or_else(|| saved.name.clone());
-    let tasks = saved.into_iter().map(|saved| Task { name: name_of(&saved), saved }).collect();
+    let with_users =
+        |saved: &Saved| arguments.renamed.is_none() && (arguments.users || lacking.contains(&saved.name));
+    let tasks =
+        saved.into_iter().map(|saved| Task { name: name_of(&saved), with_users: with_users(&saved), saved });
+    let tasks = tasks.collect();
     Ok((cluster, backup, tasks))
 }
 
@@ -143,12 +201,13 @@ struct Restoring<'r> {
 
 impl Restoring<'_> {
     async fn database(&self, task: &Task, pace: &mut Pace) -> Result<Restored, Failure> {
-        let Task { saved, name } = task;
+        let Task { saved, name, .. } = task;
         let router = &self.cluster.router;
         let created = self.settle(task).await?;
         let (id, _) = find(&router.map(), name)?;
         let (mut writer, mut progress) = (Writer::new(router, id), Progress::new());
-        let filled = read((self.store, self.backup, saved), pace, async |items| {
+        let in_pieces = router.map().format >= Format::BUDGETS;
+        let filled = read((self.store, self.backup, saved), pace, in_pieces, async |items| {
             for item in items {
                 writer.take(item).await?;
             }
@@ -162,8 +221,9 @@ impl Restoring<'_> {
         writer.finish().await?;
         let written = writer.written;
         // Applications are let in when all of their data is there.
-        let (users, left_out) = self.users(task, id).await?;
-        Ok(Restored { name: name.clone(), created, written, users, left_out })
+        let (free, left_out) = self.users(task, id).await?;
+        let (users, withheld) = if task.with_users { (free, Vec::new()) } else { (Vec::new(), free) };
+        Ok(Restored { name: name.clone(), created, written, users, left_out, withheld })
     }
 
     async fn change(&self, change: DatabaseChange) -> Result<(), Failure> {
@@ -172,7 +232,7 @@ impl Restoring<'_> {
 
     /// Makes the database if there is none. One that has never been given limits gets those of the backup, as `default` in a
     /// new cluster. Returns whether it was made.
-    async fn settle(&self, Task { saved, name }: &Task) -> Result<bool, Failure> {
+    async fn settle(&self, Task { saved, name, .. }: &Task) -> Result<bool, Failure> {
         let router = &self.cluster.router;
         let map = router.map();
         let (mut create, reads) =
@@ -203,17 +263,19 @@ impl Restoring<'_> {
         Ok(before.is_none())
     }
 
-    /// Makes the users whose names are free in the cluster. Returns those, and the others.
+    /// Makes the users whose names are free in the cluster, if the task is to. Returns those, and the others.
     async fn users(&self, task: &Task, database: DatabaseId) -> Result<(Vec<String>, Vec<String>), Failure> {
         let map = self.cluster.router.map();
         let users = task.saved.users.iter().map(super::manifest::SavedUser::change);
-        let (changes, taken): (Vec<_>, Vec<_>) =
-            users.partition(|change| map.database_of_user(&change.name).is_none());
+        let (changes, taken): (Vec<_>, Vec<_>) = users.partition(|change| {
+            map.database_of_user(&change.name).is_none()
+                && (database == DatabaseId::DEFAULT || change.name != DEFAULT_USER)
+        });
         let names = |changes: &[meridian_topology::UserChange]| {
             changes.iter().map(|change| String::from_utf8_lossy(&change.name).into_owned()).collect()
         };
         let named = (names(&changes), names(&taken));
-        if !changes.is_empty() {
+        if task.with_users && !changes.is_empty() {
             self.change(DatabaseChange::Users { database, changes }).await?;
         }
         Ok(named)
@@ -245,7 +307,16 @@ impl Restored {
                 self.left_out.join(" ")
             );
         }
-        text + "\n"
+        if !self.users.is_empty() {
+            text += &format!("; users added: {}", self.users.join(" "));
+        }
+        if !self.withheld.is_empty() {
+            text += &format!(
+                "; users not added, as they may have been revoked (--users adds them, except with --as): {}",
+                self.withheld.join(" ")
+            );
+        }
+        printable(text.as_bytes()) + "\n"
     }
 
     fn shown(&self) -> Value {
@@ -258,6 +329,7 @@ impl Restored {
             "libraries": libraries,
             "users": self.users,
             "users_left_out": self.left_out,
+            "users_withheld": self.withheld,
         })
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn check(
     let (mut checked, mut progress, mut done) = (Vec::new(), Progress::new(), 0);
     let all: u64 = databases.iter().map(|saved| saved.keys).sum();
     for saved in databases {
-        let read = read((store, backup, saved), pace, async |items| {
+        let read = read((store, backup, saved), pace, true, async |items| {
             done += items.len() as u64;
             progress.show(|| format!("checking {}: {} %", saved.name, 100 * done.min(all) / all.max(1)));
             Ok(())

@@ -1,6 +1,7 @@
 //! Writes keys into a database, through the logs of its shards.
 //!
 //! Every key replaces the one of its name. So what has no answer, because a shard has changed its leader, is sent again.
+//! A large key is built piece by piece under another name in its slot, and renamed when it is whole.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,7 +13,10 @@ use meridian_command::{
 };
 use meridian_engine::RdbItem;
 use meridian_router::{ForAll, Link, Router};
-use meridian_rt::clock::{Instant, wall_ms};
+use meridian_rt::{
+    clock::{Instant, wall_ms},
+    random,
+};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 
 use crate::failure::Failure;
@@ -26,6 +30,8 @@ const UNDER_WAY: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause before something is sent again.
 const AGAIN: Duration = Duration::from_millis(250);
+/// The restore is a client like others, so shards defer its commands where other databases would wait for them.
+const CLIENT: u64 = 1;
 /// Numbered databases of `SELECT`.
 const NUMBERED: u8 = 16;
 
@@ -48,7 +54,27 @@ pub(super) struct Writer<'r> {
     /// the shard has to be told that these keys were for it before.
     parts: BTreeMap<Way, Part>,
     under_way: FuturesUnordered<BoxFuture<'r, Result<(), Failure>>>,
+    /// The large key that is being built.
+    staged: Option<Staged>,
     pub(super) written: Written,
+}
+
+struct Staged {
+    name: Vec<u8>,
+    /// The shard's reply to the last piece.
+    length: Vec<u8>,
+}
+
+impl Staged {
+    fn for_key(key: &[u8]) -> Staged {
+        let (slot, drawn) = (slot_of(key), random::next_u64());
+        let mut names =
+            (0_u64..).map(|number| format!("meridian-restore:{drawn:016x}:{number}").into_bytes());
+        Staged {
+            name: names.find(|name| slot_of(name) == slot).expect("every slot has names"),
+            length: b"0".to_vec(),
+        }
+    }
 }
 
 /// A shard, and the version of the slots in which it had the keys.
@@ -68,6 +94,7 @@ impl<'r> Writer<'r> {
             numbered: 0,
             parts: BTreeMap::new(),
             under_way: FuturesUnordered::new(),
+            staged: None,
             written: Written::default(),
         }
     }
@@ -85,6 +112,18 @@ impl<'r> Writer<'r> {
                 Ok(())
             }
             RdbItem::Library(text) => self.load(&text).await,
+            RdbItem::Piece { key, payload, expires_at, is_last } => {
+                let mut staged = self.staged.take().unwrap_or_else(|| Staged::for_key(&key));
+                let piece =
+                    self.record(EngineCommand::RestorePiece, &[&staged.name, &payload, &staged.length]);
+                staged.length =
+                    self.call(&key, piece).await?.get(1..).unwrap_or_default().trim_ascii().to_vec();
+                if is_last {
+                    return self.put_in_place(&staged, &key, expires_at).await;
+                }
+                self.staged = Some(staged);
+                Ok(())
+            }
             RdbItem::Key { expires_at, .. } if expires_at.is_some_and(|at| at <= wall_ms()) => {
                 self.written.expired += 1;
                 Ok(())
@@ -104,6 +143,55 @@ impl<'r> Writer<'r> {
                     self.send(way).await?;
                 }
                 Ok(())
+            }
+        }
+    }
+
+    /// Gives a large key that is whole its name and its expiry, in one transaction.
+    async fn put_in_place(
+        &mut self,
+        staged: &Staged,
+        key: &[u8],
+        expires_at: Option<u64>,
+    ) -> Result<(), Failure> {
+        // All of its fields may have expired, too.
+        if staged.length == b"0" || expires_at.is_some_and(|at| at <= wall_ms()) {
+            self.written.expired += 1;
+            return self.call(key, self.record(EngineCommand::Unlink, &[&staged.name])).await.map(drop);
+        }
+        let expiry = match expires_at {
+            Some(at) => self.record(EngineCommand::Pexpireat, &[&staged.name, at.to_string().as_bytes()]),
+            None => self.record(EngineCommand::Persist, &[&staged.name]),
+        };
+        let both = [expiry, self.record(EngineCommand::Rename, &[&staged.name, key])].concat();
+        let reply = self.call(key, self.record(EngineCommand::ExecuteAll, &[b"", &both])).await?;
+        if !reply.ends_with(b"+OK\r\n") {
+            return Err(not_taken(key, "its pieces were removed meanwhile"));
+        }
+        self.written.keys += 1;
+        Ok(())
+    }
+
+    fn record(&self, command: EngineCommand, words: &[&[u8]]) -> Vec<u8> {
+        let mut record = Vec::new();
+        encode(&mut record, head(command, self.numbered), words.iter().copied());
+        record
+    }
+
+    /// Executes one command, at most once, on the shard of a key. Returns its reply.
+    async fn call(&self, key: &[u8], record: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        let (record, give_up_at) = (Bytes::from(record), Instant::now() + PATIENCE);
+        loop {
+            let table = self.router.table();
+            let link = table.link(table.owner(self.database, slot_of(key)).ok_or_else(gone)?);
+            let way = (&**link, table.version_on(self.database, link.shard()));
+            match self.router.call_for(CLIENT, way, self.database, true, 1, record.clone()).await {
+                Ok(answer) => match first_error(&answer) {
+                    Some((_, error)) => return Err(not_taken(key, &error)),
+                    None => return Ok(replies(&answer).next().unwrap_or_default().to_vec()),
+                },
+                Err(error) if error.is_not_applied() => again(&error, give_up_at).await?,
+                Err(error) => return Err(not_taken(key, &error.text())),
             }
         }
     }
@@ -199,15 +287,18 @@ async fn write(
     let give_up_at = Instant::now() + PATIENCE;
     let answer = loop {
         let way = (&*link, slot_version);
-        match router.call_for(0, way, database, true, count, commands.clone()).await {
+        match router.call_for(CLIENT, way, database, true, count, commands.clone()).await {
             Ok(answer) => break answer,
             Err(error) => again(&error, give_up_at).await?,
         }
     };
     let Some((at, error)) = first_error(&answer) else { return Ok(()) };
     let refused = Records::new(&commands).nth(at).and_then(Result::ok);
-    let key = refused.map(|record| record.args()[0].escape_ascii().to_string()).unwrap_or_default();
-    Err(Failure::running(format!("the key \"{key}\" is not taken: {error}")))
+    Err(not_taken(&refused.map(|record| record.args()[0].to_vec()).unwrap_or_default(), &error))
+}
+
+fn not_taken(key: &[u8], reason: &str) -> Failure {
+    Failure::running(format!("the key \"{}\" is not taken: {reason}", key.escape_ascii()))
 }
 
 /// Waits for a moment before something is sent again.

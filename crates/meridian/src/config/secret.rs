@@ -1,9 +1,9 @@
-//! The password: read from a file, and kept out of what others see.
+//! The password and the cluster secret: read from files, and kept out of what others see.
 
 use std::{
     ffi::OsString,
     fs,
-    io::{self, BufRead},
+    io::{self, BufRead, Read},
 };
 
 use super::{Config, ENVIRONMENT, Settings};
@@ -13,8 +13,10 @@ use crate::failure::Failure;
 const STANDARD_INPUT: &str = "-";
 /// What is printed in the place of a password.
 const HIDDEN: &str = "(hidden)";
-/// The flags whose values are of no concern to others on the machine.
-const FLAGS: [&str; 2] = ["--password", "--password-file"];
+/// A shorter cluster secret could be guessed.
+const SECRET_MIN: usize = 16;
+/// A longer file is none of secrets.
+const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// A password that was given in one way replaces one that a weaker source gives in another.
 pub(super) fn prefer(given: &Settings, weaker: &mut Settings) {
@@ -22,10 +24,45 @@ pub(super) fn prefer(given: &Settings, weaker: &mut Settings) {
     if says(&given.password) || says(&given.password_file) {
         (weaker.password, weaker.password_file) = (None, None);
     }
+    if says(&given.cluster_secret) || says(&given.cluster_secret_file) {
+        (weaker.cluster_secret, weaker.cluster_secret_file) = (None, None);
+    }
 }
 
-/// Reads the password if it stands in a file.
+/// The secrets in the text of `cluster_secret`, one a line. The first is the one that is sent.
+pub(crate) fn cluster_secrets(text: &str) -> Vec<&str> {
+    // Some editors begin a file with a byte order mark.
+    text.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.is_empty()).collect()
+}
+
+/// The text of a secret that is given itself or in a file; empty if it is not given. `name` is that of the setting or flag.
+///
+/// # Errors
+/// If both are given, the file cannot be read, or a secret is too short.
+pub(crate) fn read_cluster_secret(name: &str, given: &str, file: &str) -> Result<String, Failure> {
+    let wrong = |reason: &dyn std::fmt::Display| Failure::usage(format!("{name}: {reason}"));
+    let text = match (given, file) {
+        ("", "") => return Ok(String::new()),
+        (HIDDEN, _) => return Err(wrong(&format!("{HIDDEN} is what `config print` shows in its place"))),
+        (given, "") => given.to_owned(),
+        ("", file) => fs::File::open(file)
+            .and_then(|opened| io::read_to_string(opened.take(FILE_BYTES_MAX)))
+            .map_err(|error| wrong(&format!("{file}: {error}")))?,
+        _ => return Err(wrong(&"it is given both itself and as a file, leave one of them out")),
+    };
+    let secrets = cluster_secrets(&text);
+    if secrets.is_empty() || secrets.iter().any(|secret| secret.chars().count() < SECRET_MIN) {
+        return Err(wrong(&format!(
+            "it must have at least {SECRET_MIN} characters; `openssl rand -hex 32` makes a secret"
+        )));
+    }
+    Ok(text)
+}
+
+/// Reads the secrets that stand in files.
 pub(super) fn read(config: &mut Config) -> Result<(), Failure> {
+    config.cluster_secret =
+        read_cluster_secret("cluster_secret", &config.cluster_secret, &config.cluster_secret_file)?;
     if config.password == HIDDEN {
         return Err(Failure::usage(format!(
             "password: {HIDDEN} is what `config print` shows in its place, write the password itself"
@@ -59,16 +96,34 @@ pub(super) fn hide(config: &Config) -> Config {
     if !shown.password.is_empty() {
         shown.password = if shown.password_file.is_empty() { HIDDEN.to_owned() } else { String::new() };
     }
+    if !shown.cluster_secret.is_empty() {
+        shown.cluster_secret =
+            if shown.cluster_secret_file.is_empty() { HIDDEN.to_owned() } else { String::new() };
+    }
     shown
 }
 
-/// How the program is to be called instead, if everybody on the machine sees the password among the arguments, or if it
-/// came by standard input, where it will not come again. The password is then in the variable.
+/// How the program is to be called instead, if everybody on the machine sees a secret among the arguments, or if the password
+/// came by standard input, where it will not come again. One secret moves to the variable, whose name and value are returned.
 pub(crate) fn discreetly(
     config: &Config,
     arguments: impl Iterator<Item = OsString>,
-) -> Option<(Vec<OsString>, String)> {
+) -> Option<(Vec<OsString>, String, &str)> {
     let arguments: Vec<OsString> = arguments.collect();
+    let is_seen = |flag: &str| {
+        arguments.iter().any(|argument| argument.to_string_lossy().split('=').next() == Some(flag))
+    };
+    let (flags, name, secret) = if !config.cluster_secret.is_empty()
+        && is_seen("--cluster-secret")
+        && config.password_file != STANDARD_INPUT
+    {
+        (["--cluster-secret", "--cluster-secret-file"], "CLUSTER_SECRET", &config.cluster_secret)
+    } else if !config.password.is_empty() && (is_seen("--password") || config.password_file == STANDARD_INPUT)
+    {
+        (["--password", "--password-file"], "PASSWORD", &config.password)
+    } else {
+        return None;
+    };
     let (mut rest, mut skips) = (Vec::new(), false);
     for argument in &arguments {
         if std::mem::take(&mut skips) {
@@ -76,15 +131,13 @@ pub(crate) fn discreetly(
         }
         let text = argument.to_string_lossy();
         let (flag, value) = text.split_once('=').map_or((&*text, None), |(flag, value)| (flag, Some(value)));
-        if FLAGS.contains(&flag) {
+        if flags.contains(&flag) {
             skips = value.is_none();
         } else {
             rest.push(argument.clone());
         }
     }
-    let is_seen = |argument: &OsString| argument.to_string_lossy().split('=').next() == Some(FLAGS[0]);
-    let is_needed = arguments.iter().any(is_seen) || config.password_file == STANDARD_INPUT;
-    (is_needed && !config.password.is_empty()).then(|| (rest, format!("{ENVIRONMENT}PASSWORD")))
+    Some((rest, format!("{ENVIRONMENT}{name}"), secret))
 }
 
 #[cfg(test)]
@@ -131,7 +184,8 @@ mod tests {
     fn arguments_that_tell_the_password_are_left_out() {
         let call = |line: &str, file: &str| {
             let arguments = line.split(' ').map(OsString::from);
-            let (arguments, variable) = discreetly(&config("secret", file), arguments)?;
+            let config = config("secret", file);
+            let (arguments, variable, _) = discreetly(&config, arguments)?;
             assert_eq!(variable, "MERIDIAN_PASSWORD");
             Some(arguments.join(&OsString::from(" ")).into_string().unwrap())
         };

@@ -1,21 +1,71 @@
 //! Who may use a database: credentials are made, listed and revoked.
 
-use meridian_http::credentials::{Access, Credential, environment};
-use meridian_topology::{DatabaseChange, ListedDatabase, UserChange};
+use std::net::Ipv6Addr;
+
+use meridian_command::quotes::printable;
+use meridian_http::{
+    credentials::{Access, Credential, environment},
+    described, shown_tokens,
+};
+use meridian_topology::{DEFAULT_USER, DatabaseChange, DatabaseId, ListedDatabase, UserChange};
+use serde_json::Value;
 use tabled::builder::Builder;
 
-use super::{ANSWER, Target, change, find};
-use crate::{admin::Admin, failure::Failure, output};
+use super::{ANSWER, Target, find};
+use crate::{admin::Admin, config::Span, failure::Failure, output};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct EnvArguments {
     /// Name of the database
     name: String,
     /// Host in the URLs, such as that of a load balancer. The default is the host of the node at `--address`
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = url_host)]
     host: Option<String>,
     #[command(flatten)]
+    details: Details,
+    #[command(flatten)]
     target: Target,
+}
+
+/// The options of new credentials.
+#[derive(Debug, clap::Args)]
+struct Details {
+    /// Leave out the commands of administrators. In the database `default` they administer the whole cluster
+    #[arg(long)]
+    no_admin: bool,
+    /// Says what the credential is for; `meridian db token list` shows it
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    label: String,
+    /// Refuse the credential after so long, such as 90d
+    #[arg(long, value_name = "DURATION")]
+    expires: Option<Span>,
+}
+
+impl Details {
+    fn draw(&self, database: &ListedDatabase, read_only: bool) -> Result<Credential, Failure> {
+        let access = Access::asked(read_only, self.no_admin);
+        let mut credential = Credential::draw(&database.database.name, access);
+        credential.details =
+            described(&self.label, self.expires.map(|span| span.0)).map_err(Failure::usage)?;
+        if database.id == DatabaseId::DEFAULT && access == Access::Full {
+            output::note(
+                "warning: this token administers the whole cluster, other databases included. Give an application a database \
+                 of its own (`meridian db create`), or add --no-admin",
+            );
+        }
+        Ok(credential)
+    }
+}
+
+/// A host as it stands in a URL. Nothing else gets into a file that a shell may read.
+fn url_host(text: &str) -> Result<String, String> {
+    let is_name =
+        !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter));
+    match text.trim_start_matches('[').trim_end_matches(']').parse::<Ipv6Addr>() {
+        Ok(address) => Ok(format!("[{address}]")),
+        Err(_) if is_name => Ok(text.to_owned()),
+        Err(_) => Err("write a host name or an IP address, without a scheme or a port".to_owned()),
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -30,7 +80,7 @@ enum TokenVerb {
     Create(CreateArguments),
     /// List the credentials of a database
     List(NameArguments),
-    /// Revoke a credential. Its connections are closed at once
+    /// Revoke a credential. Its connections are closed at once. Exits with 1 and names the processes that do not confirm it
     Revoke(RevokeArguments),
 }
 
@@ -42,6 +92,8 @@ struct CreateArguments {
     #[arg(long)]
     read_only: bool,
     #[command(flatten)]
+    details: Details,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -49,6 +101,9 @@ struct CreateArguments {
 struct NameArguments {
     /// Name of the database
     name: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -68,22 +123,33 @@ pub(super) async fn run(arguments: &TokenArguments) -> Result<(), Failure> {
     match &arguments.verb {
         TokenVerb::Create(arguments) => {
             let admin = arguments.target.admin()?;
-            let access = if arguments.read_only { Access::ReadOnly } else { Access::Full };
             let found = find(&admin, &arguments.name).await?;
-            let credential = Credential::draw(&arguments.name, access);
+            let credential = arguments.details.draw(&found, arguments.read_only)?;
             add(&admin, &found, &[&credential], Vec::new()).await?;
             output::print(&format!("{}\n", credential.token()))
         }
         TokenVerb::List(arguments) => {
-            let found = find(&arguments.target.admin()?, &arguments.name).await?;
+            let tokens = shown_tokens(&find(&arguments.target.admin()?, &arguments.name).await?);
+            if arguments.json {
+                return output::print(&format!("{}\n", Value::from(tokens)));
+            }
             let mut table = Builder::default();
-            table.push_record(["ID", "ACCESS"]);
-            for (name, user) in &found.database.users {
-                let access = match Access::of(&user.rules) {
-                    Access::Full => "full",
-                    Access::ReadOnly => "read-only",
+            table.push_record(["ID", "ACCESS", "ADMIN", "CREATED", "LAST-USED", "EXPIRES", "LABEL"]);
+            for token in &tokens {
+                let cell = |name: &str| match &token[name] {
+                    Value::String(text) => text.as_str(),
+                    Value::Bool(flag) => {
+                        if *flag {
+                            "yes"
+                        } else {
+                            "no"
+                        }
+                    }
+                    _ => "-",
                 };
-                table.push_record([String::from_utf8_lossy(name).into_owned(), access.to_owned()]);
+                table.push_record(
+                    ["id", "access", "admin", "created", "last_used", "expires", "label"].map(cell),
+                );
             }
             output::print(&output::columns(table))
         }
@@ -91,14 +157,18 @@ pub(super) async fn run(arguments: &TokenArguments) -> Result<(), Failure> {
             let admin = arguments.target.admin()?;
             let found = find(&admin, &arguments.name).await?;
             let revoked = arguments.ids.iter().map(|id| {
-                let user = found.database.users.get(id.as_bytes());
-                let unknown = || Failure::running(format!("there is no credential \"{id}\""));
-                let revision = user.ok_or_else(unknown)?.revision;
-                Ok(UserChange { name: id.clone().into_bytes(), revision, rules: None })
+                let mut users = found.database.users.iter();
+                // The list shows control characters escaped.
+                let user = found.database.users.get_key_value(id.as_bytes());
+                let user = user.or_else(|| {
+                    users.find(|(name, _)| printable(String::from_utf8_lossy(name).as_bytes()) == *id)
+                });
+                let (name, user) =
+                    user.ok_or_else(|| Failure::running(format!("there is no credential \"{id}\"")))?;
+                Ok(UserChange::removal(name, user))
             });
-            let revoked = revoked.collect::<Result<_, Failure>>()?;
-            add(&admin, &found, &[], revoked).await?;
-            output::print("revoked\n")
+            let changes = revoked.collect::<Result<_, Failure>>()?;
+            admin.revoke(DatabaseChange::Users { database: found.id, changes }).await
         }
     }
 }
@@ -108,11 +178,11 @@ pub(super) async fn env(arguments: &EnvArguments, alone: bool) -> Result<(), Fai
     let admin = arguments.target.admin()?;
     let found = find(&admin, &arguments.name).await?;
     let urls = Urls::of(&admin, arguments.host.as_deref()).await?;
-    let [full, read_only] =
-        [Access::Full, Access::ReadOnly].map(|access| Credential::draw(&arguments.name, access));
-    let others = found.database.users.iter().filter(|_| alone);
-    let revoked =
-        others.map(|(name, user)| UserChange { name: name.clone(), revision: user.revision, rules: None });
+    let (full, read_only) = (arguments.details.draw(&found, false)?, arguments.details.draw(&found, true)?);
+    // That user is the password of the cluster, not a credential of an application.
+    let stays = |name: &[u8]| found.id == DatabaseId::DEFAULT && name == DEFAULT_USER;
+    let others = found.database.users.iter().filter(|(name, _)| alone && !stays(name));
+    let revoked = others.map(|(name, user)| UserChange::removal(name, user));
     add(&admin, &found, &[&full, &read_only], revoked.collect()).await?;
     let redis = urls.redis.map(|(scheme, host)| format!("{scheme}{}{host}", full.userinfo()));
     let tokens = [full.token(), read_only.token()];
@@ -132,7 +202,7 @@ async fn add(
     for credential in new {
         changes.push(credential.change().map_err(|error| Failure::running(error.text()))?);
     }
-    change(admin, DatabaseChange::Users { database: database.id, changes }).await
+    admin.change(DatabaseChange::Users { database: database.id, changes }).await.map(drop)
 }
 
 /// Where clients reach the node that is asked, with TLS if it can.
@@ -153,6 +223,8 @@ impl Urls {
         let host =
             host.or_else(|| advertised.and_then(|address| host_of(&address)).filter(|host| !host.is_empty()));
         let host = host.or_else(|| host_of(&admin.address)).unwrap_or_default();
+        let host = url_host(&host)
+            .map_err(|_| Failure::running(format!("{host:?} is no host: name one with --host")))?;
         let first = |choices: [(&'static str, u32); 2]| choices.into_iter().find(|(_, port)| *port != 0);
         let at = |(scheme, port): (&'static str, u32)| (scheme, format!("{host}:{port}"));
         let redis = first([("rediss://", ports.redis_tls), ("redis://", ports.redis)]).map(at);

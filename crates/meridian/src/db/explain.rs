@@ -296,6 +296,7 @@ mod tests {
                 generation: 1,
                 format: Format::NEWEST,
                 state: NodeState::Active,
+                secret: 0,
                 listeners: BTreeMap::new(),
             };
             map.nodes.insert(id, info);

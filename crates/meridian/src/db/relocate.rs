@@ -39,7 +39,12 @@ pub(super) async fn run(arguments: &MoveArguments) -> Result<(), Failure> {
             return output::print(&format!("\"{name}\" is on shard {}\n", shards.join(", ")));
         }
         let timeout_ms = u64::try_from(NEWS.as_millis()).unwrap_or(u64::MAX);
-        let request = AwaitEpochRequest { epoch: epoch + 1, timeout_ms, cluster: begun.cluster.clone() };
+        let request = AwaitEpochRequest {
+            epoch: epoch + 1,
+            timeout_ms,
+            cluster: begun.cluster.clone(),
+            ..AwaitEpochRequest::default()
+        };
         let news = admin.call(ANSWER, |mut client| async move { client.await_epoch(request).await }).await?;
         epoch = epoch.max(news.epoch);
     }

@@ -49,6 +49,7 @@ pub(super) fn one(listed: &ListedDatabase, json: bool) -> Result<String, Failure
         ("commands per second", number(listed.rate), limit(limits.commands_per_second, number)),
         ("burst", String::new(), limit(limits.burst, number)),
         ("size of a command", String::new(), limit(limits.request_bytes, size)),
+        ("allowed addresses", String::new(), limits.allowed.to_string()),
         ("commands today", number(listed.today.commands), limit(limits.commands_per_day, number)),
         ("sent today", size(listed.today.input_bytes), String::new()),
         ("received today", size(listed.today.output_bytes), String::new()),

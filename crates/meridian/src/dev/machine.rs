@@ -13,7 +13,7 @@ use std::{
 use meridian_audit::Audit;
 use meridian_node::{
     Breakable, ClientListeners, LogLimits, Member, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER,
-    StopOrder,
+    Secrets, StopOrder,
 };
 use meridian_proxy::Settings as ClientSettings;
 use meridian_raft::Timing;
@@ -110,6 +110,7 @@ impl Machine {
             join: self.place.join.clone(),
             timing: self.place.timing,
             dialer: self.dialer.clone(),
+            secrets: Secrets::default(),
             limits: LogLimits::default(),
             skipped: BTreeSet::new(),
             surplus_delay: Duration::ZERO,

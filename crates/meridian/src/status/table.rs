@@ -1,6 +1,6 @@
 //! The status as tables.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use tabled::builder::Builder;
 
@@ -38,6 +38,14 @@ pub(super) fn render(view: &View) -> String {
     if view.open_processes > 0 {
         text += "\nclients of other machines need no password: set one with CONFIG SET requirepass, or the setting \
                  protected_mode if this is how it should be\n";
+    }
+    let unprotected = view.nodes.iter().filter(|node| node.unprotected).map(|node| node.id.to_string());
+    let unprotected = unprotected.collect::<Vec<_>>().join(" ");
+    if !unprotected.is_empty() {
+        text += &format!(
+            "\nwarning: anybody who reaches these nodes can administer the cluster and read all data: {unprotected}. \
+             Give all nodes the same cluster_secret, or use TLS\n"
+        );
     }
     if !view.breakable.is_empty() {
         let nodes: Vec<String> = view.breakable.iter().map(u64::to_string).collect();
@@ -95,7 +103,9 @@ fn certificate(days: i64) -> String {
 }
 
 fn shard(shard: &ShardView) -> [String; 8] {
-    let slots: Vec<String> = shard.slots.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+    // Databases that share the shard have the same runs.
+    let runs: BTreeSet<_> = shard.slots.iter().collect();
+    let slots: Vec<String> = runs.iter().map(|(first, last)| format!("{first}-{last}")).collect();
     let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
     let number = |number: Option<u64>| number.map_or(UNKNOWN.to_owned(), |number| number.to_string());
     [

@@ -51,6 +51,8 @@ pub(super) struct NodeView {
     pub(super) draining: bool,
     /// Its disk has no room for more log.
     pub(super) disk_full: bool,
+    /// Other machines can call it without a secret or a certificate.
+    pub(super) unprotected: bool,
     pub(super) uptime_ms: Option<u64>,
     /// How far its wall clock is ahead of those of most nodes, if that is known.
     pub(super) clock_offset_ms: Option<i64>,
@@ -141,6 +143,7 @@ impl View {
                 up: status.is_some(),
                 draining: status.is_some_and(|status| status.draining),
                 disk_full: status.is_some_and(|status| status.disk_full),
+                unprotected: status.is_some_and(|status| status.unprotected),
                 uptime_ms: status.map(|status| status.uptime_ms),
                 clock_offset_ms: status.and_then(|status| status.clock_offset_ms),
                 certificate_days: status.and_then(|status| status.certificate_expires_s).map(days_until),

@@ -14,6 +14,7 @@ fn node(id: u64, region: &str, zone: &str) -> NodeInfo {
         generation: 1,
         format: Format::FIRST,
         state: NodeState::Active,
+        secret: 0,
         listeners: BTreeMap::new(),
     }
 }

@@ -28,6 +28,7 @@ fn info(id: u64, generation: u64, format: u32) -> NodeInfo {
         generation,
         format: Format(format),
         state: NodeState::Active,
+        secret: 0,
         listeners: BTreeMap::new(),
     }
 }

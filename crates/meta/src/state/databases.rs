@@ -22,15 +22,16 @@ impl State {
         let users: BTreeMap<Vec<u8>, User> = changes
             .map(|change| {
                 let rules = change.rules.unwrap_or_default();
-                (change.name, User { made: epoch, revision: epoch, rules })
+                (change.name, User { made: epoch, revision: epoch, rules, token: change.token })
             })
             .collect();
         self.map.check_new_database(&command.name, users.keys())?;
         let placement = command.placement.map(Placement::from).unwrap_or_default();
+        let limits = super::access::limits_of(command.limits)?;
         let shards = self.shards_for(&placement, command.spread, &command.founders)?;
         let database = Database {
             users,
-            limits: command.limits.map(Into::into).unwrap_or_default(),
+            limits,
             placement,
             spread: command.spread,
             ..Database::new(&command.name, SlotMap::spread(&shards))

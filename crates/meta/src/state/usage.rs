@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, SeenUsage};
-use meridian_topology::DatabaseId;
+use bytes::Bytes;
+use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, SeenUsage, TokenUse};
+use meridian_topology::{ClusterMap, DatabaseId};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A process that was not recorded for so long is gone. Living ones are recorded more often, see [`Usage::is_due`].
@@ -55,6 +56,42 @@ impl From<&DatabaseUsage> for Used {
     }
 }
 
+/// When users were last used, in milliseconds since 1970, by database and name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Uses(BTreeMap<(u32, Bytes), u64>);
+
+impl Uses {
+    pub(crate) fn add(&mut self, uses: impl IntoIterator<Item = TokenUse>) {
+        for TokenUse { database, user, at_ms } in uses {
+            let known = self.0.entry((database, user)).or_default();
+            *known = at_ms.max(*known);
+        }
+    }
+
+    pub(crate) fn list(&self) -> Vec<TokenUse> {
+        let uses = self.0.iter();
+        uses.map(|((database, user), at_ms)| TokenUse {
+            database: *database,
+            user: user.clone(),
+            at_ms: *at_ms,
+        })
+        .collect()
+    }
+
+    /// Keeps those of users that the map has.
+    pub(crate) fn prune(&mut self, map: &ClusterMap) {
+        let users = |database: u32| map.databases.get(&DatabaseId(database)).map(|database| &database.users);
+        self.0.retain(|(database, user), _| {
+            users(*database).is_some_and(|users| users.contains_key(&user[..]))
+        });
+    }
+
+    /// Keeps those that are later than in `recorded`.
+    pub(crate) fn keep_news(&mut self, recorded: &Uses) {
+        self.0.retain(|user, at_ms| recorded.0.get(user).is_none_or(|known| known < at_ms));
+    }
+}
+
 type ByDatabase = BTreeMap<DatabaseId, Used>;
 
 /// See the module.
@@ -65,6 +102,7 @@ pub struct Usage {
     day: u64,
     /// By process: what it had counted, and when that was recorded.
     seen: BTreeMap<u64, (ByDatabase, u64)>,
+    uses: Uses,
 }
 
 impl Usage {
@@ -85,6 +123,15 @@ impl Usage {
             }
         }
         self.seen.retain(|_, (_, at_ms)| *at_ms + FORGET_AFTER_MS > now_ms);
+    }
+
+    pub(super) fn record_uses(&mut self, uses: Vec<TokenUse>, map: &ClusterMap) {
+        self.uses.add(uses);
+        self.uses.prune(map);
+    }
+
+    pub(crate) fn uses(&self) -> &Uses {
+        &self.uses
     }
 
     pub(super) fn forget(&mut self, id: DatabaseId) {
@@ -146,6 +193,7 @@ impl From<&Usage> for meta::Usage {
             at_midnight: listed(&usage.at_midnight),
             day: usage.day,
             seen: seen.collect(),
+            uses: usage.uses.list(),
         }
     }
 }
@@ -156,7 +204,10 @@ impl From<meta::Usage> for Usage {
             let process = seen.usage?;
             Some((process.process, (by_database(&process.databases), seen.at_ms)))
         });
+        let mut uses = Uses::default();
+        uses.add(usage.uses);
         Usage {
+            uses,
             totals: by_database(&usage.totals),
             at_midnight: by_database(&usage.at_midnight),
             day: usage.day,

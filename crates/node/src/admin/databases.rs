@@ -1,5 +1,6 @@
 //! Databases are made, changed and listed by the leader of the meta group.
 
+use meridian_audit::Event;
 use meridian_meta::{control, state::Refused};
 use meridian_proto::{
     admin::{
@@ -9,27 +10,39 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{self, command::Kind},
 };
-use meridian_topology::{ChangeUsersError, ClusterMap, Database, DatabaseId, ShardId};
+use meridian_topology::{AdministratorChange, ChangeUsersError, ClusterMap, Database, DatabaseId, ShardId};
 use tonic::Status;
 
 use super::{nodes::check_cluster, refused};
-use crate::member::Member;
+use crate::{access::Caller, member::Member};
 
-/// What the audit log says of a request: the command, and what it is about.
-pub(super) fn describe(map: &ClusterMap, request: &ChangeDatabaseRequest) -> (&'static str, Vec<String>) {
+/// The audit record of a request.
+pub(super) fn describe(map: &ClusterMap, caller: &Caller, request: &ChangeDatabaseRequest) -> Event {
+    let about = |command: &str, name: &String| caller.event(command, name, vec![name.clone()]);
     match &request.change {
-        Some(Change::Create(create)) => ("db create", vec![create.name.clone()]),
-        Some(Change::Limits(limits)) => ("db alter", vec![limits.name.clone()]),
-        Some(Change::Reads(reads)) => ("db alter", vec![reads.name.clone()]),
-        Some(Change::Placement(placement)) => ("db alter", vec![placement.name.clone()]),
-        Some(Change::Drop(drop)) => ("db drop", vec![drop.name.clone()]),
+        Some(Change::Create(create)) => about("db create", &create.name),
+        Some(Change::Limits(limits)) => about("db alter", &limits.name),
+        Some(Change::Reads(reads)) => about("db alter", &reads.name),
+        Some(Change::Placement(placement)) => about("db alter", &placement.name),
+        Some(Change::Drop(drop)) => about("db drop", &drop.name),
         Some(Change::Users(users)) => {
             let database = map.databases.get(&DatabaseId(users.database));
             let database = database.map_or_else(String::new, |database| database.name.to_string());
             let names = users.changes.iter().map(|change| String::from_utf8_lossy(&change.name).into_owned());
-            ("db users", [database].into_iter().chain(names).collect())
+            caller.event("db users", &database, [database.clone()].into_iter().chain(names).collect())
         }
-        None => ("db", Vec::new()),
+        Some(Change::Administrators(meta::ChangeAdministrators { change: Some(change) })) => {
+            let (command, names) = match change.clone().into() {
+                AdministratorChange::Create(name, made) => {
+                    ("admin token create", vec![name, made.role.to_string()])
+                }
+                AdministratorChange::Revoke(name) => ("admin token revoke", vec![name]),
+                AdministratorChange::RevokeKey { key, name } => ("cert revoke", vec![name, key]),
+                AdministratorChange::AcceptKey(key) => ("cert revoke --undo", vec![key]),
+            };
+            caller.event(command, "", names)
+        }
+        Some(Change::Administrators(_)) | None => caller.event("db", "", Vec::new()),
     }
 }
 
@@ -45,6 +58,7 @@ pub(super) async fn change(
         Some(Change::Placement(placement)) => Kind::SetPlacement(placement),
         Some(Change::Drop(drop)) => Kind::DropDatabase(drop),
         Some(Change::Users(users)) => Kind::ChangeUsers(users),
+        Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control() {
@@ -104,7 +118,9 @@ pub(super) async fn list(
         if !request.name.is_empty() {
             loads.retain(|load| databases.iter().any(|database| database.id == load.database));
         }
-        return Ok(ListDatabasesResponse { databases, loads });
+        let mut uses = control.uses();
+        uses.retain(|used| databases.binary_search_by_key(&used.database, |database| database.id).is_ok());
+        return Ok(ListDatabasesResponse { databases, loads, uses });
     }
     Ok(member.meta_leader_elsewhere(None)?.list_databases(request).await?.into_inner())
 }

@@ -9,7 +9,7 @@ use meridian_proto::{
     meta,
 };
 use meridian_topology::{NodeId, NodeState};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{known_cluster, refused};
 use crate::{
@@ -106,7 +106,11 @@ pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), 
         return Ok(());
     }
     // All on one machine, or each on its own.
-    let answer = within(ANSWER, member.peers.at(address)?.status(StatusRequest {})).await?;
+    let answer = match within(ANSWER, member.peers.at(address)?.status(StatusRequest {})).await {
+        // It has a secret that this node has not got yet. A node of this cluster would not ask for one then.
+        Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
+        answer => answer?,
+    };
     if answer.node == 0 {
         return Ok(());
     }

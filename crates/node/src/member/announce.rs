@@ -58,18 +58,25 @@ impl Member {
         }
     }
 
-    /// This node as the map is to have it, if that lacks where clients are served.
+    /// This node as the map is to have it, if that lacks where clients are served or that the node has a secret.
     fn news(&self) -> Option<NodeInfo> {
-        let ClientListeners { usual, named } = self.client_listeners.borrow().clone()?;
         let map = self.known.map();
         let known = map.nodes.get(&self.id).filter(|_| map.format >= Format::LISTENERS)?;
-        let node = NodeInfo { client_address: usual, listeners: named, ..known.clone() };
+        let mut node = known.clone();
+        if let Some(ClientListeners { usual, named }) = self.client_listeners.borrow().clone() {
+            (node.client_address, node.listeners) = (usual, named);
+        }
+        if map.format >= Format::ACCESS {
+            node.secret = self.secret;
+        }
         (!serves_alike(&node, known)).then_some(node)
     }
 }
 
 fn serves_alike(one: &NodeInfo, other: &NodeInfo) -> bool {
-    one.client_address == other.client_address && one.listeners == other.listeners
+    one.client_address == other.client_address
+        && one.listeners == other.listeners
+        && one.secret == other.secret
 }
 
 /// Announces that this node has started, until the meta group has taken it down; then where it serves clients, whenever the

@@ -6,8 +6,9 @@ use meridian_proto::slots::{
     CloseRequest, CloseResponse, LendRequest, LendResponse, ReadRequest, ReadResponse, ReopenRequest,
     ReopenResponse, slots_client::SlotsClient,
 };
+use meridian_rt::net::Channel;
 use meridian_topology::{NodeId, ShardId};
-use tonic::{Code, Response, Status, transport::Channel};
+use tonic::{Code, Response, Status};
 
 use super::service;
 use crate::{member::Member, peers::within};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use meridian_engine::{Copying, CorruptSnapshot};
+use meridian_engine::{Copied, Copying};
 use meridian_topology::{DatabaseId, Slot};
 
 use super::{Shard, proposer::Held};
@@ -21,6 +21,8 @@ pub(crate) enum NotCopied {
     TooLate,
     #[error("the shard has another leader now")]
     Lost,
+    #[error("this version cannot read its own copy")]
+    Unreadable,
 }
 
 /// A copy that was begun. While it lasts, its shard keeps what is overwritten.
@@ -28,6 +30,8 @@ pub(crate) enum NotCopied {
 pub(crate) struct Copy {
     shard: Arc<Shard>,
     copying: Copying,
+    /// The part whose items are being taken.
+    part: Option<Copied>,
     slots: BTreeSet<Slot>,
     /// That in which this node leads. A leader that was succeeded may take over another state, in which there is no such copy.
     term: u64,
@@ -52,7 +56,7 @@ impl Copy {
             return Err(NotCopied::NotLeader);
         }
         let copying = shard.state.begin_copy(database, slot_version, &slots).ok_or(NotCopied::Again)?;
-        Ok(Copy { shard, copying, slots, term, held: Some(held) })
+        Ok(Copy { shard, copying, part: None, slots, term, held: Some(held) })
     }
 
     /// The texts of the database's libraries of functions.
@@ -81,13 +85,20 @@ impl Copy {
         if leads { Ok(()) } else { Err(NotCopied::Lost) }
     }
 
-    /// The next keys, as items of a snapshot file of Redis, and how many they are. `None` after the last.
+    /// The next bytes of a snapshot file of Redis, and how many keys begin in them. `None` after the last.
     ///
     /// # Errors
-    /// Never, unless this build does not read what it has written.
-    pub(crate) fn next(&self) -> Option<Result<(Vec<u8>, u64), CorruptSnapshot>> {
-        let copied = self.shard.state.copied(&self.copying)?;
-        Some(copied.items(&self.slots))
+    /// If the replica has taken over another state, or this build does not read what it has written.
+    pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, NotCopied> {
+        loop {
+            if let Some(items) = self.part.as_mut().and_then(|part| part.next_items(&self.slots)) {
+                return items.map(Some).map_err(|_| NotCopied::Unreadable);
+            }
+            self.part = self.shard.state.copied(&self.copying).map_err(|_| NotCopied::Lost)?;
+            if self.part.is_none() {
+                return Ok(None);
+            }
+        }
     }
 }
 

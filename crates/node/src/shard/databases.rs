@@ -6,16 +6,14 @@
 //! used again.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
-use meridian_engine::{
-    Engine, MemoryLimit,
-    entry::{Builder, SectionHead},
-};
+use meridian_engine::{Engine, MemoryLimit, entry::SectionHead};
 use meridian_proto::admin::HeldDatabase;
 use meridian_raft::{ProposeError, Reply};
 use meridian_topology::{ClusterMap, Database, DatabaseId};
@@ -32,10 +30,12 @@ const DATABASES_PER_ENTRY: usize = 100;
 /// Follows the map as long as there is the shard.
 pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<ClusterMap>>) {
     let Some(mut leadership) = shard.upgrade().map(|shard| shard.group.leadership()) else { return };
+    let mut described = BTreeMap::new();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         leadership.mark_unchanged();
         let Some(held) = shard.upgrade() else { return };
+        held.describe(&map, &mut described);
         let is_done = held.carry_out(&map).await;
         drop(held);
         tokio::select! {
@@ -68,6 +68,17 @@ impl Shard {
             .map(|(id, database)| (*id, &**database))
     }
 
+    /// Tells the engine the names of the databases and the bytes of their users, where they differ from `described`.
+    fn describe(&self, map: &ClusterMap, described: &mut BTreeMap<DatabaseId, usize>) {
+        let all =
+            self.databases(map).map(|(id, database)| (id, database.name.as_str(), database.user_bytes()));
+        let changed: Vec<_> =
+            all.filter(|(id, _, bytes)| described.insert(*id, *bytes) != Some(*bytes)).collect();
+        if !changed.is_empty() {
+            self.state.describe(changed.into_iter());
+        }
+    }
+
     /// Proposes what is missing. Whether nothing is, or another node sees to it.
     async fn carry_out(&self, map: &ClusterMap) -> bool {
         if !self.group.can_propose() || self.databases(map).next().is_none() {
@@ -80,7 +91,7 @@ impl Shard {
         if missing.is_empty() {
             return true;
         }
-        let mut builder = Builder::with_format(self.format.get(), super::proposer::header(&self.state));
+        let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         for (database, calls) in missing {
             let mut commands = Vec::new();
             for Call(command, args) in &calls {
@@ -117,8 +128,9 @@ impl Shard {
         if !self.group.can_read() {
             return Vec::new();
         }
-        self.state.look(|engine| {
-            let sizes: std::collections::BTreeMap<_, _> = engine.sizes().collect();
+        // The report must not wait for a long command: the node would count as lost.
+        let held = self.state.look_soon(|engine| {
+            let sizes: BTreeMap<_, _> = engine.sizes().collect();
             let held = self.all_databases(map).map(|(id, database)| {
                 let size = sizes.get(&id).copied().unwrap_or_default();
                 HeldDatabase {
@@ -131,7 +143,8 @@ impl Shard {
                 }
             });
             held.collect()
-        })
+        });
+        held.unwrap_or_default()
     }
 }
 
@@ -206,7 +219,8 @@ mod tests {
                 let head = wire::Head { command: *command, protocol: Protocol::Resp2, numbered: 0 };
                 wire::encode(&mut commands, head, args.iter().map(String::as_bytes));
             }
-            let mut builder = Builder::new(meridian_engine::entry::Header { time_ms: 1, seed: 1 });
+            let mut builder =
+                meridian_engine::entry::Builder::new(meridian_engine::entry::Header { time_ms: 1, seed: 1 });
             let count = u32::try_from(calls.len()).expect("a few");
             builder.section(SectionHead { database: SHOP, count, ..SectionHead::default() }, &commands);
             index += 1;

@@ -12,7 +12,7 @@ use meridian_engine::{
     entry::{Builder, SectionHead},
 };
 use meridian_router::limits::ENTRY_BYTES;
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Format};
 
 use super::ShardState;
 
@@ -59,6 +59,8 @@ pub(super) struct Evictions {
     pub(super) victims: Vec<Victim>,
     /// Databases whose memory is full; the first stands for that of the node.
     full: Vec<DatabaseId>,
+    /// Those of them that hold twice their limit.
+    far_over: Vec<DatabaseId>,
 }
 
 impl Evictions {
@@ -116,6 +118,7 @@ impl Evictions {
                 self.victims.extend(engine.victims_of(database, evictor, now_ms, wanted, left));
                 if evictor.is_idle() {
                     self.full.push(database);
+                    self.far_over.extend(Some(database).filter(|_| excess >= limit));
                 }
             }
         });
@@ -143,7 +146,8 @@ impl Evictions {
         }
         for database in &self.full {
             let mut commands = Vec::new();
-            record(&mut commands, EngineCommand::MemoryFull, 0, &[]);
+            let is_far_over = builder.format() >= Format::BUDGETS && self.far_over.contains(database);
+            record(&mut commands, EngineCommand::MemoryFull, 0, if is_far_over { &[b"far"] } else { &[] });
             section(builder, *database, 1, &commands);
         }
         sections += self.full.len();

@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Arrival, Lent, MoveAnswer, MoveOrder, MoveStep, NoSuchMove, SectionResult,
-    entry::{Builder, SectionHead},
+    Arrival, Lent, MoveAnswer, MoveOrder, MoveStep, NoSuchMove, SectionResult, entry::SectionHead,
 };
 use meridian_raft::ProposeError;
 use meridian_router::limits::PART_BYTES;
@@ -51,7 +50,7 @@ impl Shard {
         if commands.len() > PART_BYTES {
             return Err(Refused::Wrong("a value is larger than an entry of the log may be".to_owned()));
         }
-        let mut builder = Builder::with_format(self.format.get(), super::proposer::header(&self.state));
+        let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         builder.section(SectionHead { database, count: 1, ..SectionHead::default() }, &commands);
         let applied = self.commit(builder.finish()).await.map_err(|_: ProposeError| Refused::Unsure)?;
         let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {

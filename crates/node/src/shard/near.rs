@@ -7,7 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use meridian_engine::Moment;
+use meridian_command::wire::deferred;
+use meridian_engine::{Moment, ReadError, ReadMode};
 use meridian_router::local::{NearAnswer, Shown, Wanted};
 use meridian_topology::DatabaseId;
 
@@ -61,7 +62,7 @@ impl Shard {
                 notify::publish(&self.hub, &looked.effects);
                 NearAnswer::Done(Shown { index: self.state.index(), age })
             }
-            Read::Long => NearAnswer::Later,
+            Read::Long | Read::Answered(Err(ReadError::Long)) => NearAnswer::Later,
             // A key falls due, which only the leader can write down. Or these are no reads, which it says.
             Read::Answered(Err(_)) | Read::Busy | Read::Learns => {
                 replies.truncate(start);
@@ -95,16 +96,20 @@ impl Shard {
         wanted: Wanted,
         commands: Bytes,
     ) -> Option<(Bytes, Shown)> {
+        let permit = self.state.fairness().permit(database).await?;
         let age = self.fresh(wanted).filter(|_| self.serves_since(database, wanted))?;
         let turn = self.state.read_aside()?;
         // Nothing is applied while the turn lasts.
         let (index, now_ms) = (self.state.index(), self.state.clock().now_ms());
+        let state = Arc::clone(&self.state);
         let read = tokio::task::spawn_blocking(move || {
-            let mut replies = Vec::new();
-            let looked = turn
-                .read((database, wanted.slot_version), Moment::Now(now_ms), &commands, &mut replies)
-                .ok()?;
-            Some((replies, looked))
+            let (mut replies, _permit) = (Vec::new(), permit);
+            let (planned, mode) =
+                ((database, wanted.slot_version), ReadMode { quick: false, may_defer: true });
+            let read = || turn.read(planned, Moment::Now(now_ms), mode, &commands, &mut replies);
+            let looked = state.fairness().timed(database, read).ok()?;
+            // Only the link to the leader sends a batch in slices.
+            deferred::find(&replies).is_none().then_some((replies, looked))
         });
         let (replies, looked) = read.await.ok()??;
         notify::publish(&self.hub, &looked.effects);

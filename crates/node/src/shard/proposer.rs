@@ -207,9 +207,14 @@ impl Proposer {
         if queue.in_flight.load(Ordering::Acquire) > 0 || !self.state.clock().is_known() {
             return false;
         }
+        // The caller holds the lock of its link, and must not wait for the engine to choose keys to evict.
+        let admitted = self.state.fairness().admitted();
+        if self.state.is_over_limit() || self.state.is_node_over_limit() {
+            return false;
+        }
         let Some(_turn) = queue.turn.try_lock() else { return false };
         let Some(drained) = queue.drain() else { return false };
-        propose(queue, &self.state, &self.group, drained);
+        propose_with(queue, &self.state, &self.group, drained, (admitted, Evictions::default()));
         !queue.waiting.lock().is_waited_for()
     }
 
@@ -389,7 +394,7 @@ fn propose_tick(queue: &Arc<Queue>, state: &ShardState, group: &Group) {
     }
     queue.ticking.store(true, Ordering::Release);
     let queue = Arc::clone(queue);
-    let entry = entry::Builder::with_format(queue.format.get(), header(state)).finish();
+    let entry = own_entry(queue.format.get(), state).finish();
     group.propose(
         entry,
         Box::new(move |result| {
@@ -405,7 +410,7 @@ fn propose_tick(queue: &Arc<Queue>, state: &ShardState, group: &Group) {
 
 /// Proposes an entry that does nothing, and tells when it is applied.
 fn propose_mark(queue: &Queue, state: &ShardState, group: &Group, applied: oneshot::Sender<bool>) {
-    let entry = entry::Builder::with_format(queue.format.get(), header(state)).finish();
+    let entry = own_entry(queue.format.get(), state).finish();
     let hub = Arc::clone(&queue.hub);
     group.propose(
         entry,
@@ -430,7 +435,7 @@ fn relieve(queue: &Arc<Queue>, state: &ShardState, group: &Group) {
 
 /// Proposes an entry that only makes room.
 fn propose_evictions(queue: &Arc<Queue>, state: &ShardState, group: &Group, evictions: Evictions) {
-    let mut builder = entry::Builder::with_format(queue.format.get(), header(state));
+    let mut builder = own_entry(queue.format.get(), state);
     evictions.begin(&mut builder);
     let queue = Arc::clone(queue);
     group.propose(
@@ -451,7 +456,14 @@ async fn sleep_until(due: Option<clock::Instant>) {
     }
 }
 
-pub(super) fn header(state: &ShardState) -> Header {
+/// Begins an entry without commands of clients. It forgives no overrun: its maker has not looked at the memory limits.
+pub(super) fn own_entry(format: Format, state: &ShardState) -> entry::Builder {
+    let mut builder = entry::Builder::with_format(format, header(state));
+    builder.admit(0);
+    builder
+}
+
+fn header(state: &ShardState) -> Header {
     Header { time_ms: state.clock().now_ms(), seed: random::next_u64() }
 }
 
@@ -586,14 +598,28 @@ impl Queue {
     }
 }
 
-fn propose(queue: &Arc<Queue>, state: &Arc<ShardState>, group: &Group, mut batches: Vec<Batch>) {
+fn propose(queue: &Arc<Queue>, state: &Arc<ShardState>, group: &Group, batches: Vec<Batch>) {
     let commands = batches.iter().map(|batch| batch.count as usize).sum();
+    // Before the memory is looked at: an overrun is forgiven only by an entry that knows its result.
+    let admitted = state.fairness().admitted();
     let mut evictions = Evictions::of(state, &mut queue.evictor.lock(), commands);
     if evictions.key_bytes() > VICTIMS_BESIDE_COMMANDS {
         propose_evictions(queue, state, group, mem::take(&mut evictions));
     }
+    propose_with(queue, state, group, batches, (admitted, evictions));
+}
+
+fn propose_with(
+    queue: &Arc<Queue>,
+    state: &Arc<ShardState>,
+    group: &Group,
+    mut batches: Vec<Batch>,
+    (admitted, evictions): (u64, Evictions),
+) {
+    let commands = batches.iter().map(|batch| batch.count as usize).sum();
     let header = header(state);
     let mut builder = entry::Builder::with_format(queue.format.get(), header);
+    builder.admit(admitted);
     let own_sections = evictions.begin(&mut builder);
     let reads = take_out(&mut batches, own_sections);
     let has_reads = !reads.is_empty();

@@ -17,21 +17,31 @@ use std::{
         Arc, Weak,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
-use meridian_command::{Route, wire};
-use meridian_engine::{Moment, RunningScripts, SectionResult, entry, in_place_of_scripts};
+use meridian_command::wire::deferred;
+use meridian_engine::{
+    Moment, ReadMode, RunningScripts, SectionResult, entry, in_place_of_reads, runs_on_leader_alone,
+};
 use meridian_router::local::{Batch, Outcome};
+use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
     Shard,
+    aside::all_deferred,
+    fairness::Fairness,
     state::{Applied, Replicated},
     tracking::{DOUBTS, LOOK},
 };
+
+/// Time and reply bytes of one database's reads behind one entry. Its further reads are deferred.
+const ENTRY_SHARE: Duration = Duration::from_millis(50);
+const ENTRY_REPLY_BYTES: usize = 8 << 20;
 
 /// The scripts that this replica runs outside the log, and those that it will.
 #[derive(Debug)]
@@ -51,7 +61,9 @@ pub(super) struct ScriptRead {
     /// The section of the entry that stands for them.
     section: usize,
     database: DatabaseId,
+    count: u32,
     commands: Bytes,
+    may_defer: bool,
 }
 
 impl Scripts {
@@ -97,17 +109,35 @@ impl Scripts {
     }
 
     /// Executes the reads of an entry on the state that it has left, and notes their replies with what the entry did.
-    pub(super) fn read(&self, state: &Replicated, reads: Vec<ScriptRead>, applied: &mut Applied) {
-        for ScriptRead { section, database, commands } in reads {
+    pub(super) fn read(
+        &self,
+        state: &Replicated,
+        fairness: &Fairness,
+        reads: Vec<ScriptRead>,
+        applied: &mut Applied,
+    ) {
+        let mut spent: BTreeMap<DatabaseId, (Duration, usize)> = BTreeMap::new();
+        for ScriptRead { section, database, count, commands, may_defer } in reads {
             // Whatever else became of the section is true of the reads as well.
-            if !matches!(applied.sections.get(section), Some(SectionResult::Done(_))) {
+            let Some(SectionResult::Done(learned)) = applied.sections.get(section) else { continue };
+            let (took, replied) = spent.entry(database).or_default();
+            let has_had_its_share = *took > ENTRY_SHARE || *replied > ENTRY_REPLY_BYTES;
+            if may_defer
+                && (has_had_its_share || fairness.rests(database) || deferred::find(learned).is_some())
+            {
+                applied.read.push((section, all_deferred(count)));
                 continue;
             }
-            let mut replies = Vec::new();
+            let (mut replies, begun) = (Vec::new(), Instant::now());
             // The log has let them in.
             let planned = (database, 0);
-            let read = AssertUnwindSafe(|| state.read(planned, Moment::LastEntry, &commands, &mut replies));
-            let outcome = match self.unless_given_up(|| catch_unwind(read)) {
+            let mode = ReadMode { quick: false, may_defer };
+            let read =
+                AssertUnwindSafe(|| state.read(planned, Moment::LastEntry, mode, &commands, &mut replies));
+            let read = fairness.timed(database, || self.unless_given_up(|| catch_unwind(read)));
+            *took += begun.elapsed();
+            *replied += replies.len();
+            let outcome = match read {
                 Some(Ok(Ok(looked))) => {
                     applied.effects.extend(looked.effects);
                     Outcome::Done(replies.into())
@@ -125,9 +155,9 @@ impl Scripts {
     }
 }
 
-/// Whether a batch only reads, with scripts.
+/// Whether a batch only reads, with scripts or transactions.
 pub(super) fn is_script_read(batch: &Batch) -> bool {
-    batch.session == 0 && wire::commands(&batch.commands).any(|command| command.spec().route == Route::Script)
+    batch.session == 0 && runs_on_leader_alone(&batch.commands)
 }
 
 /// Leaves of the batches that only the leader executes what stands in the log for them; returns the batches' commands.
@@ -136,10 +166,10 @@ pub(super) fn take_out(batches: &mut [Batch], own_sections: usize) -> Vec<Script
     let mut reads = Vec::new();
     for (batch, section) in batches.iter_mut().zip(own_sections..).filter(|(batch, _)| is_script_read(batch))
     {
-        if let Some((count, commands)) = in_place_of_scripts(&batch.commands) {
-            batch.count = count;
+        if let Some((count, commands)) = in_place_of_reads(&batch.commands) {
+            let (count, may_defer) = (mem::replace(&mut batch.count, count), batch.lane != 0);
             let commands = mem::replace(&mut batch.commands, commands.into());
-            reads.push(ScriptRead { section, database: batch.database, commands });
+            reads.push(ScriptRead { section, database: batch.database, count, commands, may_defer });
         }
     }
     reads
@@ -189,7 +219,7 @@ pub(super) async fn end_in_vain(shard: Weak<Shard>) {
 
 #[cfg(test)]
 mod tests {
-    use meridian_command::{EngineCommand, Protocol};
+    use meridian_command::{EngineCommand, Protocol, wire};
     use meridian_engine::entry::{Builder, Header, SectionHead};
     use meridian_raft::StateMachine;
     use meridian_router::local::{Sink, Ticket};

@@ -5,7 +5,7 @@ use std::{
     io, mem,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -13,17 +13,18 @@ use std::{
 use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
-    Copied, Copying, Effect, Effort, Engine, Evictor, LateReply, Looked, Moment, Observer, ReadError,
-    Restorer, SectionResult, Stats, Victim, entry,
+    Copied, CopyLost, Copying, Effect, Effort, Engine, Evictor, LateReply, Looked, MemoryLimit, Moment,
+    Observer, ReadError, ReadMode, Restorer, SectionResult, Stats, Victim, entry,
 };
 use meridian_raft::{Reply, SnapshotSource, StateMachine};
 use meridian_router::local::{Outcome, Ticket};
-use meridian_rt::{blocking, clock::Instant};
+use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, Slot};
 use tokio::sync::Notify;
 
 use super::{
     clock::ShardClock,
+    fairness::Fairness,
     freeing::Freeing,
     memory::{NodeMemory, Part},
     scripts::Scripts,
@@ -58,12 +59,22 @@ pub struct ShardState {
     memory_limit: AtomicUsize,
     /// Databases hold more than they may.
     over_limit: AtomicBool,
+    /// The keys that the node's eviction policy may take: see [`Evictable`].
+    evictable: AtomicU8,
+    fairness: Fairness,
     questions: Questions,
     trackers: Trackers,
     scripts: Scripts,
     /// How long entries have been applied, in nanoseconds.
     busy_nanos: AtomicU64,
     freeing: Arc<Freeing>,
+}
+
+/// The keys that an eviction policy may take.
+enum Evictable {
+    None,
+    Volatile,
+    All,
 }
 
 /// What came of an attempt to read.
@@ -90,13 +101,14 @@ impl Replicated {
         &self,
         (database, slot_version): (DatabaseId, u64),
         moment: Moment,
+        mode: ReadMode,
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> Result<Looked, ReadError> {
         if self.engine.sends_away(database, slot_version, commands) {
             return Err(ReadError::Elsewhere);
         }
-        self.engine.read_with_effects(database, moment, commands, replies)
+        self.engine.read_with_effects(database, moment, mode, commands, replies)
     }
 
     /// See [`Engine::may_be_due`].
@@ -113,7 +125,8 @@ impl ShardState {
         memory: Arc<NodeMemory>,
         clock: Arc<NodeClock>,
     ) -> Arc<ShardState> {
-        let engine = Engine::new(hash_seed);
+        let mut engine = Engine::new(hash_seed);
+        engine.on_long(blocking::leave_worker);
         let scripts = Scripts::new(Arc::clone(engine.running_scripts()));
         let state = Arc::new_cyclic(|this| ShardState {
             this: Weak::clone(this),
@@ -128,6 +141,8 @@ impl ShardState {
             memory: Part::new(memory),
             memory_limit: AtomicUsize::new(0),
             over_limit: AtomicBool::new(false),
+            evictable: AtomicU8::new(Evictable::None as u8),
+            fairness: Fairness::default(),
             questions: Questions::default(),
             trackers: Trackers::default(),
             scripts,
@@ -151,7 +166,8 @@ impl ShardState {
             // Found out by the read itself, it would be too late: writes of the client may have followed it by then.
             return if state.engine.has_new_script(database, commands) { Read::Learns } else { Read::Long };
         }
-        Read::Answered(state.read((database, slot_version), Moment::Now(now_ms), commands, replies))
+        let mode = ReadMode { quick: blocking::has_threads(), may_defer: false };
+        Read::Answered(state.read((database, slot_version), Moment::Now(now_ms), mode, commands, replies))
     }
 
     /// See [`Engine::observe`].
@@ -237,11 +253,11 @@ impl ShardState {
         slot_version: u64,
         slots: &BTreeSet<Slot>,
     ) -> Option<Copying> {
-        self.engine.write().engine.begin_copy(database, slot_version, slots)
+        self.engine.write().engine.begin_copy(database, slot_version, slots, random::next_u64())
     }
 
     /// See [`Engine::copied`].
-    pub(super) fn copied(&self, copying: &Copying) -> Option<Copied> {
+    pub(super) fn copied(&self, copying: &Copying) -> Result<Option<Copied>, CopyLost> {
         self.engine.write().engine.copied(copying, SNAPSHOT_CHUNK_BYTES)
     }
 
@@ -274,13 +290,29 @@ impl ShardState {
         Some(self.memory_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
-    /// Whether the node holds too much, and nothing here may go.
+    /// Whether the node holds too much, and nothing here may go. Takes no lock.
     pub(super) fn is_memory_full(&self) -> bool {
-        let over = self.memory_limit().is_some_and(|limit| self.memory.node().bytes() > limit);
-        over && match self.engine.read().engine.memory_limit().policy {
-            Some(policy) => self.memory.keys(policy.volatile) == 0,
-            None => true,
-        }
+        let evictable = self.evictable.load(Ordering::Relaxed);
+        self.is_node_over_limit()
+            && (evictable == Evictable::None as u8
+                || self.memory.keys(evictable == Evictable::Volatile as u8) == 0)
+    }
+
+    /// Whether the node holds more than `maxmemory`.
+    pub(super) fn is_node_over_limit(&self) -> bool {
+        self.memory_limit().is_some_and(|limit| self.memory.node().bytes() > limit)
+    }
+
+    /// The rests of databases that have kept the replica for long.
+    pub(super) fn fairness(&self) -> &Fairness {
+        &self.fairness
+    }
+
+    /// See [`Engine::describe`].
+    pub(super) fn describe<'d>(&self, databases: impl Iterator<Item = (DatabaseId, &'d str, usize)>) {
+        let engine = &mut self.engine.write().engine;
+        databases.for_each(|(database, name, user_bytes)| engine.describe(database, name, user_bytes));
+        self.note_memory(engine);
     }
 
     /// Keys to evict, and the policy they were chosen by.
@@ -311,6 +343,11 @@ impl ShardState {
         look(&self.engine.read().engine)
     }
 
+    /// The same, unless a long command holds the engine.
+    pub(super) fn look_soon<R>(&self, look: impl FnOnce(&Engine) -> R) -> Option<R> {
+        Some(look(&self.engine.read_soon()?.engine))
+    }
+
     /// See [`Freeing::counts`].
     pub(super) fn freed_values(&self) -> (u64, u64) {
         self.freeing.counts()
@@ -323,7 +360,13 @@ impl ShardState {
 
     fn note_memory(&self, engine: &Engine) {
         self.over_limit.store(engine.over_limit().len() > 0, Ordering::Relaxed);
-        let limit = engine.memory_limit().bytes;
+        let MemoryLimit { bytes: limit, policy } = engine.memory_limit();
+        let evictable = match policy {
+            None => Evictable::None,
+            Some(policy) if policy.volatile => Evictable::Volatile,
+            Some(_) => Evictable::All,
+        };
+        self.evictable.store(evictable as u8, Ordering::Relaxed);
         self.memory_limit.store(limit.unwrap_or(0), Ordering::Relaxed);
         self.memory.set(engine.data_bytes(), engine.key_counts(), limit);
     }
@@ -368,6 +411,7 @@ impl StateMachine for ShardState {
             self.arrive(index);
             self.clock.applied(state.engine.time_ms());
             self.note_memory(&state.engine);
+            self.fairness.applied(index, applied.overrun.then(|| begun.elapsed()));
             self.questions.note(&state.engine);
             let (sections, effects) = (applied.sections, applied.effects);
             let outcome = Applied { sections, read: Vec::new(), effects, took: Duration::ZERO };
@@ -381,7 +425,7 @@ impl StateMachine for ShardState {
         // Last, as it may take long.
         if let Some(reads) = self.scripts.due(payload) {
             let state = self.engine.read();
-            self.engine.take_long(|| self.scripts.read(&state, reads, &mut outcome));
+            self.engine.take_long(|| self.scripts.read(&state, &self.fairness, reads, &mut outcome));
         }
         outcome.took = begun.elapsed();
         let took = u64::try_from(outcome.took.as_nanos()).unwrap_or(u64::MAX);
@@ -413,14 +457,16 @@ impl StateMachine for ShardState {
         }
         let mut engine = restorer.finish().map_err(corrupt)?;
         engine.take_over_scripts(Arc::clone(self.scripts.running()));
-        engine.observe(self.engine.read().engine.observer().cloned());
+        engine.on_long(blocking::leave_worker);
         let next_due = engine.next_due_ms();
         self.clock.applied(engine.time_ms());
-        self.note_memory(&engine);
-        let restored = Replicated { applied: engine.index(), engine };
+        let mut restored = Replicated { applied: engine.index(), engine };
         let replaced = {
             let mut state = self.engine.write();
             let index = restored.applied;
+            restored.engine.succeed(&state.engine);
+            self.note_memory(&restored.engine);
+            self.fairness.applied(index, None);
             let replaced = mem::replace(&mut *state, restored);
             // Before anybody reads it.
             self.arrive(index);

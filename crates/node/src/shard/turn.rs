@@ -60,6 +60,10 @@ impl<T> Turns<T> {
         let mut turn = self.lock.try_read();
         if turn.is_none() && !self.long.load(Ordering::Relaxed) {
             turn = self.lock.try_read_for(MOMENT);
+            // Many readers that wait a moment each would keep all threads.
+            self.long.store(turn.is_none(), Ordering::Relaxed);
+        } else if turn.is_some() && self.long.load(Ordering::Relaxed) {
+            self.long.store(false, Ordering::Relaxed);
         }
         turn.filter(|_| !self.broken.load(Ordering::Acquire))
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_node::{LogLimits, Node, NodeOptions};
+use meridian_node::{LogLimits, Node, NodeOptions, Secrets};
 use meridian_raft::Timing;
 use meridian_rt::{
     disk::RealDisk,
@@ -83,6 +83,7 @@ impl Nodes {
             join: join.to_vec(),
             timing: Timing::default(),
             dialer: Dialer::direct(),
+            secrets: Secrets::default(),
             limits: LogLimits::default(),
             skipped: Default::default(),
             surplus_delay: Duration::ZERO,

@@ -29,6 +29,15 @@ impl From<&ClusterMap> for meta::ClusterMap {
             format: map.format.0,
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
+            administrators: map
+                .administrators
+                .tokens
+                .iter()
+                .map(|(name, one)| meta::Administrator::of(name, one))
+                .collect(),
+            revoked_keys: (map.administrators.revoked.iter())
+                .map(|(key, name)| meta::RevokedKey { key: key.clone(), name: name.clone() })
+                .collect(),
         }
     }
 }
@@ -47,6 +56,9 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
             protected: map.protected,
             ..ClusterMap::default()
         };
+        known.administrators.tokens =
+            map.administrators.into_iter().map(meta::Administrator::named).collect();
+        known.administrators.revoked = map.revoked_keys.into_iter().map(|one| (one.key, one.name)).collect();
         for node in map.nodes {
             known.nodes.insert(NodeId(node.id), node.into());
         }
@@ -63,8 +75,8 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
 #[cfg(test)]
 mod tests {
     use meridian_topology::{
-        Database, Limits, Move, NodeInfo, NodeState, Placement, ReadLevel, Region, ReplicaRole, ShardInfo,
-        SlotMap, Survive, User, Zone, all_slots,
+        AdminRole, Administrator, Administrators, AllowList, Database, Limits, Move, NodeInfo, NodeState,
+        Placement, ReadLevel, Region, ReplicaRole, ShardInfo, SlotMap, Survive, Token, User, Zone, all_slots,
     };
 
     use super::*;
@@ -89,6 +101,7 @@ mod tests {
             generation: 9,
             format: Format(3),
             state: NodeState::Leaving,
+            secret: 77,
             listeners: [("inside".to_owned(), "a:3".to_owned())].into(),
         };
         let replicas = [
@@ -105,9 +118,15 @@ mod tests {
             exclusive: true,
         };
         let slots = SlotMap::spread(&[ShardId(1), ShardId(2)]);
-        let user = User { made: 4, revision: 9, rules: vec![b"on".to_vec(), b"~\xff".to_vec()] };
+        let user = User {
+            made: 4,
+            revision: 9,
+            rules: vec![b"on".to_vec(), b"~\xff".to_vec()],
+            token: Token { label: "web".into(), created_ms: Some(5), expires_ms: Some(6) },
+        };
         let users = [(b"bob".to_vec(), user)].into();
         let limits = Limits {
+            allowed: AllowList::parse(["10.0.0.0/8"]).unwrap(),
             memory_bytes: 1,
             eviction: "allkeys-lru".into(),
             connections: 2,
@@ -151,6 +170,15 @@ mod tests {
             .into(),
             format: Format(2),
             removed: [NodeId(1), NodeId(2)].into(),
+            administrators: Administrators {
+                tokens: [(
+                    "ann".to_owned(),
+                    Administrator { role: AdminRole::Backup, hash: "ab".to_owned(), token: Token::default() },
+                )]
+                .into(),
+                revoked: [("cd".to_owned(), "bob".to_owned())].into(),
+            }
+            .into(),
             protected: true,
         }
     }

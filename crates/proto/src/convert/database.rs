@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_topology::{
-    Database, DatabaseId, Limits, Move, Placement, ReadLevel, ShardId, Slot, SlotMap, SlotRange, User,
-    UserChange,
+    AllowList, Database, DatabaseId, Limits, Move, Placement, ReadLevel, ShardId, Slot, SlotMap, SlotRange,
+    User, UserChange,
 };
 
 use super::{Error, placement::unless_default};
@@ -114,13 +114,18 @@ impl From<Limits> for meta::DatabaseLimits {
             burst: limits.burst,
             request_bytes: limits.request_bytes,
             commands_per_day: limits.commands_per_day,
+            allowed: Some(meta::AllowList { networks: limits.allowed.networks() }),
         }
     }
 }
 
-impl From<meta::DatabaseLimits> for Limits {
-    fn from(limits: meta::DatabaseLimits) -> Self {
-        Limits {
+impl TryFrom<meta::DatabaseLimits> for Limits {
+    type Error = Error;
+
+    fn try_from(limits: meta::DatabaseLimits) -> Result<Self, Error> {
+        let allowed = AllowList::parse(limits.allowed.unwrap_or_default().networks);
+        Ok(Limits {
+            allowed: allowed.map_err(|_| Error::at("DatabaseLimits.allowed"))?,
             memory_bytes: limits.memory_bytes,
             eviction: limits.eviction,
             connections: limits.connections,
@@ -128,7 +133,7 @@ impl From<meta::DatabaseLimits> for Limits {
             burst: limits.burst,
             request_bytes: limits.request_bytes,
             commands_per_day: limits.commands_per_day,
-        }
+        })
     }
 }
 
@@ -140,6 +145,7 @@ impl meta::User {
             made: user.made,
             revision: user.revision,
             rules: user.rules.iter().map(|rule| Bytes::copy_from_slice(rule)).collect(),
+            token: meta::Token::of(&user.token),
         }
     }
 }
@@ -147,7 +153,7 @@ impl meta::User {
 impl From<meta::User> for User {
     fn from(user: meta::User) -> Self {
         let rules = user.rules.iter().map(|rule| rule.to_vec()).collect();
-        User { made: user.made, revision: user.revision, rules }
+        User { made: user.made, revision: user.revision, rules, token: user.token.unwrap_or_default().into() }
     }
 }
 
@@ -158,6 +164,7 @@ impl From<UserChange> for meta::UserChange {
             revision: change.revision,
             remove: change.rules.is_none(),
             rules: change.rules.into_iter().flatten().map(Bytes::from).collect(),
+            token: meta::Token::of(&change.token),
         }
     }
 }
@@ -169,6 +176,7 @@ impl From<meta::UserChange> for UserChange {
             name: change.name.to_vec(),
             revision: change.revision,
             rules: (!change.remove).then_some(rules),
+            token: change.token.unwrap_or_default().into(),
         }
     }
 }
@@ -184,7 +192,7 @@ impl TryFrom<meta::Database> for Database {
         let slots = SlotMap::from_ranges(runs).ok_or(Error::at("Database.slots"))?;
         let user = |user: meta::User| (user.name.to_vec(), User::from(user));
         let users: BTreeMap<Vec<u8>, User> = database.users.into_iter().map(user).collect();
-        let limits = database.limits.map(Limits::from).unwrap_or_default();
+        let limits = database.limits.map(Limits::try_from).transpose()?.unwrap_or_default();
         Ok(Database {
             name: database.name,
             slots,

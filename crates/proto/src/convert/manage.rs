@@ -31,6 +31,9 @@ impl From<DatabaseChange> for Change {
             DatabaseChange::SetReads { name, reads } => {
                 Change::Reads(meta::SetDatabaseReads { name, reads: Some(reads.into()) })
             }
+            DatabaseChange::Administrators(change) => {
+                Change::Administrators(meta::ChangeAdministrators { change: Some(change.into()) })
+            }
             DatabaseChange::Drop { name } => Change::Drop(meta::DropDatabase { name }),
             DatabaseChange::Users { database, changes } => {
                 let changes = changes.into_iter().map(Into::into).collect();
@@ -51,7 +54,7 @@ impl TryFrom<ListDatabasesResponse> for Vec<ListedDatabase> {
     type Error = Error;
 
     fn try_from(listed: ListDatabasesResponse) -> Result<Vec<ListedDatabase>, Error> {
-        let loads = listed.loads;
+        let (loads, uses) = (listed.loads, listed.uses);
         let databases = listed.databases.into_iter().map(|database| {
             let id = DatabaseId(database.id);
             let load = loads.iter().find(|load| load.database == id.0).copied().unwrap_or_default();
@@ -64,6 +67,11 @@ impl TryFrom<ListDatabasesResponse> for Vec<ListedDatabase> {
                 storage_bytes: load.storage_bytes,
                 keys: load.keys,
                 total: load.total.unwrap_or_default().into(),
+                last_used_ms: uses
+                    .iter()
+                    .filter(|used| used.database == id.0)
+                    .map(|used| (used.user.to_vec(), used.at_ms))
+                    .collect(),
                 today: load.today.unwrap_or_default().into(),
             })
         });

@@ -14,6 +14,7 @@ impl From<&NodeInfo> for meta::Node {
             client_address: node.client_address.clone(),
             version: node.version.clone(),
             generation: node.generation,
+            secret: node.secret,
             format: node.format.0,
             state: meta::NodeState::from(node.state).into(),
             listeners: node
@@ -38,6 +39,7 @@ impl From<meta::Node> for NodeInfo {
             generation: node.generation,
             format: Format::from(node.format),
             state,
+            secret: node.secret,
             listeners: node.listeners.into_iter().map(|listener| (listener.name, listener.address)).collect(),
         }
     }

@@ -8,7 +8,7 @@ use meridian_router::{
     merge::{Answer, merge},
 };
 
-use super::batch::split_reply;
+use super::split_reply;
 
 /// Calls one command on all shards; its reply.
 pub(super) async fn call(router: Arc<Router>, head: Head, call: ForAll) -> Vec<u8> {

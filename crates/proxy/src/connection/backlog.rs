@@ -4,9 +4,12 @@
 //! replies, both sides would wait for ever. So a client that takes none while it sends is allowed to have more and more of
 //! them waiting: twice as much every few milliseconds, up to a limit. One that reads meanwhile never has much waiting.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use meridian_rt::clock::Instant;
+
+use super::output::{NOTABLE_BYTES, Output};
+use crate::Shared;
 
 /// Unsent bytes from which on nothing more is executed, as long as the client takes some.
 const ALLOWED_FIRST: usize = 1 << 20;
@@ -17,6 +20,8 @@ const ALLOWED_LAST: usize = 256 << 20;
 const PATIENCE: Duration = Duration::from_millis(10);
 /// Once it has as much waiting as it may, it is closed if it takes nothing for so long.
 const STALLED: Duration = Duration::from_secs(60);
+/// The same while the buffers of its database are full.
+const STALLED_IN_CROWD: Duration = Duration::from_secs(5);
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
@@ -50,9 +55,31 @@ impl Backlog {
         waiting < self.allowed
     }
 
+    /// Whether more replies may be made for a client now. Closes it if it does not read at all.
+    pub(super) fn look(&mut self, output: &Output, shared: &Shared) -> Verdict {
+        let (pool, waiting, now) = (&shared.stats.pools.replies, output.waiting_bytes(), Instant::now());
+        let limit = match shared.config.load().output_limits.normal.hard {
+            0 => ALLOWED_LAST.min(pool.bound()),
+            hard => hard,
+        };
+        let mut verdict = self.judge(waiting, output.taken(), limit, now);
+        // Replies that are kept for a caller leave only when all are there.
+        let is_collecting = waiting == 0 && output.leased_bytes() > NOTABLE_BYTES;
+        if pool.is_crowded(output.leased_bytes()) && !is_collecting {
+            let is_stalled = waiting > NOTABLE_BYTES && now >= self.since + STALLED_IN_CROWD;
+            verdict = if is_stalled { Verdict::Close } else { Verdict::WaitUntil(now + PATIENCE) };
+        }
+        if verdict == Verdict::Close {
+            shared.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
+            tracing::info!(waiting, "closed: sends commands and does not read the replies");
+            output.give_up();
+        }
+        verdict
+    }
+
     /// Judges a client that has taken `taken` bytes in all, and has `waiting` before it. `limit` is the hard limit of
     /// `client-output-buffer-limit`, 0 for none: beyond it the client is closed elsewhere.
-    pub(super) fn judge(&mut self, waiting: usize, taken: u64, limit: usize, now: Instant) -> Verdict {
+    fn judge(&mut self, waiting: usize, taken: u64, limit: usize, now: Instant) -> Verdict {
         if taken != self.taken {
             (self.taken, self.since) = (taken, now);
         }

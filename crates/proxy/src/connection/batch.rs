@@ -1,41 +1,44 @@
 //! The commands of one socket read, on their way: what each of them waits for.
 
 use std::{
-    borrow::Cow,
-    collections::BTreeMap,
     ops::Range,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
-use bytes::Bytes;
-use meridian_command::{
-    Args, Command, EngineCommand, Merge, Protocol, ReplyError, Route,
-    wire::{Records, without_key},
-};
-use meridian_resp::elements;
-use meridian_router::{
-    Table, WaitFor,
-    merge::{Answer, merge, without_mark},
-    plan::ByKey,
-};
+use bytes::{Buf, Bytes};
+use futures_util::future::BoxFuture;
+use meridian_command::{Command, EngineCommand, Merge, Protocol, ReplyError, wire::Records};
+use meridian_router::{Table, WaitFor, plan::ByKey};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::{output::Output, script_report};
+use super::{
+    assembly::{self, Reader, assemble, note_slow, split_reply},
+    backlog::{Backlog, Verdict},
+    output::{NOTABLE_BYTES, Output},
+};
 use crate::{
-    Settings, Shared,
+    Shared,
     clients::Client,
     healing::{self, BySha},
-    observe::Observed,
+    pool::Lease,
     reads::Seen,
-    stats::{Stats, Tally},
     tracking::{Flying, is_script},
 };
+
+/// Bytes that may wait for the socket, and as many for earlier replies, before further large replies are put off.
+pub(super) const AHEAD_BYTES: usize = 16 << 20;
+/// A part that waits for earlier ones goes on after so long: after a move of slots they may be queued behind it.
+const OUT_OF_TURN_AFTER: Duration = Duration::from_secs(1);
+/// The commands of a batch count against the buffers of their database from this many bytes on.
+const UNCOUNTED_BYTES: usize = 512;
+/// Pause between two looks at earlier parts.
+const LOOK: Duration = Duration::from_millis(1);
 
 /// Where the reply of one command comes from.
 #[derive(Debug)]
@@ -84,6 +87,16 @@ pub(super) struct Slot {
 }
 
 impl Slot {
+    /// The parts that each give one reply to it.
+    fn parts(&self) -> &[usize] {
+        match &self.source {
+            Source::Here(_) => &[],
+            Source::Part(part) => std::slice::from_ref(part),
+            Source::Exec(exec) => std::slice::from_ref(&exec.part),
+            Source::Merged(merged) => &merged.parts,
+        }
+    }
+
     fn calls_script(&self) -> bool {
         let is_one = |command: Command| matches!(command, Command::Engine(command) if is_script(command));
         match &self.source {
@@ -108,7 +121,7 @@ pub(super) fn capitals<'a>(name: impl Iterator<Item = &'a [u8]>) -> u64 {
 }
 
 /// A command's name as the client has sent it.
-fn name_as_sent(command: Command, capitals: u64) -> String {
+pub(super) fn name_as_sent(command: Command, capitals: u64) -> String {
     let letters = command.spec().name.chars().zip(0_u32..);
     let as_sent = letters.map(|(letter, at)| match capitals.checked_shr(at).unwrap_or(0) & 1 {
         0 => letter.to_ascii_lowercase(),
@@ -166,6 +179,15 @@ pub(super) struct PartOf {
 /// Replies to a part, or one error for all its commands.
 pub(super) type PartResult = Result<Bytes, ReplyError>;
 
+/// The progress of a batch whose replies go out before it is complete, because a shard has deferred commands.
+#[derive(Debug, Default)]
+struct Stream {
+    /// By part, the replies that came before its end and are not written yet.
+    early: Vec<Bytes>,
+    /// How many commands have their replies written.
+    written: usize,
+}
+
 /// The commands of one socket read.
 #[derive(Debug)]
 pub(crate) struct Batch {
@@ -180,6 +202,13 @@ pub(crate) struct Batch {
     texts: Vec<Bytes>,
     client: Arc<Client>,
     results: Mutex<Vec<Option<PartResult>>>,
+    /// Locked after `results`.
+    stream: Mutex<Stream>,
+    streams: AtomicBool,
+    /// While it is the first of its connection, the part whose reply comes next.
+    awaited: AtomicUsize,
+    /// Its share of [`Output::parked`].
+    parked: AtomicUsize,
     /// Parts without replies; one more where scripts are called by their SHA-1, until it is known that none is missing.
     missing: AtomicUsize,
     /// The links' indexes mean those of this table, if scripts are called by their SHA-1.
@@ -188,6 +217,8 @@ pub(crate) struct Batch {
     flight: Mutex<Option<Flying>>,
     seen: Option<(Seen, Arc<Table>)>,
     calls_scripts: bool,
+    /// Counts `texts` against the buffers of the database, unless they are tiny.
+    _running: Option<Lease>,
 }
 
 /// Whose commands a batch holds.
@@ -213,8 +244,19 @@ impl Batch {
         table: &Arc<Table>,
     ) -> Arc<Batch> {
         let Owner { output, shared, client, flight, seen } = owner;
-        let (parts, texts) = parts.into_iter().unzip();
+        let (parts, texts): (_, Vec<Bytes>) = parts.into_iter().unzip();
+        let bytes: usize = texts.iter().map(Bytes::len).sum();
+        let running = (bytes >= UNCOUNTED_BYTES && !shared.is_first()).then(|| {
+            let mut lease = shared.stats.pools.running.lease();
+            lease.set(bytes);
+            lease
+        });
         let missing = results.iter().filter(|result| result.is_none()).count();
+        let read = results.iter().flatten().flatten().map(Bytes::len).filter(|bytes| *bytes >= NOTABLE_BYTES);
+        let parked = read.sum();
+        if parked > 0 {
+            output.parked().fetch_add(parked, Ordering::Relaxed);
+        }
         let by_sha = (missing > 0 && slots.iter().any(is_by_sha) && table.owners(shared.database).len() > 1)
             .then(|| Arc::clone(table));
         let missing = missing + usize::from(by_sha.is_some());
@@ -230,6 +272,11 @@ impl Batch {
             texts,
             client,
             results: Mutex::new(results),
+            _running: running,
+            stream: Mutex::default(),
+            streams: AtomicBool::new(false),
+            awaited: AtomicUsize::new(usize::MAX),
+            parked: AtomicUsize::new(parked),
             missing: AtomicUsize::new(missing),
             by_sha,
             flight: Mutex::new(flight),
@@ -258,32 +305,157 @@ impl Batch {
         self.flight.lock().take()
     }
 
-    /// Appends the replies in the order of the commands.
+    /// Appends the replies that are not written yet, in the order of the commands.
     pub(super) fn assemble(&self, out: &mut Vec<u8>) {
-        let mut results = std::mem::take(&mut *self.results.lock());
-        let texts = |part: usize| &self.texts[part][..];
-        assemble(&self.slots, &self.here, &mut results, (&self.shared, &self.client), self.started, out);
-        note_slow(&self.slots, &texts, &self.shared, &self.client, self.started);
+        if self.streams.load(Ordering::Acquire) {
+            self.stream_to(out);
+        } else {
+            let mut results = std::mem::take(&mut *self.results.lock());
+            assemble(&self.slots, &self.here, &mut results, (&self.shared, &self.client), self.started, out);
+        }
+        self.set_parked(0);
+        note_slow(&self.slots, &|part| &self.texts[part][..], &self.shared, &self.client, self.started);
+    }
+
+    /// Appends the first replies of a batch that is not complete, if it streams. Whether there were any.
+    pub(super) fn assemble_front(&self, out: &mut Vec<u8>) -> bool {
+        self.streams.load(Ordering::Acquire) && self.stream_to(out)
+    }
+
+    fn stream_to(&self, out: &mut Vec<u8>) -> bool {
+        let (mut results, mut stream) = (self.results.lock(), self.stream.lock());
+        stream.early.resize(results.len(), Bytes::new());
+        let readers = stream.early.iter().zip(&*results).map(|(early, result)| Reader::new(early, result));
+        let mut readers: Vec<Reader<'_>> = readers.collect();
+        let (slots, mut ahead) = (&self.slots[stream.written..], readers.clone());
+        let ready = slots.iter().take_while(|slot| {
+            let is_missing = |part: &&usize| results[**part].is_none() && ahead[**part].early.is_empty();
+            let missing = slot.parts().iter().find(is_missing).copied();
+            self.awaited.store(missing.unwrap_or(usize::MAX), Ordering::Relaxed);
+            slot.parts().iter().for_each(|part| _ = ahead[*part].answer());
+            missing.is_none()
+        });
+        let slots = &slots[..ready.count()];
+        let took = self.started.elapsed() / u32::try_from(self.slots.len().max(1)).unwrap_or(u32::MAX);
+        assembly::write((slots, &self.here), &mut readers, (&self.shared, &self.client), (took, false), out);
+        let left = readers.iter().map(|reader| (reader.early.len(), reader.rest.map_or(0, <[u8]>::len)));
+        let left: Vec<(usize, usize)> = left.collect();
+        self.set_parked(left.iter().map(|(early, rest)| early + rest).sum());
+        for (part, (early, rest)) in left.into_iter().enumerate() {
+            keep_last(&mut stream.early[part], early);
+            if let Some(Ok(replies)) = &mut results[part] {
+                keep_last(replies, rest);
+            }
+        }
+        stream.written += slots.len();
+        !slots.is_empty()
+    }
+
+    /// Counts replies that have arrived. Called with the lock of `results`.
+    fn park(&self, bytes: usize) {
+        if bytes >= NOTABLE_BYTES {
+            self.parked.fetch_add(bytes, Ordering::Relaxed);
+            self.output.parked().fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    fn set_parked(&self, bytes: usize) {
+        if bytes != self.parked.load(Ordering::Relaxed) {
+            let before = self.parked.swap(bytes, Ordering::Relaxed);
+            self.output.parked().fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    /// Whether few replies wait for earlier ones, or they wait for this part.
+    fn is_in_turn(&self, part: usize) -> bool {
+        !self.output.is_behind() || self.awaited.load(Ordering::Relaxed) == part
+    }
+
+    async fn wait_for_room(self: Arc<Self>, part: usize) {
+        // Its complete parts may hold all that is parked.
+        self.streams.store(true, Ordering::Release);
+        self.output.batch_done();
+        let (output, mut backlog, mut idle_since) = (&self.output, Backlog::new(), (Instant::now(), 0));
+        while !output.is_broken() {
+            let then = match backlog.look(output, &self.shared) {
+                Verdict::Close => return,
+                Verdict::WaitUntil(then) => then,
+                Verdict::Execute if self.is_in_turn(part) => return,
+                Verdict::Execute => {
+                    if idle_since.1 != output.taken() {
+                        idle_since = (Instant::now(), output.taken());
+                    } else if idle_since.0.elapsed() >= OUT_OF_TURN_AFTER {
+                        return;
+                    }
+                    Instant::now() + LOOK
+                }
+            };
+            tokio::select! {
+                biased;
+                _ = output.drained(), if output.waiting_bytes() > 0 => {}
+                () = tokio::time::sleep_until(then) => {}
+            }
+        }
     }
 }
 
+/// Drops all but the last bytes, and the buffer with the last of them.
+fn keep_last(bytes: &mut Bytes, length: usize) {
+    if length == 0 { *bytes = Bytes::new() } else { bytes.advance(bytes.len() - length) }
+}
+
 impl WaitFor for Batch {
+    fn part_advanced(&self, part: usize, replies: Bytes) {
+        self.note_seen(self.parts[part].link);
+        {
+            let (_results, mut stream) = (self.results.lock(), self.stream.lock());
+            self.park(replies.len());
+            stream.early.resize(self.parts.len(), Bytes::new());
+            let early = &mut stream.early[part];
+            *early = if early.is_empty() { replies } else { [&early[..], &replies].concat().into() };
+        }
+        self.streams.store(true, Ordering::Release);
+        self.output.batch_done();
+    }
+
+    fn has_room(&self, part: usize) -> bool {
+        !self.output.is_broken()
+            && self.output.waiting_bytes() < AHEAD_BYTES
+            && self.is_in_turn(part)
+            && !self.shared.stats.pools.replies.is_crowded(self.output.leased_bytes())
+    }
+
+    fn room(self: Arc<Self>, part: usize) -> BoxFuture<'static, ()> {
+        Box::pin(self.wait_for_room(part))
+    }
+
+    fn is_wanted(&self) -> bool {
+        !self.output.is_broken()
+    }
+
     fn part_done(self: Arc<Self>, part: usize, result: PartResult) {
         let PartOf { link, logged } = self.parts[part];
         if result.is_ok() {
             self.note_seen(link);
         }
-        self.results.lock()[part] = Some(result);
+        {
+            let mut results = self.results.lock();
+            self.park(result.as_ref().map_or(0, Bytes::len));
+            results[part] = Some(result);
+        }
         self.under_way.end(link, logged);
         match (self.missing.fetch_sub(1, Ordering::AcqRel), &self.by_sha) {
             (1, None) => self.put_out(),
             (2, Some(table)) => {
-                let found_missing = self.missing_scripts();
+                // The replies of a stream have left their places. Its client hears of the missing script, as from Redis.
+                let streams = self.streams.load(Ordering::Acquire);
+                let found_missing = if streams { Vec::new() } else { self.missing_scripts() };
                 if found_missing.is_empty() {
                     return self.whole();
                 }
                 tokio::spawn(Arc::clone(&self).heal(Arc::clone(table), found_missing));
             }
+            _ if self.streams.load(Ordering::Acquire) => self.output.batch_done(),
             _ => {}
         }
     }
@@ -374,187 +546,4 @@ impl Batch {
         }
         self.whole();
     }
-}
-
-/// A reply of more bytes that is alone is not copied.
-const MOVED_BYTES: usize = 1 << 20;
-
-/// Makes the buffer in which a large reply came that of the client, if there is no other reply.
-fn take_over(slots: &[Slot], results: &mut [Option<PartResult>], out: &mut Vec<u8>) -> bool {
-    let [Slot { command: Some(command), source: Source::Part(0), silent: false, .. }] = slots else {
-        return false;
-    };
-    let [Some(Ok(replies))] = results else { return false };
-    let is_one = || {
-        split_reply(replies)
-            .is_some_and(|(reply, rest)| rest.is_empty() && without_mark(reply).len() == reply.len())
-    };
-    // What scripts tell has to be taken out first.
-    if replies.len() < MOVED_BYTES || !out.is_empty() || command.spec().route == Route::Script || !is_one() {
-        return false;
-    }
-    *out = Vec::from(std::mem::take(replies));
-    out.drain(..4);
-    true
-}
-
-/// Appends the replies of complete commands in their order.
-pub(super) fn assemble(
-    slots: &[Slot],
-    here: &[u8],
-    results: &mut [Option<PartResult>],
-    (shared, client): (&Shared, &Client),
-    started: Instant,
-    out: &mut Vec<u8>,
-) {
-    let stats = &shared.stats;
-    // The commands of a batch share the time it took.
-    let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
-    let mut tally = Tally::default();
-    let taken_over = take_over(slots, results, out);
-    let mut readers: Vec<Reader<'_>> = results.iter().map(Reader::new).collect();
-    for slot in slots {
-        let start = if taken_over { 0 } else { out.len() };
-        match &slot.source {
-            Source::Part(_) if taken_over => {}
-            Source::Here(range) => out.extend_from_slice(&here[range.clone()]),
-            Source::Part(part) => {
-                out.extend_from_slice(without_mark(&readers[*part].next()));
-                if slot.command.is_some_and(|command| command.spec().route == Route::Script) {
-                    script_report::hear(out, start, shared, client);
-                }
-            }
-            Source::Exec(exec) => {
-                out.extend_from_slice(&readers[exec.part].next());
-                script_report::hear(out, start, shared, client);
-                let replies = elements(&out[start..]).into_iter().flatten();
-                for ((command, _), reply) in exec.commands.iter().zip(replies) {
-                    tally.add(stats, *command, took, stats.reply(reply));
-                }
-            }
-            Source::Merged(merged) => merge_next(merged, &mut readers, out),
-        }
-        if let Some(command) = slot.command {
-            let failed = stats.reply(&out[start..]);
-            if failed && Stats::is_rejection(&out[start..]) {
-                stats.rejected(Some(command));
-            } else {
-                tally.add(stats, command, took, failed);
-            }
-        }
-        if slot.silent {
-            out.truncate(start);
-        }
-    }
-    tally.flush(stats);
-}
-
-/// Notes the commands of a batch that took long. `texts` are the records of its parts.
-pub(super) fn note_slow<'a>(
-    slots: &[Slot],
-    texts: &dyn Fn(usize) -> &'a [u8],
-    shared: &Shared,
-    client: &Client,
-    started: Instant,
-) {
-    let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
-    let settings = shared.config.load();
-    if !Observed::is_slow(&settings, took) {
-        return;
-    }
-    let mut records: BTreeMap<usize, Records<'_>> = BTreeMap::new();
-    for slot in slots {
-        let parts = match &slot.source {
-            Source::Here(_) => continue,
-            Source::Exec(exec) => {
-                let whole = records.entry(exec.part).or_insert_with(|| Records::new(texts(exec.part))).next();
-                if let Some(Ok(whole)) = whole.map(|whole| whole.map(without_key)) {
-                    let inner = whole.args().iter().nth(1).unwrap_or_default();
-                    let share = took / u32::try_from(exec.commands.len().max(1)).unwrap_or(u32::MAX);
-                    for ((command, capitals), record) in exec.commands.iter().zip(Records::new(inner)) {
-                        let Ok(record) = record else { break };
-                        note(shared, &settings, client, share, (*command, *capitals), &record.args());
-                    }
-                }
-                continue;
-            }
-            Source::Part(part) => std::slice::from_ref(part),
-            Source::Merged(merged) => &merged.parts[..],
-        };
-        // Of a command that went to several shards the words that the first one got.
-        let mut first = None;
-        for part in parts {
-            let next = records.entry(*part).or_insert_with(|| Records::new(texts(*part))).next();
-            let next = next.map(|record| record.map(without_key));
-            first = first.or(next);
-        }
-        let (Some(command), Some(Ok(record))) = (slot.command, first) else { continue };
-        note(shared, &settings, client, took, (command, slot.capitals), &record.args());
-    }
-}
-
-/// Notes one command by its record.
-fn note(
-    shared: &Shared,
-    settings: &Settings,
-    client: &Client,
-    took: Duration,
-    (command, capitals): (Command, u64),
-    args: &Args<'_>,
-) {
-    if !Observed::is_slow(settings, took) {
-        return;
-    }
-    let name = name_as_sent(command, capitals);
-    let mut words: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
-    let from = usize::from(matches!(command.spec().route, Route::Cursor | Route::Script));
-    words.extend(args.from(from).iter());
-    shared.observed.note_slow(settings, client, command, took, words.into_iter());
-}
-
-fn merge_next(merged: &Merged, readers: &mut [Reader<'_>], out: &mut Vec<u8>) {
-    let answers: SmallVec<[Answer<'_>; 8]> =
-        merged.parts.iter().map(|part| readers[*part].answer()).collect();
-    merge(merged.how, merged.writes, merged.protocol, &answers, &merged.by_key, out);
-}
-
-/// Reads the replies of a part one by one.
-struct Reader<'a> {
-    rest: Result<&'a [u8], &'a ReplyError>,
-}
-
-impl<'a> Reader<'a> {
-    fn new(result: &'a Option<PartResult>) -> Reader<'a> {
-        let rest = match result {
-            Some(Ok(replies)) => Ok(&replies[..]),
-            Some(Err(error)) => Err(error),
-            None => Ok(&[][..]),
-        };
-        Reader { rest }
-    }
-
-    /// What is answered to the next command. A part with too few replies answers with an error rather than shifting them.
-    fn answer(&mut self) -> Answer<'a> {
-        static MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
-        let (reply, rest) = split_reply(self.rest?).ok_or(&MALFORMED)?;
-        self.rest = Ok(rest);
-        Ok(reply)
-    }
-
-    /// The next reply.
-    fn next(&mut self) -> Cow<'a, [u8]> {
-        self.answer().map_or_else(
-            |error| {
-                let mut reply = Vec::new();
-                error.write(&mut reply);
-                Cow::Owned(reply)
-            },
-            Cow::Borrowed,
-        )
-    }
-}
-
-pub(crate) fn split_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = replies.split_first_chunk::<4>()?;
-    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }

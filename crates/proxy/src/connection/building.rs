@@ -18,9 +18,8 @@ use meridian_topology::{DatabaseId, ReadLevel};
 use smallvec::SmallVec;
 
 use super::{
-    batch::{
-        Batch, Exec, Merged, Owner, PartOf, PartResult, Slot, Source, UnderWay, assemble, capitals, note_slow,
-    },
+    assembly::{assemble, note_slow},
+    batch::{Batch, Exec, Merged, Owner, PartOf, PartResult, Slot, Source, UnderWay, capitals},
     near::{Answered, is_for_replicas},
     output::Output,
     paused::says_it_reads,
@@ -40,6 +39,7 @@ use crate::{
 /// What the session says about a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
+    pub(super) client: u64,
     pub(super) database: DatabaseId,
     pub(super) numbered: u8,
     pub(super) protocol: Protocol,
@@ -70,6 +70,8 @@ pub(super) struct Building {
     scripts: bool,
     /// There while a command is taken that has an idempotency key.
     once: Option<Once>,
+    /// The transaction that is being taken needs no log.
+    only_reads: bool,
     /// There while a command is taken that concerns only some of the shards.
     part: Option<Arc<Table>>,
     /// What replicas have answered already.
@@ -141,6 +143,7 @@ impl Building {
             reads: Vec::new(),
             scripts: false,
             once: None,
+            only_reads: false,
             part: None,
             answered: Answered::default(),
         }
@@ -297,8 +300,9 @@ impl Building {
         let head = wire::Head { command, protocol: terms.protocol, numbered: terms.numbered };
         let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
         self.once.clone_from(&prepared.once);
+        self.only_reads = prepared.only_reads;
         let part = self.add(link, head, terms, args.into_iter());
-        self.once = None;
+        (self.once, self.only_reads) = (None, false);
         let commands = prepared
             .queued
             .iter()
@@ -322,10 +326,10 @@ impl Building {
         // What a script reads the log tells, under the sequence of the call: of a client that caches every replica runs it.
         // In a transaction it is no command of its own and runs with the others, or these would not be executed as one.
         let told = terms.remembers && is_script(head.command);
-        let writes = head.command.spec().is_write() || told;
+        let writes = head.command.spec().is_write() && !self.only_reads || told;
         // One that only reads is kept apart from writes, as only the leader is to run it; its place is between them. Other
         // reads behind it stay with it.
-        let script = head.command.spec().route == Route::Script && !writes;
+        let script = (head.command.spec().route == Route::Script || self.only_reads) && !writes;
         let joins = script || newest.is_some_and(|newest| newest.placed);
         let logged = writes || behind_writes && !joins;
         let fits =
@@ -385,8 +389,10 @@ impl Building {
         // Before anything is read.
         let flight = session.begin_flight(std::mem::take(&mut self.reads), std::mem::take(&mut self.scripts));
         let (seen, mut answered) = (session.reads().seen(), answered.into_iter());
-        let results =
-            parts.iter().map(|part| answered.next().flatten().or_else(|| self.read_here(part, seen)));
+        // The link has large replies wait for room.
+        let has_room = !shared.stats.pools.replies.is_crowded(output.leased_bytes()) && !output.is_behind();
+        let read = |part| has_room.then(|| self.read_here(part, seen)).flatten();
+        let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
         let mut results: Vec<Option<PartResult>> = results.collect();
         if output.unfinished() == 0 && results.iter().all(Option::is_some) {
             let owner: (&Shared, &Client) = (shared, session.client());
@@ -406,21 +412,10 @@ impl Building {
         }
         let mut parts: Vec<(OpenPartHead, Bytes)> = parts.into_iter().map(OpenPart::close).collect();
         let of = parts.iter().map(|(head, text)| (head.of, text.clone())).collect();
-        let batch = Batch::new(
-            Owner {
-                output: Arc::clone(output),
-                shared: Arc::clone(shared),
-                client: Arc::clone(session.client()),
-                flight,
-                seen: session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table))),
-            },
-            Arc::clone(&self.under_way),
-            slots,
-            here,
-            of,
-            results,
-            &self.table,
-        );
+        let client = Arc::clone(session.client());
+        let seen = session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table)));
+        let owner = Owner { output: Arc::clone(output), shared: Arc::clone(shared), client, flight, seen };
+        let batch = Batch::new(owner, Arc::clone(&self.under_way), slots, here, of, results, &self.table);
         output.push(Arc::clone(&batch));
         if pending.is_empty() {
             output.batch_done();
@@ -475,8 +470,7 @@ fn give_places(parts: &mut [OpenPart], pending: &[usize]) {
     for part in pending {
         let link = parts[*part].of.link;
         if parts[part + 1..].iter().any(|later| later.of.link == link && later.of.logged) {
-            // They go through the log too. Of those with scripts only the place does: if its leader is lost before it answers,
-            // the client gets an error.
+            // They go through the log too. Of those with scripts or transactions only the place does.
             let part = &mut parts[*part];
             part.placed |= part.scripts;
             part.of.logged |= !part.scripts;

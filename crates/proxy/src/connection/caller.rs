@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use meridian_audit::Event;
 use meridian_command::{ReplyError, resolve};
 use meridian_resp::Limits;
 use meridian_topology::ReadLevel;
@@ -13,7 +14,7 @@ use thiserror::Error;
 
 use super::{Connection, Output, requests::Requests};
 use crate::{
-    Settings, Shared,
+    Allowance, Lease, Settings, Shared, audit,
     clients::ClientFlags,
     idempotency::{self, Key},
     logins,
@@ -122,6 +123,8 @@ pub enum Login {
 pub struct Caller {
     connection: Connection,
     limit: usize,
+    /// Bytes of the replies of the last call.
+    replied: usize,
     /// What it has authenticated with, and when that was looked at.
     credentials: Option<(Vec<u8>, u64)>,
 }
@@ -144,7 +147,7 @@ impl Caller {
         let mut connection = Connection::new(registration, output, Arc::clone(shared));
         connection.session.reads_mut().begin();
         connection.session.be_lenient();
-        Ok(Caller { connection, limit, credentials: None })
+        Ok(Caller { connection, limit, replied: 0, credentials: None })
     }
 
     /// Whether it can execute commands.
@@ -158,7 +161,7 @@ impl Caller {
         let account = self.connection.session.account();
         let may =
             || resolve(&call).is_ok_and(|(command, name)| account.rules.check(command, &call, name).is_ok());
-        self.connection.shared.is_first() && may()
+        self.connection.shared.is_first() && self.connection.session.authenticated() && may()
     }
 
     /// What the client is told from now on is never older than what the bearer of this token was told. What is no token, or
@@ -187,6 +190,28 @@ impl Caller {
         self.connection.shared.scope()
     }
 
+    /// An audit record of this client, without a command yet.
+    pub fn audit_event(&self) -> Event {
+        audit::of(&self.connection.shared, self.connection.session.client())
+    }
+
+    /// The limit of commands of its database, if there is one.
+    pub fn allowance(&self) -> Option<Allowance> {
+        self.connection.shared.limiter.allowance()
+    }
+
+    /// Counts a request against the buffers of its database while it arrives.
+    pub fn lease_request(&self) -> Lease {
+        self.connection.shared.stats.pools.requests.lease()
+    }
+
+    /// Counts the replies of the last call against the buffers of its database until they are sent.
+    pub fn lease_replies(&mut self) -> Lease {
+        let mut lease = self.connection.shared.stats.pools.replies.lease();
+        lease.set(std::mem::take(&mut self.replied));
+        lease
+    }
+
     /// What is in force.
     pub fn settings(&self) -> Arc<Settings> {
         self.connection.shared.config.load()
@@ -207,7 +232,16 @@ impl Caller {
         }
         self.credentials = None;
         let databases = Arc::clone(&self.connection.shared.databases);
-        let named = token::read(token).filter(|(user, _)| databases.of_user(user).is_some());
+        // A user that takes any password must not catch the tokens of one whose name begins with its own.
+        let is_right = |(user, password): &(Vec<u8>, Vec<u8>)| {
+            let account = databases.of_user(user)?.users.load().get(user).cloned()?;
+            Some(
+                !account.rules.takes_any_password()
+                    && (account.rules.admits(password) || account.rules.admits(token)),
+            )
+        };
+        let named = token::read(token).into_iter().filter_map(|named| Some((!is_right(&named)?, named)));
+        let named = named.min_by_key(|(is_wrong, _)| *is_wrong).map(|(_, named)| named);
         let (user, mut password) = named.unwrap_or_else(|| (DEFAULT_USER.to_vec(), token.to_vec()));
         let accounts = databases.of_user(&user).map(|database| database.users.load());
         let account = accounts.as_ref().and_then(|accounts| accounts.get(&user));
@@ -254,12 +288,16 @@ impl Caller {
             open = self.connection.answer(&mut handed) => open,
         };
         if self.connection.output.is_broken() {
-            return Err(Unanswered::TooLarge { limit: self.limit });
+            return Err(Unanswered::TooLarge {
+                limit: self.limit.min(self.connection.shared.stats.pools.replies.bound().saturating_mul(2)),
+            });
         }
         if !open {
             client.set(ClientFlags::CLOSE_AFTER_REPLY, true);
         }
-        Ok(self.connection.output.take())
+        let replies = self.connection.output.take();
+        self.replied = replies.len();
+        Ok(replies)
     }
 
     /// Waits for messages that are no replies: of channels, or of MONITOR. `None` once there will be no more.

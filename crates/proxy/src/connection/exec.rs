@@ -54,7 +54,7 @@ pub(super) fn queue(
     let allowed = !call.command.spec().flags.contains(Flags::NO_MULTI);
     let Some(transaction) = session.transaction() else { return };
     let taken = if allowed {
-        transaction.queue(queued, &table, terms.database)
+        transaction.queue(queued, &table, shared)
     } else {
         transaction.fail();
         Err(ReplyError::new("ERR Command not allowed inside a transaction"))
@@ -81,6 +81,8 @@ pub(super) fn refused(session: &mut Session, shared: &Shared, refusal: &mut Refu
         }
     } else if let Some(transaction) = session.transaction() {
         transaction.fail();
+    } else if refusal.command == Some(WATCH) && refusal.is_for_limit {
+        session.miss_watch();
     }
 }
 
@@ -101,11 +103,14 @@ pub(super) fn begin_watch(
 
 /// EXEC.
 pub(super) fn begin(session: &mut Session, shared: &Shared, building: &mut Building, terms: Terms) -> Step {
-    let Some(transaction) = session.take_transaction() else {
+    let Some(mut transaction) = session.take_transaction() else {
         let error = ReplyError::new("ERR EXEC without MULTI");
         building.answer(Some(EXEC), terms, |reply| reply.error(&error));
         return Step::Taken;
     };
+    if session.has_missed_watch() {
+        transaction.fail();
+    }
     let setting = setting(terms);
     let account = std::sync::Arc::clone(session.account());
     match transaction.prepare_once(session.watched(), building.table(), setting, &account, shared) {
@@ -114,7 +119,9 @@ pub(super) fn begin(session: &mut Session, shared: &Shared, building: &mut Build
             unwatch(session.take_watched(), shared);
             building.answer(Some(EXEC), terms, |reply| reply.error(&error));
         }
-        Ok(prepared) => {
+        Ok(mut prepared) => {
+            // The log tells a client that caches which keys its scripts have read.
+            prepared.only_reads &= session.tracked().is_none();
             note_denied(session, shared, &prepared);
             show(session, shared, setting, &prepared.queued);
             // The shard ends the watches.
@@ -170,7 +177,7 @@ fn show(session: &Session, shared: &Shared, mut setting: Setting, queued: &[Queu
 }
 
 fn setting(terms: Terms) -> Setting {
-    let Terms { database, numbered, protocol, manner, monitored, remembers: _, reads: _, slot: _ } = terms;
+    let Terms { database, numbered, protocol, manner, monitored, .. } = terms;
     Setting { database, numbered, protocol, manner, monitored }
 }
 
@@ -179,6 +186,7 @@ impl Connection {
     pub(super) async fn watch(&mut self, reader: &mut impl Requests, keys: Vec<Vec<u8>>) {
         let shared = std::sync::Arc::clone(&self.shared);
         let table = std::sync::Arc::clone(self.building.table());
+        let has_missed = self.session.has_missed_watch();
         let mut watched = self.session.take_watched();
         let setting = Setting {
             database: shared.database,
@@ -199,14 +207,17 @@ impl Connection {
             }
             // Counted before the client has its reply.
             let held = hold_watched(&watched, &shared.watched_keys, &client);
-            if let Err((watched, _)) = sender.send((watched, held)) {
+            if let Err((watched, ..)) = sender.send((watched, held, outcome.is_ok())) {
                 unwatch(watched, &shared);
             }
             bytes
         });
         self.answer_later(reader, WATCH, reply, false, &[b"watch".to_vec()], Vec::new()).await;
-        if let Ok((watched, held)) = result.await {
+        if let Ok((watched, held, is_whole)) = result.await {
             self.session.set_watched(watched, held);
+            if has_missed || !is_whole {
+                self.session.miss_watch();
+            }
         }
     }
 
@@ -276,7 +287,10 @@ impl Connection {
         if let Some(once) = &prepared.once {
             once.put(&mut record, 0);
         }
-        self.session.note_write(link.shard());
+        let logged = !prepared.only_reads;
+        if logged {
+            self.session.note_write(link.shard());
+        }
         let client = self.session.id();
         let call: BoxFuture<'static, Vec<u8>> = Box::pin(async move {
             for sha in &scripts {
@@ -289,7 +303,7 @@ impl Connection {
             }
             let record = Bytes::from(record);
             let way = (&*link, table.version_on(shared.database, link.shard()));
-            let called = shared.router.call_for(client, way, shared.database, true, 1, record);
+            let called = shared.router.call_for(client, way, shared.database, logged, 1, record);
             match called.await {
                 Ok(replies) => replies.get(4..).unwrap_or_default().to_vec(),
                 Err(error) => {
@@ -334,6 +348,7 @@ impl Connection {
                 }
             }
             let failed = self.shared.stats.reply(&out[start..]);
+            crate::audit::outcome(&self.shared, self.session.client(), queued.command, &out[start..]);
             // The shard tells only what all of its commands took.
             let took = match queued.command {
                 Command::Engine(_) => share,

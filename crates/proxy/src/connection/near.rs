@@ -57,7 +57,8 @@ impl Connection {
     /// Has replicas answer what they may of the commands that have gathered.
     pub(super) async fn read_near(&mut self) {
         let Some(seen) = self.session.reads().seen().cloned() else { return };
-        if self.building.asks_replicas() {
+        let has_room = || !self.shared.stats.pools.replies.is_crowded(self.output.leased_bytes());
+        if self.building.asks_replicas() && has_room() {
             self.building.answered = self.building.read_near(&seen, &self.shared).await;
         } else if self.building.reads() {
             seen.lock().note_age(Duration::ZERO);

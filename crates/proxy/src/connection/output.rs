@@ -19,12 +19,15 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::batch::Batch;
-use crate::{stats::Stats, tracking::Flying};
+use crate::{pool::Lease, stats::Stats, tracking::Flying};
 
 /// A buffer larger than this is given back once it is empty.
 const KEEP_BYTES: usize = 64 << 10;
 /// What a reply may weigh before there has been one.
 const REPLY_BYTES_UNKNOWN: usize = 32 << 10;
+
+/// A connection that holds fewer bytes is never closed for the sake of the others of its database.
+pub(super) const NOTABLE_BYTES: usize = 64 << 10;
 
 /// The way out to one client.
 #[derive(Debug)]
@@ -36,6 +39,10 @@ pub(crate) struct Output {
     unfinished: AtomicUsize,
     /// Bytes that the socket has not taken.
     waiting: AtomicUsize,
+    /// Bytes that count against the buffers of the database: those that wait, are held back, or are kept.
+    leased: AtomicUsize,
+    /// Bytes of large replies that wait in their batches for earlier ones.
+    parked: AtomicUsize,
     /// Bytes of a reply in the newest batch that went through here, on average.
     reply_bytes: AtomicUsize,
     last_taken: Arc<LastTaken>,
@@ -81,6 +88,7 @@ struct State {
     /// Gone once the connection is over.
     way: Option<Way>,
     stats: Arc<Stats>,
+    lease: Lease,
 }
 
 /// Where replies go.
@@ -107,7 +115,9 @@ impl Output {
 
     /// What goes out from now on is counted there.
     pub(super) fn counts_for(&self, stats: &Arc<Stats>) {
-        self.state.lock().stats = Arc::clone(stats);
+        let mut state = self.state.lock();
+        (state.stats, state.lease) = (Arc::clone(stats), stats.pools.replies.lease());
+        self.account(&mut state);
     }
 
     fn along(way: Way, stats: Arc<Stats>) -> Arc<Output> {
@@ -121,6 +131,7 @@ impl Output {
             taken: 0,
             last_taken: Arc::clone(&last_taken),
             way: Some(way),
+            lease: stats.pools.replies.lease(),
             stats,
         };
         Arc::new(Output {
@@ -128,6 +139,8 @@ impl Output {
             changed: Notify::new(),
             unfinished: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
+            leased: AtomicUsize::new(0),
+            parked: AtomicUsize::new(0),
             reply_bytes: AtomicUsize::new(REPLY_BYTES_UNKNOWN),
             last_taken,
             broken: AtomicBool::new(false),
@@ -143,6 +156,21 @@ impl Output {
     /// How many bytes the socket has not taken.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.waiting.load(Ordering::Acquire)
+    }
+
+    /// How many bytes count against the buffers of the database.
+    pub(super) fn leased_bytes(&self) -> usize {
+        self.leased.load(Ordering::Relaxed)
+    }
+
+    /// Whether many replies wait for earlier ones.
+    pub(super) fn is_behind(&self) -> bool {
+        self.parked.load(Ordering::Relaxed) >= super::batch::AHEAD_BYTES
+    }
+
+    /// Bytes of large replies that wait in their batches for earlier ones.
+    pub(super) fn parked(&self) -> &AtomicUsize {
+        &self.parked
     }
 
     /// How many bytes the socket has taken since the client came.
@@ -169,10 +197,11 @@ impl Output {
 
     /// Takes what was kept.
     pub(super) fn take(&self) -> Vec<u8> {
-        match &mut self.state.lock().way {
-            Some(Way::Kept { replies, .. }) => std::mem::take(replies),
-            _ => Vec::new(),
-        }
+        let mut state = self.state.lock();
+        let Some(Way::Kept { replies, .. }) = &mut state.way else { return Vec::new() };
+        let replies = std::mem::take(replies);
+        self.account(&mut state);
+        replies
     }
 
     /// Whether the socket has failed.
@@ -210,6 +239,7 @@ impl Output {
             return self.send_message(message);
         }
         state.behind_scripts.extend_from_slice(message);
+        self.account(&mut state);
         self.waiting_bytes() + state.behind_scripts.len()
     }
 
@@ -222,7 +252,9 @@ impl Output {
         let held = match &mut state.held {
             Some(held) => {
                 held.extend_from_slice(message);
-                held.len()
+                let held = held.len();
+                self.account(&mut state);
+                held
             }
             None => {
                 state.buffer.extend_from_slice(message);
@@ -252,7 +284,7 @@ impl Output {
         self.write_out(&mut state);
     }
 
-    /// A batch is complete: writes all that are, from the front on.
+    /// A batch has got replies: writes all that are in order, from the front on.
     pub(crate) fn batch_done(&self) {
         let mut state = self.state.lock();
         let mut done = 0;
@@ -273,7 +305,9 @@ impl Output {
             }
             done += 1;
         }
-        if done == 0 {
+        let State { queue, buffer, .. } = &mut *state;
+        let streamed = queue.front().is_some_and(|batch| batch.assemble_front(buffer));
+        if done == 0 && !streamed {
             return;
         }
         self.write_out(&mut state);
@@ -294,12 +328,35 @@ impl Output {
                 self.broken.store(true, Ordering::Release);
             }
         }
-        let waiting = state.buffer.len() - state.written;
-        self.waiting.store(waiting, Ordering::Release);
+        let waiting = self.account(state);
         let is_kept = matches!(state.way, Some(Way::Kept { .. }));
         if waiting > 0 && untouched || is_kept || self.is_broken() {
             self.changed.notify_one();
         }
+    }
+
+    /// Counts the bytes that are held, and drops the client if its database holds far too many. Returns those that wait.
+    fn account(&self, state: &mut State) -> usize {
+        let kept = if let Some(Way::Kept { replies, .. }) = &state.way { replies.len() } else { 0 };
+        let held = state.held.as_ref().map_or(0, Vec::len) + state.behind_scripts.len();
+        let (before, bytes) = (state.lease.bytes(), state.buffer.len() - state.written + kept + held);
+        state.lease.set(bytes);
+        if bytes > before.max(NOTABLE_BYTES) && state.way.is_some() && state.lease.overflows() {
+            state.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
+            tracing::info!(bytes, "closed: the client buffers of its database are full");
+            self.broken.store(true, Ordering::Release);
+            state.way = None;
+            self.changed.notify_one();
+            self.drained.notify_waiters();
+        }
+        if state.way.is_none() {
+            (state.buffer, state.written, state.held, state.behind_scripts) = Default::default();
+            state.lease.set(0);
+        }
+        let waiting = state.buffer.len() - state.written;
+        self.leased.store(state.lease.bytes(), Ordering::Relaxed);
+        self.waiting.store(waiting, Ordering::Release);
+        waiting
     }
 
     /// Writes until the socket has everything.
@@ -307,7 +364,7 @@ impl Output {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
             let polled = state.poll_flush(cx);
-            self.waiting.store(state.buffer.len() - state.written, Ordering::Release);
+            self.account(&mut state);
             if let Poll::Ready(Err(_)) = &polled {
                 self.broken.store(true, Ordering::Release);
             }
@@ -334,7 +391,11 @@ impl Output {
     /// Nothing more will be sent, and the socket is let go although replies may still be under way.
     pub(crate) fn give_up(&self) {
         self.broken.store(true, Ordering::Release);
-        self.state.lock().way = None;
+        let mut state = self.state.lock();
+        state.way = None;
+        self.account(&mut state);
+        drop(state);
+        self.changed.notify_one();
         self.drained.notify_waiters();
     }
 
@@ -373,7 +434,9 @@ impl State {
             let writer = match &mut self.way {
                 Some(Way::Socket(writer)) => writer,
                 Some(Way::Kept { replies, limit }) => {
-                    if replies.len() + self.buffer.len() > *limit {
+                    if replies.len() + self.buffer.len()
+                        > (*limit).min(self.stats.pools.replies.bound().saturating_mul(2))
+                    {
                         return Poll::Ready(Err(io::ErrorKind::FileTooLarge.into()));
                     }
                     self.stats.totals.output_bytes.fetch_add(self.buffer.len() as u64, Ordering::Relaxed);

@@ -35,6 +35,7 @@ pub(super) fn begin(
     let scan = Scan {
         router: Arc::clone(&shared.router),
         table: Arc::clone(table),
+        client: terms.client,
         database: terms.database,
         head: wire::Head { command, protocol: terms.protocol, numbered: terms.numbered },
         call: words.iter().map(|word| word.to_vec()).collect(),
@@ -45,6 +46,7 @@ pub(super) fn begin(
 
 /// A scan under way.
 struct Scan {
+    client: u64,
     router: Arc<Router>,
     table: Arc<Table>,
     database: DatabaseId,
@@ -163,7 +165,8 @@ impl Scan {
         wire::encode(&mut record, self.head, args.into_iter());
         let link = self.table.link(link);
         let way = (&**link, self.table.version_on(self.database, link.shard()));
-        let replies = self.router.call_for(0, way, self.database, false, 1, Bytes::from(record)).await?;
+        let replies =
+            self.router.call_for(self.client, way, self.database, false, 1, Bytes::from(record)).await?;
         let reply = replies.get(4..).unwrap_or_default();
         if let Some(line) = reply.strip_prefix(b"-") {
             return Err(ReplyError::from_bytes(line.to_vec()));

@@ -7,6 +7,7 @@ use std::{
     pin::Pin,
     sync::{Arc, atomic::Ordering},
     task::{Poll, ready},
+    time::Duration,
 };
 
 use meridian_command::ReplyError;
@@ -15,7 +16,7 @@ use meridian_rt::net::tls::{Accepted, Protocol, Reader};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::{Connection, Output, READ, READ_MAX, requests::Requests};
-use crate::{Entrance, Shared, clients::Registration, gate, session::Session};
+use crate::{Entrance, Shared, clients::Registration, gate, pool::Lease, session::Session};
 
 /// An input buffer larger than this is given back once it is empty: most clients say nothing most of the time.
 const KEPT: usize = 1 << 10;
@@ -48,6 +49,11 @@ async fn read(reader: &mut Reader, input: &mut Vec<u8>, wanted: usize) -> io::Re
     .await
 }
 
+/// The time after which a connection that is slowed looks for room again.
+async fn pause() {
+    tokio::time::sleep(Duration::from_millis(10)).await;
+}
+
 /// Serves the client until it leaves, is told to, or is drained.
 pub(crate) async fn run(
     accepted: Accepted,
@@ -67,7 +73,8 @@ pub(crate) async fn run(
     let output = Output::new(writer, Arc::clone(&shared.stats));
     let mut connection = Connection::new(registration, output, shared);
     connection.session.set_entrance(entrance);
-    let mut socket = Socket { reader, parser: RequestParser::new(), input: Vec::new(), before: None };
+    let mut socket =
+        Socket { reader, parser: RequestParser::new(), input: Vec::new(), before: None, lease: None };
     tokio::select! {
         biased;
         () = client.killed() => {}
@@ -83,6 +90,8 @@ struct Socket {
     input: Vec<u8>,
     /// As it was at the mark.
     before: Option<Box<RequestParser>>,
+    /// There while a large request arrives.
+    lease: Option<Lease>,
 }
 
 impl Requests for Socket {
@@ -155,8 +164,14 @@ impl Connection {
     }
 
     /// Whether a command that is not complete yet is too long already.
-    fn exceeds_request_limit(&self, socket: &Socket) -> bool {
-        let exceeded = socket.input.len() as u64 > self.settings.request_limit();
+    fn exceeds_request_limit(&self, socket: &mut Socket) -> bool {
+        let mut exceeded = socket.input.len() as u64 > self.settings.request_limit();
+        if socket.input.len() > READ {
+            let lease = socket.lease.get_or_insert_with(|| self.shared.stats.pools.requests.lease());
+            exceeded |= lease.arrived(socket.input.len()).is_err();
+        } else {
+            socket.lease = None;
+        }
         if exceeded {
             self.shared.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(client = self.session.id(), "closed: query buffer limit");
@@ -172,7 +187,10 @@ impl Connection {
                 return false;
             }
             let output = &self.output;
-            let reads = output.unfinished() < BATCHES;
+            // A client with little to say is served even while the others of its database are slowed.
+            let is_busy = output.unfinished() > 0 || socket.input.len() >= READ;
+            let is_slowed = is_busy && self.shared.stats.pools.running.is_crowded(0);
+            let reads = output.unfinished() < BATCHES && !is_slowed;
             let Socket { reader, parser, input, .. } = socket;
             let wanted = parser.wanted(input);
             tokio::select! {
@@ -193,6 +211,7 @@ impl Connection {
                 },
                 _ = output.flush(), if output.waiting_bytes() > 0 => {}
                 () = output.changed() => {}
+                () = pause(), if is_slowed => {}
                 () = drain.cancelled() => return false,
             }
         }

@@ -6,12 +6,12 @@ use meridian_command::{Args, Protocol, REDIS_VERSION, ReplyError, ReplyWriter, n
 
 use super::{Answer, Context, Outcome, administration::modules};
 use crate::{
-    logins,
+    Shared, logins,
     observe::{Place, Reason, Subject},
     session::NUMBERED_DATABASES,
     told::Told,
     transaction::unwatch,
-    users::DEFAULT_USER,
+    users::{DEFAULT_USER, Login, Rejected},
 };
 
 pub(super) fn ping(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
@@ -57,10 +57,13 @@ pub(super) fn quit(reply: &mut ReplyWriter<'_>) -> Outcome {
 pub(super) fn reset(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
     let first = context.shared.databases.first().ok_or(ReplyError::NO_MAP)?;
     let accounts = first.users.load();
-    context.session.reset(&accounts);
+    context.session.reset();
     unwatch(context.session.take_watched(), context.shared);
-    if !context.shared.is_first() {
-        context.session.move_to(first, accounts.default_account());
+    if context.shared.is_first() {
+        context.session.log_in(accounts.newcomer(context.session.client().address.ip()))
+    } else {
+        // Even where `default` needs no password: a pool that resets its connections must not write there by mistake.
+        context.session.move_to(Arc::clone(&first), Login::Guest(Arc::clone(accounts.default_account())))
     }
     reply.simple("RESET");
     Ok(())
@@ -86,35 +89,38 @@ fn takes_any_password(context: &Context<'_>) -> bool {
 /// Makes the connection the user, if the password is right. A user without a password takes any. A user of another database
 /// takes the connection there.
 fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Answer {
-    let here =
-        context.shared.users.load().get(user).filter(|account| account.rules.admits(password)).cloned();
-    let elsewhere = match here {
-        Some(_) => None,
-        None => context.shared.databases.admit(user, password, context.shared.database),
-    };
     let client = Arc::clone(context.session.client());
-    let is_right = here.is_some() || elsewhere.is_some();
-    context.late = logins::hold_back(context.shared, &client, (user, password), is_right, context.called);
-    if let Some(account) = here {
-        context.session.become_user(&account);
-        return Ok(());
-    }
-    if let Some((other, account)) = elsewhere {
-        if context.session.executes() {
-            return Err(ReplyError::new("ERR a transaction cannot go to another database"));
+    let is_here = context.shared.users.load().get(user).is_some();
+    let home =
+        if is_here { Some(Arc::clone(context.shared)) } else { context.shared.databases.of_user(user) };
+    let verify =
+        |home: Arc<Shared>| Ok((home.users.load().verify(user, password, client.address.ip())?, home));
+    let verified = home.ok_or(Rejected::Credentials).and_then(verify);
+    context.late =
+        logins::hold_back(context.shared, &client, (user, password), verified.is_ok(), context.called);
+    let error = match verified {
+        Ok((proof, _)) if is_here => {
+            context.session.log_in(Login::Proven(proof));
+            return Ok(());
         }
-        other.limiter.connect(other.clients.count())?;
-        context.session.become_user(&account);
-        context.session.move_to(other, &account);
-        return Ok(());
-    }
+        Ok((proof, home)) => {
+            if context.session.executes() {
+                return Err(ReplyError::new("ERR a transaction cannot go to another database"));
+            }
+            home.limiter.connect(home.clients.count())?;
+            context.session.move_to(home, Login::Proven(proof));
+            return Ok(());
+        }
+        Err(Rejected::Credentials) => ReplyError::WRONG_PASS,
+        Err(Rejected::Address) => Rejected::ADDRESS,
+    };
     tracing::info!(client = context.session.id(), "authentication failed");
     let place = if context.session.executes() { Place::Multi } else { Place::TopLevel };
     let (object, user) = (context.called.to_vec(), user.to_vec());
     let subject = Subject { reason: Reason::Auth, place, object, user };
     let settings = context.shared.config.load();
     context.shared.observed.refusals.add(&settings, context.session.client(), subject, 1);
-    Err(ReplyError::WRONG_PASS)
+    Err(error)
 }
 
 /// Whether a text may stand in a line of `CLIENT LIST`.
@@ -160,7 +166,7 @@ pub(super) fn hello(
     if let Some((user, password)) = credentials {
         authenticate(context, user, password)?;
     }
-    if !context.session.authenticated() {
+    if credentials.is_none() && !context.session.authenticated() {
         return Err(ReplyError::HELLO_NO_AUTH);
     }
     if let Some(name) = name {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use meridian_command::{Args, ReplyError, ReplyWriter, glob_match};
+use meridian_command::{Args, ReplyError, ReplyWriter, Steps};
 use meridian_router::pubsub::{Message, Space};
 
 use super::{Context, Outcome};
@@ -12,7 +12,9 @@ use crate::pubsub::Own;
 
 fn own<'c>(context: &'c mut Context<'_>) -> &'c mut Own {
     let (shared, output) = (context.shared, context.output);
-    context.session.subscriptions(|client| Own::new(Arc::clone(&shared.pubsub), client, Arc::clone(output)))
+    context.session.subscriptions(|client| {
+        Own::new(Arc::clone(&shared.pubsub), client, Arc::clone(output), shared.stats.pools.requests.lease())
+    })
 }
 
 /// What the first word of a confirmation is.
@@ -48,6 +50,7 @@ pub(super) fn subscribe(
     }
     let protocol = context.session.protocol();
     let own = own(context);
+    own.reserve(args)?;
     let (mut bytes, mut new) = (Vec::new(), Vec::new());
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
     for name in args.iter() {
@@ -141,8 +144,13 @@ pub(super) fn channels(
     let (names, protocol) = (names(context, space), reply.protocol());
     Ok(Outcome::Async(Box::pin(async move {
         let names = names.await;
-        let found: Vec<&Bytes> = names.iter().filter(|name| glob_match(&pattern, name, false)).collect();
+        let mut steps = Steps::for_patterns(names.len());
+        let found: Vec<&Bytes> = names.iter().filter(|name| steps.glob(&pattern, name, false)).collect();
         let mut bytes = Vec::new();
+        if steps.is_exhausted() {
+            ReplyError::PATTERN_TOO_HARD.write(&mut bytes);
+            return bytes;
+        }
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         reply.array(found.len());
         found.iter().for_each(|name| reply.bulk(name));

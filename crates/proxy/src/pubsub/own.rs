@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, mem, sync::Arc};
 
 use bytes::Bytes;
+use meridian_command::{Args, ReplyError};
 use meridian_router::pubsub::Space;
 use parking_lot::Mutex;
 
@@ -10,6 +11,7 @@ use super::{PubSub, Subscriber};
 use crate::{
     clients::{Client, ClientFlags},
     connection::Output,
+    pool::Lease,
 };
 
 /// The subscriptions of a connection; they end when it is dropped.
@@ -19,6 +21,12 @@ pub(crate) struct Own {
     subscriber: Arc<Subscriber>,
     /// In the order of [`Space`].
     names: [BTreeSet<Bytes>; 3],
+    lease: Lease,
+}
+
+/// The bytes that a name counts for: the nodes keep it too.
+fn weight(name: &[u8]) -> usize {
+    2 * name.len() + 512
 }
 
 fn place(space: Space) -> usize {
@@ -30,13 +38,21 @@ fn place(space: Space) -> usize {
 }
 
 impl Own {
-    pub(crate) fn new(pubsub: Arc<PubSub>, client: Arc<Client>, output: Arc<Output>) -> Own {
+    pub(crate) fn new(pubsub: Arc<PubSub>, client: Arc<Client>, output: Arc<Output>, lease: Lease) -> Own {
         let subscriber = Arc::new(Subscriber { client, output, own: Mutex::default() });
-        Own { pubsub, subscriber, names: Default::default() }
+        Own { pubsub, subscriber, names: Default::default(), lease }
     }
 
     pub(crate) fn subscriber(&self) -> &Arc<Subscriber> {
         &self.subscriber
+    }
+
+    /// Makes room for names, each of which is [added](Own::add) next.
+    ///
+    /// # Errors
+    /// If the buffers of the database are full.
+    pub(crate) fn reserve(&mut self, names: &Args<'_>) -> Result<(), ReplyError> {
+        self.lease.grow(names.iter().map(weight).sum())
     }
 
     /// Notes a name; whether it is new. Messages come once it is in the table.
@@ -45,6 +61,8 @@ impl Own {
         if new {
             self.pubsub.follower.want(self.pubsub.database, space, name, true);
             self.show();
+        } else {
+            self.lease.set(self.lease.bytes() - weight(name));
         }
         new
     }
@@ -52,6 +70,7 @@ impl Own {
     /// Ends a subscription, if there is one.
     pub(crate) fn remove(&mut self, space: Space, name: &Bytes) {
         if self.names[place(space)].remove(name) {
+            self.lease.set(self.lease.bytes() - weight(name));
             self.pubsub.table.remove(space, name, self.subscriber.client.id);
             self.pubsub.follower.want(self.pubsub.database, space, name, false);
             self.show();

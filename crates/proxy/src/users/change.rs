@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_command::{ReplyError, acl::User};
 use meridian_router::UsersChanged;
-use meridian_topology::{ReadLevel, UserChange};
+use meridian_topology::{ReadLevel, Token, UserChange};
 
 use super::Accounts;
 use crate::Shared;
@@ -34,8 +34,11 @@ pub(crate) async fn change<T>(
                 revision: accounts.get(&name).map_or(0, |account| account.revision),
                 rules: user.map(|user| user.rules()),
                 name,
+                token: Token::default(),
             })
             .collect();
+        // Before anything enters the log of the meta group, and also while that has an earlier format.
+        shared.router.map().check_users(shared.database, &changes).map_err(refused)?;
         match shared.cluster.change_users(changes.clone()).await {
             UsersChanged::Made(epoch) => {
                 let here = tokio::time::timeout_at(shared.router.deadline(), shared.users.reached(epoch));
@@ -51,10 +54,15 @@ pub(crate) async fn change<T>(
                     return Ok(answer);
                 }
             }
+            UsersChanged::Refused(reason) => return Err(refused(reason)),
             UsersChanged::Unreachable { sent: true } => return Err(ReplyError::USERS_UNKNOWN),
             UsersChanged::Unreachable { sent: false } => return Err(ReplyError::USERS_NOT_CHANGED),
         }
     }
+}
+
+fn refused(reason: impl std::fmt::Display) -> ReplyError {
+    ReplyError::from_text(format!("ERR {reason}"))
 }
 
 /// Refuses a read level that there is not, and any as long as there is a node that would take the rule for none.

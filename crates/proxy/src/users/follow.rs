@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use meridian_router::pubsub::Space;
@@ -19,6 +20,9 @@ use crate::{
     users::Accounts,
 };
 
+/// How often the wall clock is looked at while a token is to expire: it may be set.
+const CLOCK_LOOK: Duration = Duration::from_secs(10);
+
 /// Follows the cluster map until nobody needs the users any more.
 pub(crate) async fn run(shared: Weak<Shared>) {
     let Some(mut maps) = shared.upgrade().map(|shared| shared.router.map_changes()) else { return };
@@ -30,16 +34,24 @@ pub(crate) async fn run(shared: Weak<Shared>) {
         shared.router.follows(map.epoch).await;
         shared.databases.take(&map);
         follow_shards(&shared, &map, &mut with_settings);
+        let now_ms = shared.router.wall_ms();
         for shared in shared.databases.all() {
-            if let Some(before) = shared.users.take(&map) {
+            if let Some(before) = shared.users.take(&map, now_ms) {
                 close_revoked(&shared, &before, &shared.users.load());
             }
             shared.follow_limits(&map);
             shared.users.arrived(&map);
         }
         drop(shared);
-        if maps.changed().await.is_err() {
-            return;
+        let expiries = map.databases.values().flat_map(|database| database.users.values());
+        let next = expiries
+            .filter_map(|user| user.token.expires_ms?.checked_sub(now_ms).filter(|left| *left > 0))
+            .min();
+        let pause = Duration::from_millis(next.unwrap_or(0)).min(CLOCK_LOOK);
+        tokio::select! {
+            biased;
+            changed = maps.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(pause), if next.is_some() => {}
         }
     }
 }
@@ -65,6 +77,10 @@ fn close_revoked(shared: &Shared, before: &Accounts, now: &Accounts) {
             close(&client, "its user is gone");
             continue;
         };
+        if client.flags().contains(ClientFlags::PROVEN) && !now.allows(client.address.ip()) {
+            close(&client, "its address is not in the allow-list");
+            continue;
+        }
         if !Arc::ptr_eq(next, &account) {
             client.users_changed();
         }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use meridian_proto::raft::{self as pb, raft_service_client::RaftServiceClient};
-use meridian_rt::net;
+use meridian_rt::{net, net::Channel};
 use meridian_topology::{NodeId, ShardId};
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 
 use crate::{
     harness::{Cluster, until},

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use meridian_command::{ReplyError, wire::Head};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use super::Place;
 use crate::{
     ForAll, Link, Part, Router, WaitFor, Waiter,
+    link::Collected,
     merge::{Answer, merge},
     replan::Replanned,
 };
@@ -36,6 +38,18 @@ impl Again {
 }
 
 impl WaitFor for Again {
+    fn part_advanced(&self, _: usize, replies: Bytes) {
+        self.inner.target.part_advanced(self.inner.part, replies);
+    }
+
+    fn has_room(&self, _: usize) -> bool {
+        self.inner.target.has_room(self.inner.part)
+    }
+
+    fn room(self: Arc<Self>, _: usize) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.inner.target).room(self.inner.part)
+    }
+
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Some(router) = self.router.upgrade() {
             router.detours.settled(self.database, self.client);
@@ -68,6 +82,18 @@ impl Counted {
 }
 
 impl WaitFor for Counted {
+    fn part_advanced(&self, _: usize, replies: Bytes) {
+        self.inner.target.part_advanced(self.inner.part, replies);
+    }
+
+    fn has_room(&self, _: usize) -> bool {
+        self.inner.target.has_room(self.inner.part)
+    }
+
+    fn room(self: Arc<Self>, _: usize) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.inner.target).room(self.inner.part)
+    }
+
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         self.link.has_returned(self.bytes);
         let Waiter { target, part } = self.inner.clone();
@@ -85,6 +111,7 @@ pub(super) struct Gather {
     inner: Waiter,
     planned: Replanned,
     answers: Mutex<Vec<Option<Result<Bytes, ReplyError>>>>,
+    collected: Mutex<Vec<Collected>>,
     missing: AtomicUsize,
 }
 
@@ -92,7 +119,8 @@ impl Gather {
     /// Waits for so many answers.
     pub(super) fn new(inner: Waiter, planned: Replanned, count: usize) -> Arc<Gather> {
         let (answers, missing) = (Mutex::new(vec![None; count]), AtomicUsize::new(count));
-        Arc::new(Gather { inner, planned, answers, missing })
+        let collected = Mutex::new(vec![Collected::default(); count]);
+        Arc::new(Gather { inner, planned, answers, collected, missing })
     }
 
     /// Who waits for one of them.
@@ -111,7 +139,12 @@ impl Gather {
 }
 
 impl WaitFor for Gather {
+    fn part_advanced(&self, part: usize, replies: Bytes) {
+        self.collected.lock()[part].push(&replies);
+    }
+
     fn part_done(self: Arc<Self>, part: usize, result: Result<Bytes, ReplyError>) {
+        let result = std::mem::take(&mut self.collected.lock()[part]).finish(result);
         self.answers.lock()[part] = Some(result);
         if self.missing.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.finish();
@@ -119,7 +152,7 @@ impl WaitFor for Gather {
     }
 
     fn is_wanted(&self) -> bool {
-        self.inner.target.is_wanted()
+        self.inner.target.is_wanted() && !self.collected.lock().iter().any(Collected::is_full)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Parts that the shard sends away because slots of their database have moved.
 
-use bytes::Bytes;
 use meridian_topology::{ShardId, Whereabouts};
 
 use super::{Link, Part, State};
@@ -14,7 +13,8 @@ impl Link {
 
     /// Whether nothing waits for the shard.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state.lock().items.is_empty()
+        let state = self.state.lock();
+        state.items.is_empty() && state.lanes.is_empty()
     }
 
     /// The shard has not executed an item, and never will: it goes where its slots are. The items of one client do so in the
@@ -23,6 +23,7 @@ impl Link {
         let shard = if place.shard == ShardId::META { self.shard } else { place.shard };
         state.items[index].elsewhere = Some(Whereabouts { shard, ..place });
         state.moved += 1;
+        state.stir(state.items[index].client);
     }
 
     /// Something is answered that was sent away.
@@ -33,30 +34,23 @@ impl Link {
 
     /// Sends on what a client has sent here, up to the first item that may still be answered.
     pub(super) fn send_moved(&self, state: &mut State, client: u64) {
-        for item in state.items.iter_mut().filter(|item| item.client == client && !item.resolved) {
+        for index in 0..state.items.len() {
+            let item = &state.items[index];
+            if item.client != client || item.resolved || item.is_slice {
+                continue;
+            }
             let Some(place) = item.elsewhere else {
                 // Commands of no client are each for itself.
                 if client == 0 { continue } else { return }
             };
-            item.resolved = true;
+            state.close(index);
             state.moved -= 1;
-            let Some(waiter) = item.waiter.take() else { continue };
+            let Some(part) = state.items[index].take_part() else { continue };
             let Some(this) = self.this.upgrade() else { return };
-            if waiter.target.detour().is_none() {
-                state.away += item.commands.len();
+            if part.waiter.target.detour().is_none() {
+                state.away += part.commands.len();
             }
-            let part = Part {
-                database: item.database,
-                logged: item.logged,
-                placed: item.placed,
-                count: item.count,
-                commands: Bytes::clone(&item.commands),
-                slot_version: place.version,
-                deadline: item.deadline,
-                client: item.client,
-                waiter,
-            };
-            self.finder.detour(part, this, place);
+            self.finder.detour(Part { slot_version: place.version, ..part }, this, place);
         }
     }
 

@@ -71,6 +71,10 @@ impl Finder for Searches {
         self.0.lock().push(hint);
     }
 
+    fn deadline(&self) -> Instant {
+        Instant::now() + Duration::from_secs(5)
+    }
+
     fn caches(&self) -> Option<Arc<dyn Caches>> {
         None
     }
@@ -90,6 +94,10 @@ impl Client {
 }
 
 impl WaitFor for Client {
+    fn part_advanced(&self, part: usize, replies: Bytes) {
+        self.0.lock().push((part, Ok(replies)));
+    }
+
     fn part_done(self: Arc<Self>, part: usize, result: Result<Bytes, ReplyError>) {
         self.0.lock().push((part, result));
     }
@@ -375,26 +383,105 @@ async fn a_write_that_found_a_full_queue_and_then_a_full_disk_is_not_applied() {
 }
 
 #[tokio::test]
-async fn a_read_that_is_sent_again_names_what_it_must_not_see() {
+async fn a_write_waits_for_the_reads_of_its_client_and_for_no_others() {
     let world = world();
     world.lead();
     *world.fake.reads.lock() = Some(ReadAnswer::Queue);
-    world.submit(0, true, 3);
-    world.submit(1, false, 1);
-    world.submit(2, true, 1);
-    world.submit(3, false, 1);
-    let session = world.fake.take()[0].session;
-    // Another leader, which may have executed all of it.
-    *world.fake.reads.lock() = Some(ReadAnswer::Done);
-    world.lead();
-    let again = world.fake.take();
-    let places: Vec<_> =
-        again.iter().map(|batch| (batch.session, batch.first_sequence, batch.watermark)).collect();
-    assert_eq!(places, [(session, 1, 0), (0, 4, session), (session, 4, 0), (0, 0, 0)]);
-    assert_eq!(world.client.answers(), [], "the last read is behind one that waits");
-    let read = again.into_iter().nth(1).expect("four were sent");
-    read.ticket.sink.complete(read.ticket.number, Outcome::Overtaken);
-    assert_eq!(world.client.answers(), [(1, Err(ReplyError::NOT_APPLIED_NO_LEADER))]);
+    world.submit(0, false, 1);
+    world.submit(1, true, 1);
+    world.submit_for(8, 2, true, 3);
+    assert_eq!(world.fake.sequences(), [(0, 1), (1, 3)]);
+    world.fake.take().into_iter().for_each(done);
+    assert_eq!(world.fake.sequences(), [(4, 1)]);
+}
+
+/// A shard that defers at random and changes its leader executes every client's commands once, and in order.
+#[tokio::test(start_paused = true)]
+async fn deferred_commands_keep_their_order_and_are_executed_once() {
+    for seed in 0..300_u64 {
+        let mut state = seed;
+        let mut draw = move |bound: u64| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) % bound
+        };
+        let (world, mut shard) = (world(), Deferring::default());
+        *world.fake.reads.lock() = Some(ReadAnswer::Queue);
+        world.lead();
+        // A write adds one to its client's counter. All commands answer with the counter.
+        let (mut expected, mut counters) = (vec![Vec::new(); 12], [0_u8; 2]);
+        for (part, expected) in expected.iter_mut().enumerate() {
+            let (client, logged, count) = (draw(2), draw(3) > 0, 1 + draw(5) as u32);
+            for _ in 0..count {
+                counters[client as usize] += u8::from(logged);
+                expected.extend([2, 0, 0, 0, b':', counters[client as usize]]);
+            }
+            let commands = [0; 4].repeat(count as usize).into();
+            world.link.submit(Part {
+                client: client + 1,
+                logged,
+                placed: !logged,
+                count,
+                commands,
+                ..world.part(part)
+            });
+        }
+        for _ in 0..2000 {
+            let batches = world.fake.take();
+            let mut answers: Vec<_> =
+                batches.into_iter().map(|batch| (shard.execute(&batch, draw(8)), batch)).collect();
+            while !answers.is_empty() {
+                let (replies, batch) = answers.swap_remove(draw(answers.len() as u64) as usize);
+                if draw(20) == 0 {
+                    world.fake.take();
+                    world.lead();
+                }
+                batch.ticket.sink.complete(batch.ticket.number, Outcome::Done(replies));
+                tokio::task::yield_now().await;
+            }
+            if world.link.is_idle() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        let mut replies = vec![Vec::new(); expected.len()];
+        for (part, result) in world.client.answers() {
+            replies[part].extend(result.expect("nothing fails"));
+        }
+        assert_eq!(replies, expected, "seed {seed}");
+    }
+}
+
+#[derive(Default)]
+struct Deferring {
+    counters: [u8; 3],
+    /// Replies by first sequence.
+    remembered: std::collections::BTreeMap<u64, Bytes>,
+    /// By lane, the last sequence that was deferred.
+    deferred: [u64; 3],
+}
+
+impl Deferring {
+    fn execute(&mut self, batch: &Batch, budget: u64) -> Bytes {
+        let (lane, logged) = (batch.lane as usize, batch.session != 0);
+        if let Some(replies) = self.remembered.get(&batch.first_sequence).filter(|_| logged) {
+            return replies.clone();
+        }
+        let is_held = logged && self.deferred[lane] > batch.watermark;
+        let count = if is_held { 0 } else { batch.count.min(budget as u32) };
+        let mut replies = Vec::new();
+        for _ in 0..count {
+            self.counters[lane] += u8::from(logged);
+            replies.extend([2, 0, 0, 0, b':', self.counters[lane]]);
+        }
+        meridian_command::wire::deferred::put(&mut replies, (batch.count - count) as usize);
+        if logged {
+            if count < batch.count {
+                self.deferred[lane] = batch.first_sequence + u64::from(batch.count) - 1;
+            }
+            self.remembered.insert(batch.first_sequence, replies.clone().into());
+        }
+        replies.into()
+    }
 }
 
 #[tokio::test]
@@ -464,13 +551,11 @@ async fn a_read_with_a_place_in_the_log_keeps_it_whoever_leads() {
         again.iter().map(place).collect::<Vec<_>>(),
         [(session, 1, 0), (0, 5, session), (session, 4, 0)]
     );
-    // One of the same client is.
+    // One of the same client waits for its answer.
     world.submit(3, true, 1);
-    world.fake.take();
-    world.lead();
-    let again = world.fake.take();
-    assert_eq!(again.iter().map(place).nth(1), Some((0, 5, session)));
+    assert_eq!(world.fake.sequences(), []);
     again.into_iter().for_each(done);
+    world.fake.take().into_iter().for_each(done);
     assert_eq!(world.client.answers().len(), 4);
 }
 

@@ -285,6 +285,8 @@ impl Link {
 struct NobodyWaits;
 
 impl WaitFor for NobodyWaits {
+    fn part_advanced(&self, _: usize, _: Bytes) {}
+
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Err(error) = result {
             tracing::debug!(error = %error.text(), "a shard was not told who waits");

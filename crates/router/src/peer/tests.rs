@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use meridian_proto::exec::{
     AwaitReplicasRequest, AwaitReplicasResponse, EndScriptsRequest, EndScriptsResponse, HotKeysRequest,
-    HotKeysResponse, StatisticsRequest, StatisticsResponse,
+    HotKeysResponse, ShareRatesRequest, ShareRatesResponse, StatisticsRequest, StatisticsResponse,
     exec_service_server::{ExecService, ExecServiceServer},
 };
 use meridian_rt::net;
@@ -58,6 +58,13 @@ impl ExecService for Node {
         _: Request<ExecRequest>,
     ) -> Result<Response<Self::ReadReplicaStream>, Status> {
         Err(Status::unimplemented("not asked here"))
+    }
+
+    async fn share_rates(
+        &self,
+        _: Request<ShareRatesRequest>,
+    ) -> Result<Response<ShareRatesResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn hot_keys(&self, _: Request<HotKeysRequest>) -> Result<Response<HotKeysResponse>, Status> {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::glob_match;
+use meridian_command::Steps;
 use meridian_proto::pubsub::{
     Interest, Interests, Message as WireMessage, Messages, Receipt, Space as WireSpace,
 };
@@ -293,8 +293,12 @@ impl Names {
     fn wanting(&self, message: &Message) -> BTreeSet<u64> {
         let mut ids = self.of(message.space).get(&message.channel).cloned().unwrap_or_default();
         if message.space == Space::Channels {
+            let mut steps = Steps::for_patterns(self.patterns.len());
             for (pattern, wanting) in &self.patterns {
-                if !wanting.is_subset(&ids) && glob_match(pattern, &message.channel, false) {
+                // In doubt the process of the subscriber decides.
+                if !wanting.is_subset(&ids)
+                    && (steps.glob(pattern, &message.channel, false) || steps.is_exhausted())
+                {
                     ids.extend(wanting);
                 }
             }

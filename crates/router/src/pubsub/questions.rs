@@ -11,10 +11,9 @@ use meridian_proto::pubsub::{
     Message as WireMessage, NamesRequest, PublishRequest, PublishResponse, Receipt, Space as WireSpace,
     pub_sub_service_client::PubSubServiceClient,
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::{clock::Instant, net::Channel};
 use meridian_topology::NodeId;
 use tokio::sync::oneshot;
-use tonic::transport::Channel;
 
 use super::Follower;
 use crate::limits::MESSAGE_BYTES;

@@ -12,6 +12,10 @@ struct Nobody;
 impl Finder for Nobody {
     fn find(&self, _: Arc<Link>, _: Option<meridian_topology::NodeId>) {}
 
+    fn deadline(&self) -> meridian_rt::clock::Instant {
+        meridian_rt::clock::Instant::now() + std::time::Duration::from_secs(5)
+    }
+
     fn caches(&self) -> Option<Arc<dyn Caches>> {
         None
     }

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Disk, File, Lock, Space};
+use super::{Disk, File, Lock, OpenedScratch, Space, scratch};
 
 /// Rights of new directories and files: the data in them is nobody else's business.
 const OWNERS_DIRECTORY: u32 = 0o700;
@@ -83,6 +83,12 @@ impl Disk for RealDisk {
             Ok(direct) => Box::new(direct),
             Err(file) => Box::new(RealFile(file)),
         })
+    }
+
+    fn scratch(&self, path: &Path, words: usize) -> io::Result<Option<OpenedScratch>> {
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(OWNERS_FILE);
+        scratch::open(options.open(path)?, words).map(Some)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

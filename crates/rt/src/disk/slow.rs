@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Disk, File, Lock, Space};
+use super::{Disk, File, Lock, OpenedScratch, Space};
 
 /// Another disk, on which every sync of a log takes longer while somebody says so.
 pub struct SlowDisk {
@@ -49,6 +49,10 @@ impl Disk for SlowDisk {
 
     fn open_sequential(&self, path: &Path) -> io::Result<Box<dyn File>> {
         self.disk.open_sequential(path)
+    }
+
+    fn scratch(&self, path: &Path, words: usize) -> io::Result<Option<OpenedScratch>> {
+        self.disk.scratch(path, words)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -17,7 +17,7 @@ use tower::BoxError;
 use tower::ServiceExt;
 
 use super::{
-    CONNECT_TIMEOUT, CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_OF_HTTP2, KEEPALIVE_TIMEOUT,
+    Bearer, CONNECT_TIMEOUT, CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_OF_HTTP2, KEEPALIVE_TIMEOUT,
     STREAM_WINDOW, TcpListener, TcpStream, Watched, accept_all,
     cuts::{Cuts, Hold},
     tls::{MaybeTls, PeerTls},
@@ -41,6 +41,7 @@ pub struct Dialer {
     round_trip: Option<RoundTrip>,
     tls: Option<PeerTls>,
     cuts: Option<Cuts>,
+    bearer: Bearer,
 }
 
 impl fmt::Debug for Dialer {
@@ -49,6 +50,7 @@ impl fmt::Debug for Dialer {
             .field("emulates", &self.round_trip.is_some())
             .field("tls", &self.tls)
             .field("cuts", &self.cuts)
+            .field("bearer", &self.bearer)
             .finish()
     }
 }
@@ -76,6 +78,12 @@ impl Dialer {
         Dialer { cuts: Some(cuts), ..self }
     }
 
+    /// The same, with a credential in every call.
+    #[must_use]
+    pub fn bearing(self, bearer: Bearer) -> Dialer {
+        Dialer { bearer, ..self }
+    }
+
     /// Which connections are cut, if any can be.
     pub fn cuts(&self) -> Option<&Cuts> {
         self.cuts.as_ref()
@@ -99,7 +107,11 @@ impl Dialer {
     ///
     /// # Errors
     /// If the address is no `host:port`.
-    pub fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+    pub fn channel(&self, address: &str) -> Result<super::Channel, tonic::transport::Error> {
+        Ok(super::Channel::new(self.transport(address)?, self.bearer.clone()))
+    }
+
+    fn transport(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW)

@@ -4,6 +4,7 @@
 //! Clients are served by [`accept::Listener`]; processes of a cluster reach each other by [`peers::PeerTls`].
 
 mod accept;
+mod certificate;
 mod peers;
 mod stream;
 
@@ -25,6 +26,7 @@ use rustls::{
 use crate::clock;
 
 pub use accept::{Accepted, Listener, Place, Protocol};
+pub use certificate::{Certificate, Remote};
 pub use peers::{NO_TLS, PeerTls};
 pub use stream::{MaybeTls, Reader, Writer};
 
@@ -59,6 +61,7 @@ struct Loaded {
     client: Option<Arc<ClientConfig>>,
     /// The end of the certificate's life, in seconds since 1970.
     expires: i64,
+    is_for_servers: bool,
 }
 
 #[derive(PartialEq, Eq)]
@@ -88,8 +91,16 @@ impl Credentials {
             return Ok(false);
         }
         let loaded = Loaded::new(&self.files, texts)?;
+        if self.is_for_servers() && !loaded.is_for_servers {
+            return Err(about(&self.files.certificate, "it is not for servers"));
+        }
         *self.current.write() = Arc::new(loaded);
         Ok(true)
+    }
+
+    /// See [`Certificate::is_for_servers`].
+    pub fn is_for_servers(&self) -> bool {
+        self.current.read().is_for_servers
     }
 
     /// Whether others have to show a certificate.
@@ -140,6 +151,7 @@ impl Loaded {
     fn new(files: &Files, texts: Texts) -> io::Result<Loaded> {
         let chain = certificates(&files.certificate, &texts.certificate)?;
         let expires = expiry(&files.certificate, &chain[0])?;
+        let is_for_servers = Certificate::parse(&chain[0]).is_some_and(|own| own.is_for_servers);
         let key = PrivateKeyDer::from_pem_slice(&texts.key).map_err(|_| {
             about(&files.key, "there is no private key in it, or one that needs a password".to_owned())
         })?;
@@ -160,6 +172,7 @@ impl Loaded {
             http_server: Arc::new(server),
             client: client.map(Arc::new),
             expires,
+            is_for_servers,
         })
     }
 }

@@ -4,7 +4,8 @@ use mlua::{Table, Value};
 
 use super::{Config, Invalid, NESTED_MAX};
 use crate::{
-    TEXT_MAX, float,
+    budget::text_max,
+    float,
     order::{self, Key},
     work,
 };
@@ -23,7 +24,7 @@ fn cannot(kind: &str, reason: &str) -> String {
 }
 
 fn put(config: &Config, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<(), String> {
-    if out.len() > TEXT_MAX {
+    if out.len() > text_max() {
         return Err("Cannot serialise, the text is too long".to_owned());
     }
     work::spend(work::VALUE)?;

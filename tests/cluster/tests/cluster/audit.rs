@@ -7,7 +7,7 @@ use meridian_testkit::{CallError, Client, Cluster, Setup, Tmpfs, until};
 
 use crate::WITHIN;
 
-/// The records of a node, without what differs from run to run: user, command, names, and whether it was allowed.
+/// The records of the starts of commands, without what differs from run to run: user, command, names, and whether it was allowed.
 fn records(path: &Path) -> Result<Vec<String>> {
     let text = fs::read_to_string(path)?;
     let part = |line: &str, name: &str| {
@@ -21,13 +21,28 @@ fn records(path: &Path) -> Result<Vec<String>> {
         let refused = if allowed == "true" { "" } else { " refused" };
         format!("{user}: {command} {names}{refused}").replace("  ", " ").trim_end().to_owned()
     };
-    Ok(text.lines().map(record).collect())
+    // `init` has one record, written when it has succeeded.
+    let is_start = |line: &&str| {
+        ["accepted", "denied"].contains(&part(line, "result").as_str()) || part(line, "command") == "init"
+    };
+    Ok(text.lines().filter(is_start).map(record).collect())
 }
 
 fn verify(cluster: &Cluster, path: &Path) -> Result<(Option<i32>, String)> {
     let output = cluster.command(&["audit", "verify", &path.display().to_string()])?;
     let said = [output.stdout, output.stderr].concat();
     Ok((output.status.code(), String::from_utf8(said)?))
+}
+
+/// The records of how commands have ended are written a moment later.
+fn wait_for_results(log: &Path) -> Result<()> {
+    let ends = [
+        r#""via":"redis","database":"default","command":"FLUSHALL","allowed":true,"result":"ok""#,
+        r#""via":"grpc","command":"node remove","names":["node 1"],"allowed":true,"result":"failed","error":""#,
+    ];
+    until(WITHIN, "the results", || {
+        fs::read_to_string(log).is_ok_and(|text| ends.iter().all(|end| text.contains(end)))
+    })
 }
 
 #[test]
@@ -86,8 +101,10 @@ fn administration_and_failed_logins_are_written_down() {
         ];
         let found = records(&log)?;
         ensure!(found == wanted, "{found:#?}");
-        ensure!(verify(cluster, &data)? == (Some(0), "records 1 to 11 are whole\n".to_owned()));
+        wait_for_results(&log)?;
         let text = fs::read_to_string(&log)?;
+        let whole = format!("records 1 to {} are whole\n", text.lines().count());
+        ensure!(verify(cluster, &data)? == (Some(0), whole));
         let copy = data.with_file_name("copy");
         fs::write(&copy, text.replacen("\"names\":[\"bob\"]", "\"names\":[\"eve\"]", 1))?;
         let (code, said) = verify(cluster, &copy)?;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use meridian_testkit::{CallError, Client, Cluster, HttpClient, Setup, Value, until, within};
 use serde_json::Value as Json;
 
@@ -26,7 +27,7 @@ pub(crate) fn db(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 }
 
 /// The value of a variable that `db env` has printed.
-fn variable<'e>(environment: &'e str, name: &str) -> Result<&'e str> {
+pub(crate) fn variable<'e>(environment: &'e str, name: &str) -> Result<&'e str> {
     let line = environment.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     Ok(line.with_context(|| format!("{name} is missing: {environment}"))?.trim_matches('"'))
 }
@@ -40,14 +41,36 @@ pub(crate) fn login(environment: &str) -> Result<(String, String)> {
 }
 
 pub(crate) struct Application {
-    name: String,
-    password: String,
+    pub(crate) name: String,
+    pub(crate) password: String,
+    /// For HTTP.
+    pub(crate) token: String,
 }
 
 impl Application {
     pub(crate) fn new(cluster: &Cluster, database: &str) -> Result<Application> {
-        let (name, password) = login(&db(cluster, &["env", database])?)?;
-        Ok(Application { name, password })
+        Application::of(&db(cluster, &["env", database])?)
+    }
+
+    /// The application with the variables that `db env` has printed.
+    pub(crate) fn of(environment: &str) -> Result<Application> {
+        let (name, password) = login(environment)?;
+        let token = variable(environment, "KV_REST_API_TOKEN").unwrap_or_default().to_owned();
+        Ok(Application { name, password, token })
+    }
+
+    /// An application that may write, and one that may only read. The cluster has to serve HTTP.
+    pub(crate) fn pair(cluster: &Cluster, database: &str) -> Result<[Application; 2]> {
+        let environment = db(cluster, &["env", database])?;
+        let token = variable(&environment, "KV_REST_API_READ_ONLY_TOKEN")?.to_owned();
+        let login = String::from_utf8(BASE64.decode(token.trim_end_matches('='))?)?;
+        let (name, password) = login.split_once(':').context("no password")?;
+        let reader = Application { name: name.to_owned(), password: password.to_owned(), token };
+        Ok([Application::of(&environment)?, reader])
+    }
+
+    pub(crate) fn http(&self, cluster: &Cluster, node: usize) -> Result<HttpClient> {
+        HttpClient::connect(cluster.nodes()[node].http_listen(), &self.token, WITHIN)
     }
 
     pub(crate) fn client(&self, cluster: &Cluster, node: usize) -> Result<Client> {
@@ -57,7 +80,7 @@ impl Application {
     }
 }
 
-fn refused(reply: &Result<Value, CallError>, wanted: &str) -> Result<()> {
+pub(crate) fn refused(reply: &Result<Value, CallError>, wanted: &str) -> Result<()> {
     ensure!(
         matches!(reply, Err(CallError::Refused(text)) if text.starts_with(wanted)),
         "{reply:?}, not {wanted}"
@@ -66,7 +89,7 @@ fn refused(reply: &Result<Value, CallError>, wanted: &str) -> Result<()> {
 }
 
 /// Stands in everything that the one application does, and must not be seen by the other.
-const SECRET: &str = "xq7secret";
+pub(crate) const SECRET: &str = "xq7secret";
 
 /// Whatever leaves a trace somewhere.
 fn leave_traces(cluster: &Cluster, one: &Application) -> Result<()> {
@@ -290,8 +313,7 @@ fn credentials_end_when_they_are_revoked_and_a_dropped_database_is_gone() {
             ensure!(old.client(cluster, node).is_err(), "node {node} lets it in");
             ensure!(new.client(cluster, node)?.call(&["GET", "key"])?.as_str() == Some("value"));
         }
-        let (name, password) = login(&db(cluster, &["rotate", "shop"])?)?;
-        let latest = Application { name, password };
+        let latest = Application::of(&db(cluster, &["rotate", "shop"])?)?;
         ensure!(new.client(cluster, 0).is_err() && latest.client(cluster, 1).is_ok());
         // It is all there after a restart.
         for node in 0..3 {

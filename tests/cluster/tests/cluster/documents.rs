@@ -4,7 +4,7 @@
 //! The reader has three machines, each a network namespace with a directory of its own, and sits at the first. A comment
 //! behind a command, `# on each machine` or `# on 10.0.0.2`, says where it is typed. Only this is not as printed: `cargo run
 //! --release --` is the binary under test, `npm install` takes what `scripts/setup` has installed, the machines' addresses and
-//! `/var/lib` are the test's, and `scp` copies between their directories.
+//! `/var/lib` are the test's, `export` holds for the commands that follow it, and `scp` copies between their directories.
 
 mod markdown;
 
@@ -62,6 +62,8 @@ struct Reader {
     network: Network,
     /// What runs in the foreground of a terminal of each machine.
     servers: [Option<Process>; MACHINES.len()],
+    /// The variables that were exported.
+    exported: Vec<(String, String)>,
     folder: TempDir,
 }
 
@@ -69,7 +71,12 @@ impl Reader {
     /// `None` if there can be no machines.
     fn new() -> Result<Option<Reader>> {
         let Some(network) = Network::new(MACHINES.len())? else { return Ok(None) };
-        let reader = Reader { network, servers: Default::default(), folder: tempfile::tempdir()? };
+        let reader = Reader {
+            network,
+            servers: Default::default(),
+            exported: Vec::new(),
+            folder: tempfile::tempdir()?,
+        };
         for machine in 0..MACHINES.len() {
             fs::create_dir_all(reader.home(machine).join("lib"))?;
         }
@@ -147,6 +154,13 @@ impl Reader {
         if typed.command.starts_with("npm install ") {
             return Ok(symlink(packages, self.home(machine).join("node_modules"))?);
         }
+        if let Some((name, value)) =
+            typed.command.strip_prefix("export ").and_then(|rest| rest.split_once('='))
+        {
+            let value = value.split_whitespace().next().unwrap_or_default();
+            self.exported.push((name.to_owned(), value.to_owned()));
+            return Ok(());
+        }
         if typed.command.starts_with("node ") && !packages.exists() {
             return missing("@vercel/kv");
         }
@@ -212,7 +226,7 @@ impl Reader {
         });
         let programs = self.folder.path().join("bin").display().to_string();
         let path = env::var("PATH").unwrap_or_default();
-        command.args(["-c", line]).current_dir(self.home(machine));
+        command.args(["-c", line]).current_dir(self.home(machine)).envs(self.exported.iter().cloned());
         // redis-cli prints as for a person.
         command
             .env("PATH", format!("{programs}:{path}"))

@@ -1,4 +1,4 @@
-//! Replies that are too large to be good for anybody.
+//! Large replies, and large keys.
 
 use anyhow::{Result, ensure};
 use meridian_testkit::{Setup, Value};
@@ -33,4 +33,72 @@ fn an_enormous_reply_is_refused_and_a_large_one_is_not() {
         }
         Ok(())
     });
+}
+
+mod timed {
+    use std::{process::Command, thread, time::Duration};
+
+    use meridian_testkit::{Load, LoadOptions, binary, memory, until};
+
+    use super::*;
+    use crate::{
+        WITHIN,
+        databases::{Application, db},
+    };
+
+    /// `MERIDIAN_MEMBERS` sets another size.
+    const MEMBERS: usize = 500_000;
+
+    #[test]
+    fn a_large_key_is_backed_up_and_restored_in_pieces() -> Result<()> {
+        let members = std::env::var("MERIDIAN_MEMBERS").map_or(Ok(MEMBERS), |members| members.parse())?;
+        let folder = tempfile::tempdir()?;
+        let place = folder.path().display().to_string();
+        Setup::new(1).run(|cluster| {
+            db(cluster, &["create", "large"])?;
+            let mut client = Application::new(cluster, "large")?.client(cluster, 0)?;
+            for first in (0..members).step_by(1000) {
+                let pairs =
+                    (first..first + 1000).flat_map(|member| [member.to_string(), format!("m{member}")]);
+                client.call(
+                    &["ZADD".to_owned(), "key".to_owned()].into_iter().chain(pairs).collect::<Vec<_>>(),
+                )?;
+            }
+            client.call(&["EXPIRE", "key", "100000"])?;
+            let address = cluster.nodes()[0].listen().to_string();
+            let backup = |arguments: &[&str]| {
+                let mut command = Command::new(binary()?);
+                let output = command.arg("backup").args(arguments).args(["--address", &address]).output()?;
+                ensure!(output.status.success(), "{output:?}");
+                Ok(())
+            };
+            let process = cluster.process_ids()[0];
+            let load = Load::start(LoadOptions::new(cluster.client_addresses()));
+            let (before, mut peak) = (memory(process)?, 0);
+            thread::scope(|scope| {
+                let running = scope.spawn(|| backup(&["create", &place, "--db", "large"]));
+                until(10 * WITHIN, "the backup", || {
+                    peak = peak.max(memory(process).unwrap_or(u64::MAX));
+                    running.is_finished()
+                })?;
+                running.join().expect("it runs")
+            })?;
+            backup(&["restore", &place, "--db", "large", "--as", "copy"])?;
+            let record = load.stop()?;
+            let longest =
+                record.writes().iter().map(|write| write.answered - write.sent).max().unwrap_or_default();
+            let extra = peak.saturating_sub(before);
+            eprintln!("{members} members: {} MB of extra memory, longest wait {longest:?}", extra >> 20);
+            ensure!(extra <= 64 << 20 && longest <= Duration::from_millis(200));
+
+            let mut copy = Application::new(cluster, "copy")?.client(cluster, 0)?;
+            for question in
+                [&["DBSIZE"][..], &["ZCARD", "key"], &["EXPIRETIME", "key"], &["ZRANGE", "key", "-3", "-1"]]
+            {
+                ensure!(copy.call(question)? == client.call(question)?, "{question:?}");
+            }
+            Ok(())
+        });
+        Ok(())
+    }
 }

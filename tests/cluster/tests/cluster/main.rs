@@ -3,6 +3,7 @@
 //! Every test has a cluster of its own. Tests whose module is called `timed` look at how long something takes, and run
 //! while no other test does.
 
+mod access;
 mod audit;
 mod backups;
 mod cases;
@@ -22,6 +23,7 @@ mod forming;
 mod garbage;
 mod golden;
 mod histories;
+mod hostile;
 mod hot_keys;
 mod http;
 mod imports;
@@ -37,14 +39,17 @@ mod overview;
 mod partitions;
 mod placements;
 mod protected;
+mod quotas;
 mod redirects;
 mod replacement;
+mod rights;
 mod scans;
 mod scripts;
 mod secrets;
 mod slow_disk;
 mod timed;
 mod tls;
+mod tokens;
 mod traces;
 mod tracking;
 mod upgrade;

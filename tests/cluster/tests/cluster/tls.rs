@@ -109,8 +109,20 @@ fn a_cluster_is_moved_to_tls_node_by_node() {
         }
         administer(cluster, &ours.of_node("admin", "admin"));
         cluster.wait_ready()?;
-        who_does_not_fit_is_told(cluster, &ours)
+        who_does_not_fit_is_told(cluster, &ours)?;
+        a_revoked_certificate_is_refused(cluster, &ours)
     });
+}
+
+fn a_revoked_certificate_is_refused(cluster: &Cluster, ours: &Certificates) -> Result<()> {
+    let address = cluster.nodes()[1].listen().to_string();
+    let (lost, status) = (ours.of_node("lost", "admin"), ["status", "--address", &address]);
+    ours.make(cluster, &["admin", "lost"])?;
+    let revoke = ["cert", "revoke", &lost[1].1, "--address", &address];
+    succeeds(&cluster.command(&revoke)?)?;
+    let said = complaint(cluster, &status, &lost)?;
+    ensure!(said.contains("the certificate is revoked"), "{said}");
+    succeeds(&cluster.command(&status)?).map(drop)
 }
 
 /// Administrators without TLS, and with a certificate of somebody else.

@@ -14,21 +14,31 @@ use crate::{
 };
 
 #[test]
-fn a_cluster_is_upgraded_node_by_node() -> Result<()> {
-    let (releases, new) = (releases()?, binary()?);
-    if releases.is_empty() {
-        eprintln!("SKIPPED: MERIDIAN_RELEASES names no folder with binaries of earlier releases");
-    }
-    for release in releases {
-        eprintln!("from {}", release.name());
-        Setup::new(3)
-            .binary(release.binary().to_owned())
-            .run(|cluster| upgrade(cluster, release.binary(), &new));
-    }
+fn a_cluster_is_upgraded_node_by_node_from_the_first_release() -> Result<()> {
+    upgrade_from(0)
+}
+
+#[test]
+fn a_cluster_is_upgraded_node_by_node_from_the_second_release() -> Result<()> {
+    upgrade_from(1)
+}
+
+/// The formats of the releases, by the commits that name them.
+const RELEASES: [(&str, u64); 2] = [("ed043e0", 1), ("0b414c3", 4)];
+
+fn upgrade_from(release: usize) -> Result<()> {
+    let ((name, format), new) = (RELEASES[release], binary()?);
+    let Some(release) = releases()?.into_iter().find(|release| release.name() == name) else {
+        eprintln!("SKIPPED: MERIDIAN_RELEASES names no folder with the binary of {name}");
+        return Ok(());
+    };
+    Setup::new(3)
+        .binary(release.binary().to_owned())
+        .run(|cluster| upgrade(cluster, (release.binary(), format), &new));
     Ok(())
 }
 
-fn upgrade(cluster: &mut Cluster, old: &Path, new: &Path) -> Result<()> {
+fn upgrade(cluster: &mut Cluster, (old, old_format): (&Path, u64), new: &Path) -> Result<()> {
     fill(&mut cluster.client(0)?)?;
     let mut written = Written { filled: contents(&mut cluster.client(0)?, None)?, records: Vec::new() };
     for node in [0, 1] {
@@ -37,19 +47,22 @@ fn upgrade(cluster: &mut Cluster, old: &Path, new: &Path) -> Result<()> {
     let (address, last) = (cluster.nodes()[0].listen().to_string(), cluster.nodes()[2].listen().to_string());
     let (last, _) = cluster.status(0)?.node(&last).context("it is in the map")?;
     let status = Command::new(new).args(["status", "--address", &address]).output()?.stdout;
-    let wanted = format!("format 1, until these nodes are upgraded: {last}\n");
+    let wanted = format!("format {old_format}, until these nodes are upgraded: {last}\n");
     ensure!(String::from_utf8_lossy(&status).contains(&wanted), "{}", String::from_utf8_lossy(&status));
     // The old replica would not know what this is.
     let once = [vec!["CLIENT", "IDEMPOTENCY", "k"], vec!["DEL", "none"]];
     let refused = cluster.client(0)?.pipeline(&once)?.pop();
-    ensure!(matches!(&refused, Some(Value::Error(text)) if text.contains("once every node")), "{refused:?}");
+    let is_refused = matches!(&refused, Some(Value::Error(text)) if text.contains("once every node"));
+    ensure!(is_refused == (old_format == 1), "{refused:?}");
+    let refused = cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", "200000000"]);
+    ensure!(refused.is_err(), "{refused:?}");
     written.is_on_every_replica(cluster)?;
     // One goes back before all go on.
     for (node, version) in [(0, old), (0, new), (2, new)] {
         written.restart(cluster, node, version)?;
     }
     until(WITHIN, "the new format", || {
-        cluster.status(0).is_ok_and(|status| status.format().is_some_and(|format| format > 1))
+        cluster.status(0).is_ok_and(|status| status.format().is_some_and(|format| format > old_format))
     })?;
     // Entries of both formats are in the logs now, and replayed by whoever starts.
     for node in 0..3 {

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_node::{InitError, LogLimits, Member, Node, NodeOptions, REPLACE_AFTER};
+use meridian_node::{InitError, LogLimits, Member, Node, NodeOptions, REPLACE_AFTER, Secrets};
 use meridian_raft::Timing;
 use meridian_router::{Router, RouterOptions, local::Replicas};
 use meridian_rt::net::{Dialer, TcpListener};
@@ -53,6 +53,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         join: if host == FOUNDER { Vec::new() } else { others.map(address).collect() },
         timing: Timing::default(),
         dialer: Dialer::direct(),
+        secrets: Secrets::default(),
         limits: LogLimits {
             segment_bytes: world.scenario.segment_bytes,
             cache_bytes: CACHE_BYTES,

@@ -4,11 +4,19 @@ mod bracket;
 mod expression;
 
 use memchr::memmem::Finder;
-use meridian_command::{Args, ReplyError, ReplyWriter, glob_match};
+use meridian_command::{Args, ReplyError, ReplyWriter};
 use regex::bytes::Regex;
 
 use super::{array, between, index, limit, reply_pair};
-use crate::{family::Outcome, keyspace::Reader, value::array::Array};
+use crate::{
+    budget::{
+        Meter,
+        cost::{pay_regex, regex_width},
+    },
+    family::Outcome,
+    keyspace::Reader,
+    value::array::Array,
+};
 
 /// Predicates that one call may have.
 const PREDICATES_MAX: usize = 250;
@@ -69,7 +77,8 @@ enum Predicate<'a> {
     /// In lower case where case does not matter.
     Contains(Box<Finder<'static>>),
     Glob(&'a [u8]),
-    Expression(Regex),
+    /// With its width: see [`regex_width`].
+    Expression(Regex, usize),
 }
 
 impl<'a> Predicate<'a> {
@@ -82,19 +91,23 @@ impl<'a> Predicate<'a> {
             Kind::Match => Predicate::Contains(Box::new(Finder::new(text).into_owned())),
             Kind::Glob => Predicate::Glob(text),
             Kind::Expression if text.is_empty() => return Err(ReplyError::GREP_EMPTY),
-            Kind::Expression => Predicate::Expression(expression::compile(text, ignores_case)?),
+            Kind::Expression => {
+                Predicate::Expression(expression::compile(text, ignores_case)?, regex_width(text))
+            }
         })
     }
 
-    fn admits(&self, text: &[u8], ignores_case: bool) -> bool {
-        match self {
+    fn admits(&self, meter: &Meter, text: &[u8], ignores_case: bool) -> Result<bool, ReplyError> {
+        let width = if let Predicate::Expression(_, width) = self { *width * 3 } else { 1 };
+        meter.spend(4 + text.len().saturating_mul(width) / 16)?;
+        Ok(match self {
             Predicate::Exact(wanted) if ignores_case => text.eq_ignore_ascii_case(wanted),
             Predicate::Exact(wanted) => text == *wanted,
             Predicate::Contains(wanted) if ignores_case => wanted.find(&text.to_ascii_lowercase()).is_some(),
             Predicate::Contains(wanted) => wanted.find(text).is_some(),
-            Predicate::Glob(pattern) => glob_match(pattern, text, ignores_case),
-            Predicate::Expression(expression) => expression.is_match(text),
-        }
+            Predicate::Glob(pattern) => meter.glob(pattern, text, ignores_case)?,
+            Predicate::Expression(expression, _) => expression.is_match(text),
+        })
     }
 }
 
@@ -111,7 +124,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Words may stand in any order; of several that exclude each other the last counts.
-    fn read(args: Args<'a>) -> Result<Search<'a>, ReplyError> {
+    fn read(meter: &Meter, args: Args<'a>) -> Result<Search<'a>, ReplyError> {
         let mut search = Search {
             predicates: Vec::new(),
             needs_all: false,
@@ -129,6 +142,9 @@ impl<'a> Search<'a> {
                 }
                 if kind == Kind::Expression && text.len() > EXPRESSION_MAX {
                     return Err(ReplyError::GREP_LENGTH);
+                }
+                if kind == Kind::Expression {
+                    pay_regex(meter, text)?;
                 }
                 wanted.push((kind, text));
             } else if is(b"LIMIT") {
@@ -152,19 +168,30 @@ impl<'a> Search<'a> {
         Ok(search)
     }
 
-    fn admits(&self, text: &[u8]) -> bool {
-        let mut answers = self.predicates.iter().map(|predicate| predicate.admits(text, self.ignores_case));
-        if self.needs_all { answers.all(|fits| fits) } else { answers.any(|fits| fits) }
+    fn admits(&self, meter: &Meter, text: &[u8]) -> Result<bool, ReplyError> {
+        for predicate in &self.predicates {
+            if predicate.admits(meter, text, self.ignores_case)? != self.needs_all {
+                return Ok(!self.needs_all);
+            }
+        }
+        Ok(self.needs_all)
     }
 }
 
 pub(crate) fn argrep(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (start, end) = (Bound::read(&args[1])?, Bound::read(&args[2])?);
-    let search = Search::read(args.from(3))?;
+    let search = Search::read(reader.meter(), args.from(3))?;
     let array = array(reader, &args[0])?;
     let elements = array.into_iter().flat_map(|array| between(array, start.of(array), end.of(array)));
-    let found = elements.filter(|(_, item)| search.admits(&item.text()));
-    let found: Vec<_> = found.take(search.limit).collect();
+    let mut found = Vec::new();
+    for (index, item) in elements {
+        if found.len() == search.limit {
+            break;
+        }
+        if search.admits(reader.meter(), &item.text())? {
+            found.push((index, item));
+        }
+    }
     reply.array(found.len());
     for (index, item) in found {
         if search.with_values {

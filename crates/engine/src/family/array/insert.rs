@@ -7,6 +7,7 @@ use meridian_command::{
 
 use super::{REPLIES_MAX, array, reply_item};
 use crate::{
+    budget::cost::ELEMENT,
     effect::EventClass,
     family::Outcome,
     keyspace::{Reader, Writer},
@@ -35,6 +36,9 @@ pub(crate) fn arring(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let size = parse_i64(&args[1]).ok_or(ReplyError::RING_SIZE)?;
     let size = u64::try_from(size).ok().filter(|size| *size > 0).ok_or(ReplyError::RING_SIZE_NOT_POSITIVE)?;
     let key = writer.key(&args[0]);
+    let moved = writer.reader().peek(key.bytes).and_then(|record| record.collection::<Box<Array>>());
+    let moved = moved.map_or(0, |array| array.moved_to_fit_ring(size));
+    writer.meter().spend(usize::try_from(moved).unwrap_or(usize::MAX).saturating_mul(ELEMENT))?;
     let last = writer.change_or_make(key, |array: &mut Box<Array>, _| {
         array.fit_ring(size);
         args.from(2).iter().fold(0, |_, value| array.push_in_ring(size, value))

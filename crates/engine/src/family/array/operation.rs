@@ -6,6 +6,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::Ext
 
 use super::{array, between, index};
 use crate::{
+    budget::cost::pay_floats,
     family::Outcome,
     keyspace::Reader,
     value::{Item, array::float::double},
@@ -68,6 +69,13 @@ pub(crate) fn arop(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let operation = Operation::read(args.from(3).as_slice())?;
     let array = array(reader, &args[0])?;
     let items = array.into_iter().flat_map(|array| between(array, start, end)).map(|(_, item)| item);
+    if !matches!(operation, Operation::Used | Operation::Equal(_)) {
+        let again = array.into_iter().flat_map(|array| between(array, start, end));
+        pay_floats(
+            reader.meter(),
+            again.filter_map(|(_, item)| if let Item::Text(text) = item { Some(text) } else { None }),
+        )?;
+    }
     match operation {
         Operation::Used => reply.integer(items.count() as i64),
         Operation::Equal(value) => {

@@ -1,6 +1,6 @@
 //! Commands about a numbered database as a whole: DBSIZE, KEYS, FLUSHDB, FLUSHALL, SWAPDB. They act on the shard's part.
 
-use meridian_command::{Args, ReplyError, ReplyWriter, glob_match, number::parse_i64};
+use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_topology::Slot;
 
 use crate::{
@@ -16,11 +16,14 @@ pub(crate) fn dbsize(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'
 pub(crate) fn keys(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let pattern = &args[0];
     let records = reader.tables_from(Slot::default()).flat_map(|(_, table)| table.iter());
-    let found: Vec<&[u8]> = records
-        .filter(|(_, record)| pattern == b"*" || glob_match(pattern, record.key(), false))
-        .filter(|(_, record)| reader.is_visible(record))
-        .map(|(_, record)| record.key())
-        .collect();
+    let mut found = Vec::new();
+    for (_, record) in records {
+        if (pattern == b"*" || reader.meter().glob(pattern, record.key(), false)?)
+            && reader.is_visible(record)
+        {
+            found.push(record.key());
+        }
+    }
     reply.array(found.len());
     for key in found {
         reply.bulk(key);

@@ -70,10 +70,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     }
     integer(&args[1])?;
     let ttl = parse_u64(&args[1]).ok_or(ReplyError::RESTORE_TTL)?;
-    let plain = rdb::read(&args[2], writer.format()).map_err(|fault| match fault {
-        Corrupt::Footer => ReplyError::PAYLOAD_FOOTER,
-        Corrupt::Value => ReplyError::PAYLOAD,
-    })?;
+    let plain = read(writer, &args[2])?;
     let now_ms = writer.time_ms();
     let value = match rdb::restored(plain, now_ms, writer.settings()) {
         Ok(value) => Some(value),
@@ -89,6 +86,8 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let due = expiry.is_some_and(|at_ms| at_ms <= now_ms);
     match value.filter(|_| !due) {
         Some(value) => {
+            // The payload is paid for, but it may be compressed.
+            writer.meter().grow(value.as_ref().whole_amount().bytes.saturating_sub(args[2].len()))?;
             let record = Record::new(key.bytes, value, expiry);
             writer.put(key, record);
             writer.set_use(key, options.idle_s, options.frequency);
@@ -102,5 +101,39 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         None => {}
     }
     reply.ok();
+    Ok(())
+}
+
+fn read(writer: &Writer<'_>, payload: &[u8]) -> Result<rdb::Plain, ReplyError> {
+    let meter = writer.meter();
+    rdb::read(payload, writer.format(), meter).map_err(|fault| match fault {
+        Corrupt::Footer => ReplyError::PAYLOAD_FOOTER,
+        Corrupt::Value => ReplyError::PAYLOAD,
+        Corrupt::TooLarge if meter.is_out_of_work() => meter.exhaust(),
+        Corrupt::TooLarge => meter.out_of_memory(),
+    })
+}
+
+/// A staging key expires this long after its last piece, in milliseconds.
+const STAGING_MS: u64 = 15 * 60 * 1000;
+
+/// RESTORE-PIECE.
+pub(crate) fn restore_piece(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let (key, piece, now_ms) = (writer.key(&args[0]), read(writer, &args[1])?, writer.time_ms());
+    if writer.exists(key) {
+        rdb::extend(writer, key, &piece)?;
+    } else if &args[2] != b"0" {
+        // It was evicted or flushed: the earlier pieces are gone.
+        return Err(ReplyError::NO_SUCH_KEY);
+    } else {
+        match rdb::restored(piece, now_ms, writer.settings()) {
+            Ok(value) => writer.put(key, Record::new(key.bytes, value, None)),
+            Err(NotRestored::Gone) => {}
+            Err(NotRestored::Corrupt) => return Err(ReplyError::PAYLOAD),
+        }
+    }
+    writer.set_expiry(key, Some(now_ms + STAGING_MS));
+    // A stream may be empty and there.
+    reply.integer(writer.find(key).map_or(0, |record| record.value().amount().elements.max(1)) as i64);
     Ok(())
 }

@@ -3,6 +3,7 @@
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
 use crate::{
+    budget::cost,
     family::Outcome,
     keyspace::{Reader, Record},
     value::ValueRef,
@@ -16,6 +17,10 @@ pub(crate) fn usage(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
 
 /// The same for scripts: about what the key takes, by its data alone, so that all replicas answer the same.
 pub(crate) fn data_usage(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let whole = cost::whole(reader, args.get(0));
+    if whole.elements > 1 {
+        reader.meter().spend(whole.elements * 4 + whole.bytes / 16)?;
+    }
     measured(reader, args, reply, |record| {
         let value = match record.value() {
             ValueRef::Str { bytes, .. } => bytes.len(),

@@ -5,7 +5,7 @@
 //! by hash, so a cursor stays good whatever happens to them. Keys of equal hash are answered together. A run that is
 //! scanned to its end gives the beginning of the slot behind it as the cursor, and the last run gives 0.
 
-use meridian_command::{Args, CURSOR_HASH_BITS, ReplyError, ReplyWriter, glob_match};
+use meridian_command::{Args, CURSOR_HASH_BITS, ReplyError, ReplyWriter};
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use crate::{
@@ -53,11 +53,10 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn admit(&self, record: &Record) -> bool {
-        self.pattern.is_none_or(|pattern| glob_match(pattern, record.key(), false))
-            && self
-                .type_name
-                .is_none_or(|name| record.value().type_name().as_bytes().eq_ignore_ascii_case(name))
+    fn admit(&self, reader: &Reader<'_>, record: &Record) -> Result<bool, ReplyError> {
+        let is_type = |name: &[u8]| record.value().type_name().as_bytes().eq_ignore_ascii_case(name);
+        let matches = self.pattern.map(|pattern| reader.meter().glob(pattern, record.key(), false));
+        Ok(matches.transpose()?.unwrap_or(true) && self.type_name.is_none_or(is_type))
     }
 }
 
@@ -66,7 +65,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let last = u16::try_from(last).ok().and_then(Slot::new).ok_or(ReplyError::SYNTAX)?;
     let cursor = parse_cursor(args.get(1).ok_or(ReplyError::SYNTAX)?)?;
     let options = Options::read(args.from(2))?;
-    let (found, next) = scan_run(reader, cursor, last, &options);
+    let (found, next) = scan_run(reader, cursor, last, &options)?;
     reply.array(2);
     reply.bulk(next.to_string().as_bytes());
     reply.array(found.len() * if options.with_type { 2 } else { 1 });
@@ -85,7 +84,7 @@ fn scan_run<'a>(
     cursor: u64,
     last: Slot,
     options: &Options<'_>,
-) -> (Vec<&'a Record>, u64) {
+) -> Result<(Vec<&'a Record>, u64), ReplyError> {
     let mut found = Vec::new();
     let mut looked_at = 0;
     let first = u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Slot::new);
@@ -96,17 +95,17 @@ fn scan_run<'a>(
         let mut at = None;
         for (hash, record) in table.iter_from(from) {
             if looked_at >= options.count && at != Some(hash) {
-                return (found, u64::from(slot.number()) << CURSOR_HASH_BITS | u64::from(hash));
+                return Ok((found, u64::from(slot.number()) << CURSOR_HASH_BITS | u64::from(hash)));
             }
             at = Some(hash);
             looked_at += 1;
-            if options.admit(record) && reader.is_visible(record) {
+            if options.admit(reader, record)? && reader.is_visible(record) {
                 found.push(record);
             }
         }
     }
     let behind = last.number() + 1;
-    (found, if behind == SLOT_COUNT { 0 } else { u64::from(behind) << CURSOR_HASH_BITS })
+    Ok((found, if behind == SLOT_COUNT { 0 } else { u64::from(behind) << CURSOR_HASH_BITS }))
 }
 
 /// As lenient as `strtoul`: one sign, and nothing at all is 0.

@@ -7,10 +7,11 @@ use std::cmp::Ordering;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_f64};
 
 use crate::{
+    budget::cost::{ELEMENT, ELEMENT_BYTES, RANKED},
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Reader, Record, Writer},
-    value::{End, Hash, List, ValueRef},
+    value::{Amount, End, Hash, List, ValueRef},
 };
 
 /// What SORT can be told.
@@ -63,7 +64,13 @@ impl<'a> Options<'a> {
 fn elements(reader: &Reader<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, bool), ReplyError> {
     let mut elements = Vec::new();
     let mut is_ordered = true;
-    match reader.find(key).map(Record::value) {
+    let value = reader.find(key).map(Record::value);
+    if let Some(value @ (ValueRef::List(_) | ValueRef::Set(_) | ValueRef::SortedSet(_))) = &value {
+        let Amount { elements, bytes } = value.amount();
+        reader.meter().spend(elements * RANKED + bytes / 2)?;
+        reader.meter().reserve(elements * 2 * ELEMENT_BYTES + 2 * bytes)?;
+    }
+    match value {
         None => {}
         Some(ValueRef::List(list)) => {
             list.walk(0..list.len(), |_, item| elements.push(item.text().to_vec()));
@@ -82,7 +89,22 @@ fn elements(reader: &Reader<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, bool), Rep
 }
 
 /// The value that a pattern names for an element: of a key, or of a field behind `->`.
-fn looked_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
+fn looked_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Option<Vec<u8>>, ReplyError> {
+    let value = look_up(reader, pattern, element);
+    reader
+        .meter()
+        .spend(ELEMENT + (pattern.len() + element.len()) / 2 + value.as_ref().map_or(0, Vec::len) / 8)?;
+    Ok(value)
+}
+
+/// The same for a value that is kept until the command ends.
+fn kept(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Option<Vec<u8>>, ReplyError> {
+    let value = looked_up(reader, pattern, element)?;
+    reader.meter().reserve(ELEMENT_BYTES + value.as_ref().map_or(0, Vec::len))?;
+    Ok(value)
+}
+
+fn look_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
     if pattern == b"#" {
         return Some(element.to_vec());
     }
@@ -135,7 +157,7 @@ fn sort_elements(
     let mut weighted = Vec::with_capacity(elements.len());
     let mut failure = None;
     for element in elements {
-        let text = by.map_or_else(|| Some(element.clone()), |by| looked_up(reader, by, &element));
+        let text = by.map_or_else(|| Ok(Some(element.clone())), |by| kept(reader, by, &element))?;
         let weight = match text {
             // What is stored is compared as a whole, what is only answered as C compares texts.
             text if alpha && options.store.is_some() => Weight::Text(text),
@@ -201,7 +223,7 @@ fn answer(reader: &Reader<'_>, key: &[u8], options: &Options<'_>, reply: &mut Re
             reply.bulk(&element);
         }
         for pattern in &options.get {
-            reply.bulk_or_null(looked_up(reader, pattern, &element).as_deref());
+            reply.bulk_or_null(looked_up(reader, pattern, &element)?.as_deref());
         }
         if reply.is_over() {
             break;
@@ -216,11 +238,13 @@ fn to_store(reader: &Reader<'_>, key: &[u8], options: &Options<'_>) -> Result<Ve
     if options.get.is_empty() {
         return Ok(elements);
     }
-    let each = |element: Vec<u8>| {
-        let looked_up = options.get.iter().map(move |pattern| looked_up(reader, pattern, &element));
-        looked_up.map(Option::unwrap_or_default)
-    };
-    Ok(elements.into_iter().flat_map(each).collect())
+    let mut stored = Vec::new();
+    for element in &elements {
+        for pattern in &options.get {
+            stored.push(kept(reader, pattern, element)?.unwrap_or_default());
+        }
+    }
+    Ok(stored)
 }
 
 pub(crate) fn sort_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -234,6 +258,7 @@ pub(crate) fn sort(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         return writer.reading(|reader| answer(reader, &args[0], &options, reply));
     };
     let stored = writer.reading(|reader| to_store(reader, &args[0], &options))?;
+    writer.meter().grow(stored.iter().map(|text| text.len() + 2).sum())?;
     let key = writer.key(destination);
     let texts: Vec<&[u8]> = stored.iter().map(Vec::as_slice).collect();
     if texts.is_empty() {

@@ -9,6 +9,7 @@ use super::{
     write_distance, write_place,
 };
 use crate::{
+    budget::{Meter, cost::RANKED},
     family::{Outcome, zset::store},
     keyspace::{Reader, Writer},
     value::SortedSet,
@@ -22,9 +23,12 @@ struct Found {
     metres: f64,
 }
 
+/// Units of work to measure the distance of a member, and to sort it.
+const MEASURE: usize = 30;
+
 /// All members inside a shape; with `limit`, no more than that (0 for all).
-fn inside(set: &SortedSet, shape: &Shape, limit: usize) -> Vec<Found> {
-    let mut found = Vec::new();
+fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result<Vec<Found>, ReplyError> {
+    let (mut found, mut paid) = (Vec::new(), Ok(()));
     for cell in shape.cells() {
         let (low, high) = cell.scores();
         let start = set.rank_where(|score, _| score < low);
@@ -33,18 +37,20 @@ fn inside(set: &SortedSet, shape: &Shape, limit: usize) -> Vec<Found> {
             break;
         }
         set.visit(start..end, false, |member, score| {
+            paid = meter.spend(MEASURE + member.len() / 16);
             if let Some(metres) = shape.distance(Place::of_score(score)) {
                 found.push(Found { member: member.to_vec(), score, metres });
             }
-            limit == 0 || found.len() < limit
+            paid.is_ok() && (limit == 0 || found.len() < limit)
         });
+        paid.clone()?;
     }
-    found
+    Ok(found)
 }
 
-fn search(set: Option<&SortedSet>, options: &Options<'_>) -> Vec<Found> {
-    let (Some(set), Some(shape)) = (set, &options.shape) else { return Vec::new() };
-    let mut found = inside(set, shape, if options.any { options.count } else { 0 });
+fn search(meter: &Meter, set: Option<&SortedSet>, options: &Options<'_>) -> Result<Vec<Found>, ReplyError> {
+    let (Some(set), Some(shape)) = (set, &options.shape) else { return Ok(Vec::new()) };
+    let mut found = inside(meter, set, shape, if options.any { options.count } else { 0 })?;
     match options.sort {
         Sort::Not => {}
         Sort::Nearest => found.sort_by(|one, other| one.metres.total_cmp(&other.metres)),
@@ -53,7 +59,7 @@ fn search(set: Option<&SortedSet>, options: &Options<'_>) -> Vec<Found> {
     if options.count > 0 {
         found.truncate(options.count);
     }
-    found
+    Ok(found)
 }
 
 fn answer(found: &[Found], options: &Options<'_>, reply: &mut ReplyWriter<'_>) {
@@ -81,7 +87,7 @@ fn answer(found: &[Found], options: &Options<'_>, reply: &mut ReplyWriter<'_>) {
 fn read(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, command: EngineCommand) -> Outcome {
     let set = reader.collection::<SortedSet>(&args[0])?;
     let options = Options::read(args.from(1), set.as_deref(), command)?;
-    answer(&search(set.as_deref(), &options), &options, reply);
+    answer(&search(reader.meter(), set.as_deref(), &options)?, &options, reply);
     Ok(())
 }
 
@@ -96,7 +102,7 @@ fn write(
     let (options, found) = writer.reading(|reader| {
         let set = reader.collection::<SortedSet>(&args[0])?;
         let options = Options::read(args.from(1), set.as_deref(), command)?;
-        let found = search(set.as_deref(), &options);
+        let found = search(reader.meter(), set.as_deref(), &options)?;
         Ok::<_, ReplyError>((options, found))
     })?;
     let Some(destination) = destination.or(options.store) else {
@@ -104,6 +110,7 @@ fn write(
         return Ok(());
     };
     let unit = options.shape.map_or(1.0, |shape| shape.unit);
+    writer.meter().spend(found.len() * RANKED)?;
     let mut result = SortedSet::default();
     for place in found {
         let score = if options.store_distance { place.metres / unit } else { place.score };
@@ -111,8 +118,7 @@ fn write(
     }
     let event = if command == EngineCommand::Geosearchstore { "geosearchstore" } else { "georadiusstore" };
     let key = writer.key(destination);
-    store(writer, key, result, event, reply);
-    Ok(())
+    store(writer, key, result, event, reply)
 }
 
 pub(crate) fn geosearch(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

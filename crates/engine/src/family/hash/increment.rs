@@ -1,8 +1,12 @@
 //! Commands that count in fields: HINCRBY, HINCRBYFLOAT.
 
-use meridian_command::{Args, ReplyError, ReplyWriter, number::Extended, number::parse_i64};
+use meridian_command::{
+    Args, ReplyError, ReplyWriter,
+    number::{Extended, parse_i64},
+};
 
 use crate::{
+    budget::cost::pay_floats,
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Key, Writer},
@@ -21,11 +25,13 @@ pub(crate) fn hincrby(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
 
 pub(crate) fn hincrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (key, name) = (writer.key(&args[0]), &args[1]);
+    pay_floats(writer.meter(), [&args[2]])?;
     let increment = Extended::parse(&args[2]).ok_or(ReplyError::NOT_A_FLOAT)?;
     if increment.is_infinite() {
         return Err(ReplyError::VALUE_NAN_OR_INFINITY);
     }
     let old = value(writer, key, name)?;
+    pay_floats(writer.meter(), old.as_deref())?;
     let old = Extended::parse(old.as_deref().unwrap_or(b"0")).ok_or(ReplyError::HASH_NOT_A_FLOAT)?;
     let mut text = Vec::new();
     old.checked_add(increment).ok_or(ReplyError::NAN_OR_INFINITY)?.write(&mut text);

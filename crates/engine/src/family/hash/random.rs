@@ -42,13 +42,13 @@ pub(crate) fn hrandfield(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
         return Ok(());
     };
     let sample = sample(
-        reader.random(),
+        reader,
         wanted,
         hash.len(at_ms),
         || hash.fields(at_ms),
         || hash.random(reader.random(), at_ms),
         |field| field.name.to_vec(),
-    );
+    )?;
     write(sample, with_values, reply)
 }
 

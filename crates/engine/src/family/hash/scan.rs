@@ -19,7 +19,7 @@ pub(crate) fn hscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
     };
     let options = ScanOptions::read(args.from(2), true)?;
     let (mut fields, next) = hash.scan(cursor, options.count, reader.entry_ms());
-    fields.retain(|field| options.admit(&field.name));
+    options.retain(reader.meter(), &mut fields, |field| &field.name)?;
     begin_reply(reply, next, fields.len() * if options.no_values { 1 } else { 2 });
     for field in fields {
         reply.bulk(&field.name);

@@ -3,8 +3,8 @@
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
 
 use super::{
-    Found, change_each, find, get::Format, integer, operand, path, path_or_root, reply_with_changes, text,
-    value,
+    Found, change_each, find, get::Format, integer, operand, path, path_or_root, pay_walks,
+    reply_with_changes, text, value,
 };
 use crate::{
     effect::EventClass,
@@ -42,6 +42,7 @@ fn insert(
         Some(index) if index < 0 => length.checked_sub(usize::try_from(index.unsigned_abs()).ok()?),
         Some(index) => usize::try_from(index).ok().filter(|position| *position <= length),
     };
+    let meter = writer.meter();
     let lengths = change_each(
         writer,
         key,
@@ -50,6 +51,10 @@ fn insert(
             Json::Array(elements) if position(elements.len()).is_none() => Err(ReplyError::JSON_INDEX),
             Json::Array(_) if location.len() + 1 + depth > crate::value::json::DEPTH_MAX => {
                 Err(ReplyError::JSON_TOO_DEEP)
+            }
+            Json::Array(elements) => {
+                meter.spend(elements.len() - position(elements.len()).unwrap_or(0))?;
+                values.iter().try_for_each(|value| meter.grow(value.amount().bytes))
             }
             _ => Ok(()),
         },
@@ -86,11 +91,15 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     }
     // What is no index means the last, as if there were none.
     let index = rest.get(1).and_then(|index| integer(index).ok()).unwrap_or(-1);
+    let meter = writer.meter();
     let popped = change_each(
         writer,
         key,
         &path,
-        |_, _| Ok(()),
+        |value, _| match value {
+            Json::Array(elements) if index != -1 => meter.spend(elements.len()),
+            _ => Ok(()),
+        },
         |document, location| {
             let Some(Json::Array(elements)) = document.root().at(location) else { return None };
             // An index past either end means that end.
@@ -111,11 +120,12 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 pub(crate) fn arrtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
     let (key, path) = (writer.key(&args[0]), path(&args[1])?);
+    let meter = writer.meter();
     let lengths = change_each(
         writer,
         key,
         &path,
-        |_, _| Ok(()),
+        |value, _| pay_walks(meter, std::iter::once(value)),
         |document, location| {
             let Some(Json::Array(elements)) = document.root().at(location) else { return None };
             document.trim(location, kept(start, stop, elements.len()))
@@ -149,7 +159,9 @@ pub(crate) fn arrindex(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
         Json::Array(elements) => Some(index_of(elements, &wanted, start, stop)),
         _ => None,
     };
-    match find(reader, &args[0], &path)? {
+    let found = find(reader, &args[0], &path)?;
+    pay_walks(reader.meter(), found.values())?;
+    match found {
         Found::NoKey => return Err(ReplyError::json_no_path(text(&args[1])?)),
         Found::First(value) => {
             let value = value.ok_or_else(|| ReplyError::json_no_path(path.text()))?;

@@ -15,11 +15,19 @@ use crate::{
 pub(crate) fn del(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
     let path = path_or_root(args.get(1))?;
+    let meter = writer.meter();
     let Some(document) = super::document(writer, key)? else {
         reply.integer(0);
         return Ok(());
     };
-    let locations = path.locations(document.root()).map_err(|_| ReplyError::JSON_TOO_MUCH)?;
+    let locations = path.locations(document.root(), meter)?;
+    // Removing a value moves its siblings.
+    let parent = locations.first().and_then(|location| document.root().at(location.split_last()?.1));
+    meter.spend(match parent {
+        Some(Json::Array(elements)) => elements.len(),
+        Some(Json::Object(object)) => object.len() * 4,
+        _ => 0,
+    })?;
     let removed = if locations.iter().any(|location| location.is_empty()) {
         writer.delete(key);
         1
@@ -106,11 +114,15 @@ pub(crate) fn strappend(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Rep
     } else {
         Box::default()
     };
+    let meter = writer.meter();
     let lengths = change_each(
         writer,
         key,
         &path,
-        |_, _| Ok(()),
+        |value, _| match value {
+            Json::Text(text) => meter.spend(text.len() / 32).and_then(|()| meter.grow(tail.len())),
+            _ => Ok(()),
+        },
         |document, location| document.append_text(location, &tail),
     )?;
     if lengths.iter().any(Option::is_some) {

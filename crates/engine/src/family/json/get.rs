@@ -6,7 +6,7 @@ use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
 
 use super::{Found, find, other_type, path, path_or_root, select, text};
 use crate::{
-    engine::REPLY_BYTES_MAX,
+    budget::{Meter, REPLY_BYTES_MAX},
     family::Outcome,
     keyspace::Reader,
     value::json::{Document, Json, Layout, path::Path},
@@ -36,6 +36,9 @@ impl Format {
 
     /// Writes one value.
     pub(super) fn write(self, value: &Json, layout: &Layout<'_>, reply: &mut ReplyWriter<'_>) {
+        if reply.is_over() {
+            return;
+        }
         let is_text = match value {
             Json::Array(_) | Json::Object(_) | Json::Text(_) => self != Format::Expand,
             _ => self == Format::Text,
@@ -97,38 +100,50 @@ impl<'a> Request<'a> {
 }
 
 pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let request = Request::read(args.from(1), reply.protocol())?;
+    let (mut request, meter) = (Request::read(args.from(1), reply.protocol())?, reader.meter());
+    // The text is there twice in the end: here and in the reply.
+    request.layout.bytes_max = if meter.is_enforced() { reply.room() / 2 } else { reply.room() };
     let document = reader.collection::<Document>(&args[0]).map_err(other_type)?;
     let Some(document) = document else {
         reply.null();
         return Ok(());
     };
     if request.format != Format::Text {
-        return write_expanded(document, &request, reply);
+        return write_expanded(meter, document, &request, reply);
     }
     let mut text = Vec::new();
     match request.paths.as_slice() {
         [] => document.root().write(&mut text, &request.layout, 0),
         [sent] => {
             let path = path(sent.as_bytes())?;
-            write_selected(document, &path, path.text(), path.is_legacy(), &request.layout, 0, &mut text)?;
+            write_selected(
+                select(meter, document, &path)?,
+                path.text(),
+                path.is_legacy(),
+                &request.layout,
+                0,
+                &mut text,
+            )?;
         }
-        _ => write_paths(document, &request, &mut text)?,
+        _ => write_paths(meter, document, &request, &mut text)?,
+    }
+    if meter.is_enforced() && text.len() >= request.layout.bytes_max {
+        return Err(ReplyError::REPLY_TOO_LONG);
     }
     reply.bulk(&text);
     Ok(())
 }
 
 /// Writes an object: for each path, by its text as it was sent, what it selects. One that is none is left out.
-fn write_paths(document: &Document, request: &Request<'_>, out: &mut Vec<u8>) -> Outcome {
+fn write_paths(meter: &Meter, document: &Document, request: &Request<'_>, out: &mut Vec<u8>) -> Outcome {
     let legacy = request.paths.iter().all(|sent| Path::is_legacy_text(sent));
     let (mut texts, mut bytes) = (BTreeMap::new(), 0);
     for sent in &request.paths {
         let Ok(path) = Path::read(sent.as_bytes()) else { continue };
         let mut text = Vec::new();
-        write_selected(document, &path, sent, legacy, &request.layout, 1, &mut text)?;
+        write_selected(select(meter, document, &path)?, sent, legacy, &request.layout, 1, &mut text)?;
         bytes += text.len();
-        if bytes > REPLY_BYTES_MAX {
+        if bytes > request.layout.bytes_max {
             return Err(ReplyError::REPLY_TOO_LONG);
         }
         texts.insert(*sent, text);
@@ -138,12 +153,17 @@ fn write_paths(document: &Document, request: &Request<'_>, out: &mut Vec<u8>) ->
 }
 
 /// Writes an array for each path: of what it selects, in the types of RESP3.
-fn write_expanded(document: &Document, request: &Request<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+fn write_expanded(
+    meter: &Meter,
+    document: &Document,
+    request: &Request<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let paths = match request.paths.as_slice() {
         [] => vec![path_or_root(None)?],
         sent => sent.iter().map(|sent| path(sent.as_bytes())).collect::<Result<Vec<Path>, ReplyError>>()?,
     };
-    let all = paths.iter().map(|path| select(document, path)).collect::<Result<Vec<_>, _>>()?;
+    let all = paths.iter().map(|path| select(meter, document, path)).collect::<Result<Vec<_>, _>>()?;
     reply.array(all.len());
     for values in all {
         reply.array(values.len());
@@ -180,15 +200,13 @@ fn expand(value: &Json, reply: &mut ReplyWriter<'_>) {
 
 /// Writes the first value that a path selects, or an array of all.
 fn write_selected(
-    document: &Document,
-    path: &Path,
+    values: Vec<&Json>,
     quoted: &str,
     first: bool,
     layout: &Layout<'_>,
     level: usize,
     out: &mut Vec<u8>,
 ) -> Outcome {
-    let values = select(document, path)?;
     if first {
         let value = values.first().ok_or_else(|| ReplyError::json_no_path(quoted))?;
         value.write(out, layout, level);
@@ -210,11 +228,12 @@ pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
         // A key of another type, or without the path, is as good as none.
         let document = reader.collection::<Document>(key).unwrap_or(None);
         let mut text = Vec::new();
+        let layout = Layout { bytes_max: reply.room(), ..LAYOUT };
         let written = document.zip(path.as_ref()).map(|(document, path)| {
-            match write_selected(document, path, path.text(), path.is_legacy(), &LAYOUT, 0, &mut text) {
-                Err(error) if error == ReplyError::JSON_TOO_MUCH => Err(error),
-                outcome => Ok(outcome.is_ok()),
-            }
+            let values = select(reader.meter(), document, path)?;
+            Ok::<_, ReplyError>(
+                write_selected(values, path.text(), path.is_legacy(), &layout, 0, &mut text).is_ok(),
+            )
         });
         let text = (written.transpose()? == Some(true)).then_some(text);
         reply.bulk_or_null(text.as_deref());
@@ -231,6 +250,9 @@ pub(crate) fn resp(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
         Found::All(values) => {
             reply.array(values.len());
             for value in values {
+                if reply.is_over() {
+                    break;
+                }
                 write_resp(value, reply);
             }
         }

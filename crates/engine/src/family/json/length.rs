@@ -100,6 +100,7 @@ fn of_objects(
             reply.array(values.len());
             for value in values {
                 match value {
+                    _ if reply.is_over() => break,
                     Json::Object(object) => write(object, reply),
                     _ => reply.null(),
                 }
@@ -112,7 +113,9 @@ fn of_objects(
 pub(crate) fn memory(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let path = path_or_root(args.get(1))?;
     let size = |value: &Json| (size_of::<Json>() + value.heap_size()) as i64;
-    match find(reader, &args[0], &path)? {
+    let found = find(reader, &args[0], &path)?;
+    super::pay_walks(reader.meter(), found.values())?;
+    match found {
         Found::NoKey if path.is_legacy() => reply.integer(0),
         Found::NoKey => reply.array(0),
         Found::First(None) => return Err(ReplyError::json_no_path(path.text())),

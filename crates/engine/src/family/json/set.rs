@@ -2,8 +2,9 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
-use super::{path, text, value};
+use super::{path, pay_copies, pay_walks, text, value};
 use crate::{
+    budget::Meter,
     effect::EventClass,
     family::Outcome,
     keyspace::{Key, Writer},
@@ -33,8 +34,20 @@ enum Target {
     Nowhere,
 }
 
+impl Target {
+    /// How many copies of the value it takes.
+    fn places(&self) -> usize {
+        match self {
+            Target::Root => 1,
+            Target::Values(places) | Target::Members(places, _) => places.len(),
+            Target::Nowhere => 0,
+        }
+    }
+}
+
 /// Finds where a value goes. A path is not looked at closer where there is no document for it.
 fn target(
+    meter: &Meter,
     document: Option<&Document>,
     path: &[u8],
     value: &Json,
@@ -51,7 +64,7 @@ fn target(
     if path.is_root() {
         return Ok(if condition == Condition::Absent { Target::Nowhere } else { Target::Root });
     }
-    let locations = path.locations(document.root()).map_err(|_| ReplyError::JSON_TOO_MUCH)?;
+    let locations = path.locations(document.root(), meter)?;
     if condition != Condition::Absent && !locations.is_empty() {
         return fitting(value, locations.iter().map(Location::len)).map(|()| Target::Values(locations));
     }
@@ -64,7 +77,7 @@ fn target(
         Last::Index => return Ok(Target::Nowhere),
         Last::Name(name) => name,
     };
-    let mut parents = path.parents(document.root()).map_err(|_| ReplyError::JSON_TOO_MUCH)?;
+    let mut parents = path.parents(document.root(), meter)?;
     parents.retain(|parent| match document.root().at(parent) {
         Some(Json::Object(object)) => object.get(name).is_none(),
         _ => false,
@@ -114,10 +127,11 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
         };
     }
     text(&args[1])?;
-    let key = writer.key(&args[0]);
+    let (key, meter) = (writer.key(&args[0]), writer.meter());
     let document = super::document(writer, key)?;
     let value = value(&args[2])?;
-    let target = target(document, &args[1], &value, condition)?;
+    let target = target(meter, document, &args[1], &value, condition)?;
+    pay_copies(meter, &value, target.places())?;
     if put(writer, key, target, value)? {
         writer.event(EventClass::Module, "json.set", key);
         reply.ok();
@@ -132,17 +146,23 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     if !rest.is_empty() {
         return Err(ReplyError::wrong_arity(EngineCommand::JsonMset.spec()));
     }
-    let mut read = Vec::with_capacity(triplets.len());
+    let (mut read, meter) = (Vec::with_capacity(triplets.len()), writer.meter());
     for [key, path, text] in triplets {
         let (key, value) = (writer.key(key), value(text)?);
         // Whatever would refuse one of them refuses all of them.
-        target(super::document(writer, key)?, path, &value, Condition::Always)?;
-        read.push((key, *path, value));
+        let places = target(meter, super::document(writer, key)?, path, &value, Condition::Always)?.places();
+        pay_copies(meter, &value, places)?;
+        read.push((key, *path, value, places));
     }
-    for (key, path, value) in read {
+    for (key, path, value, paid) in read {
         // An earlier triplet may have changed the same key.
-        let target =
-            target(super::document(writer, key)?, path, &value, Condition::Always).unwrap_or(Target::Nowhere);
+        let target = match target(meter, super::document(writer, key)?, path, &value, Condition::Always) {
+            Err(error) if meter.left() == 0 => return Err(error),
+            target => target.unwrap_or(Target::Nowhere),
+        };
+        if target.places() > paid.max(1) {
+            pay_copies(meter, &value, target.places() - paid)?;
+        }
         if put(writer, key, target, value)? {
             writer.event(EventClass::Module, "json.mset", key);
         }
@@ -155,16 +175,19 @@ pub(crate) fn merge(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     if args.len() > 3 {
         return Err(ReplyError::SYNTAX);
     }
-    let key = writer.key(&args[0]);
+    let (key, meter) = (writer.key(&args[0]), writer.meter());
     let document = super::document(writer, key)?;
     let exists = document.is_some();
     let patch = value(&args[2])?;
-    let target = target(document, &args[1], &patch, Condition::Always)?;
+    let target = target(meter, document, &args[1], &patch, Condition::Always)?;
     let root = || vec![Location::new()];
     let merged = match target {
         Target::Root if exists => merge_into(writer, key, &root(), &patch)?,
         Target::Values(locations) => merge_into(writer, key, &locations, &patch)?,
-        target => put(writer, key, target, patch)?,
+        target => {
+            pay_copies(meter, &patch, target.places())?;
+            put(writer, key, target, patch)?
+        }
     };
     if merged {
         writer.event(EventClass::Module, "json.merge", key);
@@ -181,6 +204,11 @@ fn merge_into(
     locations: &[Location],
     patch: &Json,
 ) -> Result<bool, ReplyError> {
+    let meter = writer.meter();
+    pay_copies(meter, patch, locations.len())?;
+    if let Some(document) = super::document(writer, key)? {
+        pay_walks(meter, locations.iter().filter_map(|at| document.root().at(at)))?;
+    }
     let merged = writer.change_if::<Document, _>(key, |document, _| {
         let done = document.each(locations, |document, at| document.merge(at, patch)) > 0;
         (done, done)

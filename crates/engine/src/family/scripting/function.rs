@@ -2,23 +2,40 @@
 
 use std::sync::Arc;
 
-use meridian_command::{Args, ReplyError, ReplyWriter, glob_match};
-use meridian_script::{Program, Terms, library_head, load_library};
+use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_script::{Program, Terms, last_run_work, library_head, load_library};
 
 use super::{
     payload,
-    script::{check_mode, kill_running},
+    run::terms,
+    script::{check_mode, compile, kill_running},
 };
 use crate::{
-    entry::FORMAT_OF_WORK,
+    budget::Meter,
     family::Outcome,
     keyspace::{Reader, Writer},
     scripts::{Libraries, Library},
 };
 
 /// Limits of a library's code while it registers functions.
-const LOAD: Terms =
-    Terms { format: FORMAT_OF_WORK, seed: 0, instructions: 10_000_000, memory_bytes: 64 << 20, kill: None };
+const LOAD_INSTRUCTIONS: u64 = 10_000_000;
+const LOAD_BYTES: usize = 64 << 20;
+
+/// The terms and the budget with which libraries are loaded.
+struct Loader<'m> {
+    terms: Terms,
+    meter: &'m Meter,
+}
+
+impl<'m> Loader<'m> {
+    fn of(writer: &Writer<'m>) -> Loader<'m> {
+        let terms = terms(&writer.reader(), writer.format(), 0);
+        Loader {
+            terms: Terms { instructions: LOAD_INSTRUCTIONS, memory_bytes: LOAD_BYTES, ..terms },
+            meter: writer.meter(),
+        }
+    }
+}
 
 pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (replace, text) = match args.as_slice() {
@@ -30,9 +47,8 @@ pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         [option, ..] => return Err(ReplyError::unknown_option_given(option)),
         [] => return Err(ReplyError::INTERNAL_MALFORMED),
     };
-    let format = writer.format();
-    let libraries = writer.scripts().libraries_mut();
-    let name = add(libraries, text, replace, format, ReplyError::library_exists)?;
+    let loader = Loader::of(writer);
+    let name = add(writer.scripts().libraries_mut(), text, replace, &loader, ReplyError::library_exists)?;
     reply.bulk(name.as_bytes());
     Ok(())
 }
@@ -42,15 +58,18 @@ fn add(
     libraries: &mut Libraries,
     text: &[u8],
     replace: bool,
-    format: u8,
+    loader: &Loader<'_>,
     exists: fn(&str) -> ReplyError,
 ) -> Result<String, ReplyError> {
     let head = library_head(text)?;
     if !replace && libraries.contains(&head.name) {
         return Err(exists(&head.name));
     }
-    let program = Program::library(text);
-    let info = load_library(&program, &Terms { format, ..LOAD })?;
+    loader.meter.grow(text.len())?;
+    let program = compile(loader.meter, text, Program::library)?;
+    let info = load_library(&program, &loader.terms);
+    loader.meter.note(last_run_work());
+    let info = info?;
     let inserted = libraries.insert(Arc::new(program), info);
     inserted.map_err(|function| ReplyError::function_exists(&function))?;
     Ok(head.name)
@@ -94,9 +113,10 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         Some(_) => return Err(ReplyError::FUNCTION_POLICY),
     };
     let texts = payload::decode(&args[0])?;
+    writer.meter().spend(writer.scripts().libraries().function_count() * 50)?;
     let mut libraries = if flush { Libraries::default() } else { writer.scripts().libraries().clone() };
     for text in &texts {
-        add(&mut libraries, text, replace, writer.format(), ReplyError::restored_library_exists)?;
+        add(&mut libraries, text, replace, &Loader::of(writer), ReplyError::restored_library_exists)?;
     }
     *writer.scripts().libraries_mut() = libraries;
     reply.ok();
@@ -117,9 +137,10 @@ pub(crate) fn list(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     }
     let known = reader.scripts().map(|known| known.libraries());
     let all = known.into_iter().flat_map(Libraries::iter);
-    let found: Vec<_> = all
-        .filter(|(name, _)| pattern.is_none_or(|pattern| glob_match(pattern, name.as_bytes(), true)))
-        .collect();
+    let found: Vec<_> = reader.meter().matching(|steps| {
+        all.filter(|(name, _)| pattern.is_none_or(|pattern| steps.glob(pattern, name.as_bytes(), true)))
+            .collect()
+    })?;
     reply.array(found.len());
     for (name, library) in found {
         describe(name, library, with_code, reply);

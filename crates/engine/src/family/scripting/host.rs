@@ -2,23 +2,29 @@
 
 use meridian_command::{
     Access, Args, CURSOR_HASH_BITS, Command, CommandSpec, EngineCommand, Flags, Protocol, ProxyCommand,
-    ReplyError, ReplyWriter, Route, Wait,
+    ReplyError, ReplyWriter, Route, Steps, Wait,
     acl::{Grant, ScriptReport},
     introspect,
     number::parse_i64,
 };
-use meridian_script::{Host, Refused};
+use meridian_script::{Host, Refused, charge_run};
 use meridian_topology::{SLOT_COUNT, Slot, slot_of};
 use smallvec::SmallVec;
 
 use super::work::work;
 use crate::{
+    budget::{Meter, cost},
     dispatch::{Handler, handler},
-    engine::REPLY_BYTES_MAX,
-    entry::{self, FORMAT_OF_WORK},
+    engine::call::{bounded, exceeds_quota},
+    entry::{self, FORMAT_OF_BUDGETS, FORMAT_OF_WORK},
     family::generic::memory,
     keyspace::{NUMBERED_COUNT, Reader, Writer},
 };
+
+/// Units of work that the sandbox charges for any call.
+const PAID_BY_SCRIPT: u64 = 100;
+/// Copies of keys longer than this, in bytes, count against the budget.
+const LONG_KEY: usize = 1024;
 
 /// The slots that the shard has of a database.
 #[derive(Debug)]
@@ -102,7 +108,13 @@ impl Host for ShardHost<'_, '_> {
     fn permit(&mut self, command: Command, words: &[&[u8]], name: usize, asked: bool) -> Result<(), Vec<u8>> {
         let Some(grant) = &self.grant else { return Ok(()) };
         let spec = command.spec();
-        if let Err(denial) = grant.check(command, words, name) {
+        let allowed = Steps::for_call(words.len());
+        let mut steps = allowed;
+        let checked = grant.check(command, words, name, &mut steps);
+        if self.format() >= FORMAT_OF_BUDGETS {
+            charge_run((allowed.0 - steps.0) / 3);
+        }
+        if let Err(denial) = checked {
             if !asked {
                 self.told.add(&grant.name, denial.reason, denial.object(spec, words), 1);
             }
@@ -124,24 +136,29 @@ impl Host for ShardHost<'_, '_> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused> {
+        let (meter, has_budget) = (self.meter(), self.format() >= FORMAT_OF_BUDGETS);
+        let before = meter.work();
         let work = match command {
-            Command::Engine(command) => self.work(command, words),
-            Command::Proxy(_) => 0,
+            Command::Engine(command) if !has_budget => self.work(command, words),
+            _ => 0,
         };
         if self.is_monitored && command.spec().is_monitored() {
             self.told.add_executed(self.numbered, words);
         }
         let args = Args::new(words.get(name..).unwrap_or_default());
         let start = reply.len();
-        let mut writer = ReplyWriter::bounded(reply, protocol, REPLY_BYTES_MAX);
-        let answered = match command {
-            Command::Engine(command) => self.engine(command, words, args, &mut writer),
-            Command::Proxy(command) => match self.proxy(command, args, &mut writer) {
-                Some(answered) => answered,
-                None => return Err(Refused::NotFromScripts),
-            },
-        };
-        writer.end(start, answered);
+        match command {
+            Command::Engine(command) => {
+                bounded(meter, command, protocol, reply, |writer| self.engine(command, words, args, writer));
+                cost::replied(meter, command, &reply[start..], false);
+            }
+            Command::Proxy(command) => {
+                let mut writer =
+                    ReplyWriter::bounded(reply, protocol, cost::room(meter, EngineCommand::Eval));
+                let answered = self.proxy(command, args, &mut writer).ok_or(Refused::NotFromScripts)?;
+                writer.end(start, answered);
+            }
+        }
         let failed = reply.get(start) == Some(&b'-');
         if failed {
             let line = reply[start + 1..].strip_suffix(b"\r\n").unwrap_or_default();
@@ -152,11 +169,41 @@ impl Host for ShardHost<'_, '_> {
             Place::Log(writer) => writer.reader().called_by_script(command.spec(), failed),
             Place::Read(reader) => reader.called_by_script(command.spec(), failed),
         }
-        Ok(work)
+        // The script pays for every call already, about as much as the arguments of a light command cost.
+        Ok(if has_budget { (meter.work() - before).saturating_sub(PAID_BY_SCRIPT) } else { work })
     }
 }
 
-impl ShardHost<'_, '_> {
+impl<'k> ShardHost<'_, 'k> {
+    fn meter(&self) -> &'k Meter {
+        match &self.place {
+            Place::Log(writer) => writer.meter(),
+            Place::Read(reader) => reader.meter(),
+        }
+    }
+
+    /// Charges a call before it runs.
+    fn admit(&mut self, command: EngineCommand, args: Args<'_>) -> Result<(), ReplyError> {
+        let (meter, numbered) = (self.meter(), self.numbered);
+        // Events and invalidations copy the key, and wait for the end of the entry.
+        if let Some(key) = args.get(0).filter(|key| key.len() > LONG_KEY) {
+            meter.hold(key.len())?;
+        }
+        match &mut self.place {
+            Place::Log(writer) if exceeds_quota(writer, command, args.as_slice()) => {
+                Err(ReplyError::OUT_OF_MEMORY)
+            }
+            Place::Log(writer) => {
+                writer.select(numbered);
+                cost::admit(meter, command, args, true, || writer.reader())
+            }
+            Place::Read(reader) => {
+                reader.select(numbered);
+                cost::admit(meter, command, args, true, || reader.again())
+            }
+        }
+    }
+
     /// Tells of the last error of a call, unless it is what the client gets.
     pub(super) fn tell_error(&mut self, answered: Option<&ReplyError>) {
         let Some(error) = self.error.take() else { return };
@@ -197,7 +244,10 @@ impl ShardHost<'_, '_> {
     ) -> Result<(), ReplyError> {
         let spec = command.spec();
         let format = self.format();
-        if self.may_write && is_own(command, format) {
+        // In the log even a script that only reads decides how much budget the commands behind it have.
+        let is_replicated =
+            self.may_write || matches!(self.place, Place::Log(_)) && format >= FORMAT_OF_BUDGETS;
+        if is_replicated && is_own(command, format) {
             return Err(ReplyError::script_own(spec.name));
         }
         if !self.slots.is_all()
@@ -212,6 +262,7 @@ impl ShardHost<'_, '_> {
         if self.full && spec.flags.contains(Flags::DENYOOM) {
             return Err(ReplyError::OUT_OF_MEMORY);
         }
+        self.admit(command, args)?;
         // Half of a script is worse than too much memory.
         self.full &= !spec.is_write();
         self.note_read(spec, words);
@@ -383,6 +434,7 @@ impl ShardHost<'_, '_> {
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), ReplyError> {
         let Place::Log(writer) = &mut self.place else { return Err(ReplyError::SCRIPT_RO_WRITES) };
+        writer.meter().hold(args[0].len() + args[1].len() + cost::ELEMENT_BYTES * 4)?;
         writer.publish(shard, &args[0], &args[1]);
         reply.integer(0);
         Ok(())

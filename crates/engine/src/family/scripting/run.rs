@@ -7,16 +7,24 @@ use meridian_command::{
     acl::{Grant, ScriptReport},
     number::parse_i64,
 };
-use meridian_script::{Call, Program, ScriptFlags, Terms, call_function, eval as run_script};
+use meridian_script::{Call, Program, ScriptFlags, Terms, call_function, eval as run_script, last_run_work};
 
-use super::host::{Place, ShardHost, Slots};
+use super::{
+    host::{Place, ShardHost, Slots},
+    script::{compile, remember},
+};
 use crate::{
+    budget::Meter,
     entry::FORMAT_OF_WORK,
     family::Outcome,
     keyspace::{Reader, Writer},
     running::FunctionCall,
-    settings::Settings,
 };
+
+/// Units of work to prepare a run.
+const RUN: u64 = 300;
+/// No value is longer.
+const TEXT_BYTES_MAX: usize = 512 << 20;
 
 /// What a script may reach.
 struct Bounds {
@@ -68,14 +76,34 @@ pub(super) fn text_of<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
     Parts::of(*args, ReplyError::NOT_AN_INTEGER).ok().map(|parts| parts.what)
 }
 
-fn terms(settings: &Settings, format: u8, seed: u64) -> Terms {
+/// The terms of a run: the settings, as far as the budget of the command allows.
+pub(super) fn terms(reader: &Reader<'_>, format: u8, seed: u64) -> Terms {
+    let (settings, meter) = (reader.settings(), reader.meter());
+    let instructions = u64::try_from(settings.script_max_instructions).unwrap_or_default();
+    let memory_bytes = usize::try_from(settings.script_max_memory).unwrap_or_default();
+    let memory = meter.limits().memory;
     Terms {
         format,
         seed,
-        instructions: u64::try_from(settings.script_max_instructions).unwrap_or_default(),
-        memory_bytes: usize::try_from(settings.script_max_memory).unwrap_or_default(),
+        // The error of the first script names its own limit, although its arguments have cost a little.
+        instructions: if meter.work() < instructions / 16 {
+            instructions
+        } else {
+            instructions.min(meter.left())
+        },
+        memory_bytes: memory_bytes.min(memory.saturating_mul(2)),
+        text_bytes: memory.min(TEXT_BYTES_MAX),
+        log: reader.script_log(),
         kill: None,
     }
+}
+
+/// Runs a script and charges the command for it. The commands that it calls are counted in the script's own work.
+fn metered(meter: &Meter, run: impl FnOnce() -> Outcome) -> Outcome {
+    let before = meter.work();
+    let outcome = run();
+    meter.note(RUN + last_run_work().saturating_sub(meter.work() - before));
+    outcome
 }
 
 /// Whether commands that may need more memory are refused; an error if the whole script is.
@@ -121,7 +149,7 @@ fn by_text(
     only_reads: bool,
 ) -> Outcome {
     let parts = Parts::of(args, ReplyError::NOT_AN_INTEGER)?;
-    let program = writer.scripts().learn(parts.what, false)?;
+    let program = remember(writer, parts.what, false)?;
     script(writer, parts, &program, only_reads, reply)
 }
 
@@ -173,15 +201,15 @@ fn in_log(
     (may_write, full): (bool, bool),
     run: impl FnOnce(&mut ShardHost<'_, '_>, &Terms) -> Outcome,
 ) -> Outcome {
-    let terms = terms(writer.settings(), writer.format(), writer.random().next());
-    let numbered = writer.numbered();
+    let terms = terms(&writer.reader(), writer.format(), writer.random().next());
+    let (numbered, meter) = (writer.numbered(), writer.meter());
     let (outcome, told) = writer.without_blocking(|writer| {
         let told = ScriptReport::default();
         let place = Place::Log(writer);
         let error = None;
         let mut host =
             ShardHost { place, slots, grant, is_monitored, told, error, numbered, may_write, full };
-        let outcome = run(&mut host, &terms);
+        let outcome = metered(meter, || run(&mut host, &terms));
         host.tell_error(outcome.as_ref().err());
         (outcome, host.told)
     });
@@ -224,8 +252,7 @@ fn function(
 pub(crate) fn eval_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let parts = Parts::of(args, ReplyError::NOT_AN_INTEGER)?;
     let Some(program) = reader.scripts().and_then(|known| known.by_text(parts.what)) else {
-        let program = Program::script(parts.what);
-        program.flags()?;
+        let program = compile(reader.meter(), parts.what, Program::script)?;
         if reader.replaces_log() {
             return script_outside(reader, parts, &program, reply);
         }
@@ -275,22 +302,19 @@ fn outside(
 ) -> Outcome {
     let (running, database) = reader.running();
     let guard = running.begin(database, function);
-    let mut terms = terms(reader.settings(), FORMAT_OF_WORK, reader.random().next());
+    let mut terms = terms(reader, FORMAT_OF_WORK, reader.random().next());
     terms.kill = Some(Arc::clone(&guard.kill));
     let mut inner = reader.again();
     let numbered = inner.numbered();
     let (place, told, error) = (Place::Read(&mut inner), ScriptReport::default(), None);
     let (may_write, full) = (false, false);
     let mut host = ShardHost { place, slots, grant, is_monitored, told, error, numbered, may_write, full };
-    let outcome = run(&mut host, &terms);
+    let outcome = metered(reader.meter(), || run(&mut host, &terms));
     host.tell_error(outcome.as_ref().err());
     if outcome.is_err() && guard.is_killed() {
         reader.note_killed();
     }
     reader.tell(host.told);
-    reader.note(inner.take_misses());
-    if inner.needs_tick() {
-        reader.ask_for_log();
-    }
+    reader.absorb(&inner);
     outcome
 }

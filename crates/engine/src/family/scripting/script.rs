@@ -1,15 +1,64 @@
 //! SCRIPT LOAD, EXISTS, FLUSH and KILL, and what heals shards that do not know a script.
 
+use std::sync::Arc;
+
 use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_script::Program;
 use meridian_topology::DatabaseId;
 
 use crate::{
+    budget::Meter,
     family::Outcome,
     keyspace::{Reader, Writer},
 };
 
+/// Units of work for the Lua state of the compiler.
+const COMPILE: usize = 3000;
+/// Compiling takes about this many times the bytes of the text.
+const COMPILED_TIMES: usize = 8;
+
+/// Finds or compiles a script, and notes that it was loaded or run. A database that is full learns no new one.
+///
+/// # Errors
+/// If it cannot be run, or compiling it exceeds the budget.
+pub(super) fn remember(
+    writer: &mut Writer<'_>,
+    text: &[u8],
+    loaded: bool,
+) -> Result<Arc<Program>, ReplyError> {
+    let program = match writer.scripts().by_text(text) {
+        Some(known) => Arc::clone(known),
+        None => {
+            let program = Arc::new(compile(writer.meter(), text, Program::script)?);
+            if writer.is_over_quota() {
+                return Ok(program);
+            }
+            writer.meter().grow(text.len())?;
+            program
+        }
+    };
+    writer.scripts().learn(&program, loaded);
+    Ok(program)
+}
+
+/// Compiles a script or a library within the budget.
+///
+/// # Errors
+/// If it cannot be run, or the budget does not allow it.
+pub(super) fn compile(meter: &Meter, text: &[u8], kind: fn(&[u8]) -> Program) -> Result<Program, ReplyError> {
+    meter.spend(COMPILE + text.len())?;
+    meter.reserve(text.len().saturating_mul(COMPILED_TIMES))?;
+    let program = kind(text);
+    meter.note(program.compile_work());
+    program.flags()?;
+    Ok(program)
+}
+
 pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let program = writer.scripts().learn(&args[0], true)?;
+    if writer.is_over_quota() && writer.scripts().by_text(&args[0]).is_none() {
+        return Err(ReplyError::OUT_OF_MEMORY);
+    }
+    let program = remember(writer, &args[0], true)?;
     reply.bulk(program.sha().as_bytes());
     Ok(())
 }
@@ -68,7 +117,7 @@ pub(crate) fn text(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
 
 /// `loaded text`: a script that another shard knows becomes known here, as if it had been loaded or run here too.
 pub(crate) fn learn(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    writer.scripts().learn(&args[1], &args[0] == b"1")?;
+    remember(writer, &args[1], &args[0] == b"1")?;
     reply.ok();
     Ok(())
 }

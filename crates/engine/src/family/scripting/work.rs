@@ -1,4 +1,4 @@
-//! What commands count against a script that calls them.
+//! The work that commands count against a script in log entries before format 5. Later ones use `budget/cost.rs`.
 //!
 //! Most take a microsecond, or as long as their reply is large, which is counted already. These here look at all that
 //! their keys hold and may answer little; a script that repeats them would keep its shard for ever. A figure need not be

@@ -11,7 +11,7 @@ use crate::{
     family::{Outcome, integer},
     keyspace::{Reader, Writer},
     settings::Settings,
-    value::Set,
+    value::{Collection, Set},
 };
 
 /// How sets are combined.
@@ -90,6 +90,7 @@ fn store(
         })
     })?;
     let length = result.len();
+    writer.meter().grow(result.amount().stored_bytes())?;
     let existed = writer.exists(target);
     writer.put_collection(target, result, None);
     if length > 0 {

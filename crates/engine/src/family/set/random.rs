@@ -28,13 +28,13 @@ pub(crate) fn srandmember(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
         return Ok(());
     };
     let sample = sample(
-        reader.random(),
+        reader,
         wanted,
         set.len(),
         || set.members(),
         || set.random(reader.random()),
         |member| member.to_vec(),
-    );
+    )?;
     reply.array(sample.len());
     sample.each(reply, |member, reply| reply.bulk(member))
 }

@@ -19,7 +19,7 @@ pub(crate) fn sscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
     };
     let options = ScanOptions::read(args.from(2), false)?;
     let (mut members, next) = set.scan(cursor, options.count);
-    members.retain(|member| options.admit(member));
+    options.retain(reader.meter(), &mut members, |member| member)?;
     begin_reply(reply, next, members.len());
     for member in members {
         reply.bulk(&member);

@@ -3,6 +3,7 @@
 use meridian_command::{Args, ReplyError, ReplyWriter, number::Extended};
 
 use crate::{
+    budget::cost::pay_floats,
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Key, Writer},
@@ -40,11 +41,12 @@ fn add(writer: &mut Writer<'_>, key: &[u8], increment: i64, reply: &mut ReplyWri
 }
 
 pub(crate) fn incrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let key = writer.key(&args[0]);
+    let (key, meter) = (writer.key(&args[0]), writer.meter());
     let (old, expiry) = match string_with_expiry(writer, key)? {
         Some((bytes, expiry)) => (bytes, expiry),
         None => (&b"0"[..], None),
     };
+    pay_floats(meter, [old, &args[1]])?;
     let old = Extended::parse(old).ok_or(ReplyError::NOT_A_FLOAT)?;
     let increment = Extended::parse(&args[1]).ok_or(ReplyError::NOT_A_FLOAT)?;
     let mut text = Vec::new();

@@ -52,10 +52,15 @@ pub(crate) fn lcs(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
     if cells * size_of::<u32>() as u128 > longest_string(reader.settings()) as u128 {
         return Err(ReplyError::LCS_TOO_LONG);
     }
-    let table = Table::new(one, other);
+    let cells = usize::try_from(cells).unwrap_or(usize::MAX);
+    reader.meter().spend(cells / 2)?;
     if options.length_only {
-        reply.integer(i64::from(table.length()));
-    } else if options.ranges {
+        reply.integer(i64::from(length(one, other)));
+        return Ok(());
+    }
+    reader.meter().reserve(cells * size_of::<u32>())?;
+    let table = Table::new(one, other);
+    if options.ranges {
         reply_ranges(&table, &options, reply);
     } else {
         let mut common: Vec<u8> = table.matches().map(|(at, _)| one[at]).collect();
@@ -151,4 +156,18 @@ impl<'a> Table<'a> {
         }
         ranges
     }
+}
+
+/// The length alone takes one row of the table, as long as the shorter string.
+fn length(one: &[u8], other: &[u8]) -> u32 {
+    let (long, short) = if one.len() < other.len() { (other, one) } else { (one, other) };
+    let mut row = vec![0_u32; short.len()];
+    for byte in long {
+        let (mut left, mut diagonal) = (0, 0);
+        for (cell, candidate) in row.iter_mut().zip(short) {
+            left = if byte == candidate { diagonal + 1 } else { left.max(*cell) };
+            diagonal = std::mem::replace(cell, left);
+        }
+    }
+    row.last().copied().unwrap_or(0)
 }

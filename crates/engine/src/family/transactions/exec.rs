@@ -1,11 +1,14 @@
 //! EXEC on a shard: one command of the log, whatever it holds.
 
-use meridian_command::{
-    Args, Flags, ReplyError, ReplyWriter,
-    wire::{Record, Records},
-};
+use meridian_command::{Args, Flags, ReplyError, ReplyWriter, wire::Records};
 
-use crate::{engine::nested, family::Outcome, keyspace::Writer, snapshot::Input};
+use crate::{
+    budget::{Meter, cost},
+    engine::call::{answer_read, nested},
+    family::Outcome,
+    keyspace::{Reader, Writer},
+    snapshot::Input,
+};
 
 /// A key that must not have changed since a moment.
 struct Condition<'a> {
@@ -19,13 +22,8 @@ struct Condition<'a> {
 /// A condition is `numbered u8 | moment (LEB128) | length (LEB128) | key`.
 pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let conditions = conditions(&args[0])?;
-    let records = Records::new(&args[1]).collect::<Result<Vec<Record<'_>>, _>>();
-    let records = records.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
-    if records.iter().any(|record| record.head.command.spec().is_internal()) {
-        return Err(ReplyError::INTERNAL_MALFORMED);
-    }
-    let needs_memory = |record: &Record<'_>| record.head.command.spec().flags.contains(Flags::DENYOOM);
-    let refused = writer.is_full() && records.iter().any(needs_memory);
+    let queued = Queued::check(&args[1])?;
+    let refused = writer.is_full() && queued.needs_memory;
     let mut holds = true;
     for condition in &conditions {
         writer.select(condition.numbered);
@@ -39,20 +37,73 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     if refused {
         return Err(ReplyError::EXEC_OUT_OF_MEMORY);
     }
+    queued.fits(writer.meter())?;
     if !holds {
         reply.null_array();
         return Ok(());
     }
-    reply.array(records.len());
+    reply.array(queued.count);
     let mut one = Vec::new();
     writer.without_blocking(|writer| {
-        for record in &records {
+        for record in Records::new(&args[1]).flatten() {
             one.clear();
-            nested(writer, record, &mut one);
+            nested(writer, &record, &mut one);
             reply.raw(&one);
         }
     });
     Ok(())
+}
+
+/// A transaction that only reads and watches nothing, outside the log.
+pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    if !args[0].is_empty() {
+        return Err(ReplyError::INTERNAL_MALFORMED);
+    }
+    let queued = Queued::check(&args[1])?;
+    queued.fits(reader.meter())?;
+    reply.array(queued.count);
+    let (mut inner, mut one) = (reader.again(), Vec::new());
+    for record in Records::new(&args[1]).flatten() {
+        one.clear();
+        if !answer_read(&mut inner, &record, true, &mut one) {
+            return Err(ReplyError::INTERNAL_MALFORMED);
+        }
+        reply.raw(&one[4..]);
+    }
+    reader.absorb(&inner);
+    Ok(())
+}
+
+/// The commands of a transaction, summed up before any of them runs.
+#[derive(Default)]
+struct Queued {
+    count: usize,
+    needs_memory: bool,
+    /// The price of their arguments, in units of work.
+    work: usize,
+}
+
+impl Queued {
+    fn check(records: &[u8]) -> Result<Queued, ReplyError> {
+        let mut queued = Queued::default();
+        for record in Records::new(records) {
+            let record = record.ok().filter(|record| !record.head.command.spec().is_internal());
+            let record = record.ok_or(ReplyError::INTERNAL_MALFORMED)?;
+            queued.count += 1;
+            queued.needs_memory |= record.head.command.spec().flags.contains(Flags::DENYOOM);
+            queued.work += cost::of_arguments(record.head.command, record.args());
+        }
+        Ok(queued)
+    }
+
+    /// Refuses a transaction whole that is known to exceed its budget.
+    fn fits(&self, meter: &Meter) -> Outcome {
+        if self.work as u64 <= meter.left() {
+            return Ok(());
+        }
+        meter.exhaust();
+        Err(ReplyError::transaction_too_large(meter.limits().work))
+    }
 }
 
 fn end_watches(writer: &mut Writer<'_>, conditions: &[Condition<'_>]) {

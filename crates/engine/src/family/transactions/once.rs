@@ -15,7 +15,8 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use super::exec;
 use crate::{
     answers::{Answer, Name, REPLY_MAX},
-    engine::nested,
+    engine::call::nested,
+    entry::FORMAT_OF_BUDGETS,
     family::{Outcome, scripting::is_own},
     keyspace::Writer,
 };
@@ -38,7 +39,12 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
         return Err(ReplyError::OUT_OF_MEMORY);
     }
-    if !writer.answers().make_room(now_ms) {
+    let (database, quota) = (writer.database(), writer.own_settings().map_or(0, |own| own.maxmemory));
+    let has_room = match writer.format() >= FORMAT_OF_BUDGETS {
+        true => writer.answers().make_room_in(database, usize::try_from(quota).unwrap_or(0), now_ms),
+        false => writer.answers().make_room(now_ms),
+    };
+    if !has_room {
         return Err(ReplyError::TOO_MANY_KEYS);
     }
     let is_missing = is_unknown_script(writer, &call);

@@ -5,6 +5,7 @@ use std::ops::Range;
 use meridian_command::{ReplyError, number::parse_f64};
 
 use crate::{
+    entry::FORMAT_OF_CONTENTS,
     family::{index_range, integer},
     value::SortedSet,
 };
@@ -47,8 +48,8 @@ impl<'a> Bounds<'a> {
         })
     }
 
-    /// The ranks of a set that are meant; of ranks, those that count from the end if `reverse`.
-    pub(super) fn ranks(&self, set: &SortedSet, reverse: bool) -> Range<usize> {
+    /// The ranks of a set that are meant; of ranks, those that count from the end if `reverse`. `format` is that of the entry.
+    pub(super) fn ranks(&self, set: &SortedSet, reverse: bool, format: u8) -> Range<usize> {
         match *self {
             Bounds::Ranks(start, end) => {
                 let len = set.len();
@@ -84,7 +85,8 @@ impl<'a> Bounds<'a> {
                 if MemberBound::is_empty(low, high) || first_is_beyond || last_is_before {
                     return 0..0;
                 }
-                set.span(reverse, is_low, is_high)
+                let halved = (format >= FORMAT_OF_CONTENTS).then(|| set.span_by_halving(is_low, is_high));
+                halved.flatten().unwrap_or_else(|| set.span(reverse, is_low, is_high))
             }
         }
     }

@@ -228,8 +228,7 @@ fn answer_stored(
         Ok::<_, ReplyError>(result)
     })?;
     let key = writer.key(&args[0]);
-    store(writer, key, result, event, reply);
-    Ok(())
+    store(writer, key, result, event, reply)
 }
 
 pub(crate) fn zunion(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

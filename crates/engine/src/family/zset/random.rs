@@ -6,7 +6,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use super::{open_members, write_member};
 use crate::{
-    family::{Outcome, integer},
+    family::{Outcome, integer, sample::pay},
     keyspace::Reader,
     random::Random,
     value::SortedSet,
@@ -35,6 +35,9 @@ pub(crate) fn zrandmember(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
         reply.array(0);
         return Ok(());
     };
+    if count >= -(DRAWS_MAX as i64) {
+        pay(reader.meter(), count, set.len())?;
+    }
     let ranks = draw(reader.random(), set.len(), count)?;
     open_members(reply, ranks.len(), with_scores);
     for rank in ranks {

@@ -9,6 +9,7 @@ use super::{
     open_members, store, write_member,
 };
 use crate::{
+    budget::cost::RANKED,
     family::{Outcome, integer},
     keyspace::{Reader, Writer},
     value::SortedSet,
@@ -75,8 +76,8 @@ impl<'a> Wanted<'a> {
         Ok(Wanted { bounds: Bounds::read(by, low, high)?, reverse, with_scores, limit })
     }
 
-    fn ranks(&self, set: &SortedSet) -> Range<usize> {
-        let range = self.bounds.ranks(set, self.reverse);
+    fn ranks(&self, set: &SortedSet, format: u8) -> Range<usize> {
+        let range = self.bounds.ranks(set, self.reverse, format);
         let Some((offset, limit)) = self.limit else { return range };
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         let skipped = size(offset).min(range.len());
@@ -95,7 +96,7 @@ fn answer(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form
         reply.array(0);
         return Ok(());
     };
-    let ranks = wanted.ranks(&set);
+    let ranks = wanted.ranks(&set, reader.format());
     open_members(reply, ranks.len(), wanted.with_scores);
     set.visit(ranks, wanted.reverse, |member, score| {
         write_member(reply, member, score, wanted.with_scores);
@@ -135,7 +136,9 @@ pub(crate) fn zrangestore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     let result = writer.reading(|reader| {
         let mut result = SortedSet::default();
         if let Some(set) = reader.collection::<SortedSet>(&args[1])? {
-            set.visit(wanted.ranks(&set), wanted.reverse, |member, score| {
+            let ranks = wanted.ranks(&set, reader.format());
+            reader.meter().spend(ranks.len() * RANKED)?;
+            set.visit(ranks, wanted.reverse, |member, score| {
                 result.set(member, score, reader.settings());
                 true
             });
@@ -143,6 +146,5 @@ pub(crate) fn zrangestore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
         Ok::<_, ReplyError>(result)
     })?;
     let key = writer.key(&args[0]);
-    store(writer, key, result, "zrangestore", reply);
-    Ok(())
+    store(writer, key, result, "zrangestore", reply)
 }

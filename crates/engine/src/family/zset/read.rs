@@ -85,6 +85,6 @@ pub(crate) fn zlexcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWr
 fn count(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, by: By) -> Outcome {
     let bounds = Bounds::read(by, &args[1], &args[2])?;
     let set = reader.collection::<SortedSet>(&args[0])?;
-    reply.integer(set.as_deref().map_or(0, |set| bounds.ranks(set, false).len()) as i64);
+    reply.integer(set.as_deref().map_or(0, |set| bounds.ranks(set, false, reader.format()).len()) as i64);
     Ok(())
 }

@@ -1,15 +1,17 @@
 //! ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX.
 
-use meridian_command::{Args, ReplyWriter};
+use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use super::{
     bound::{Bounds, By},
     tell_removed,
 };
-use crate::{family::Outcome, keyspace::Writer, value::SortedSet};
+use crate::{budget::cost::RANKED, family::Outcome, keyspace::Writer, value::SortedSet};
 
 pub(crate) fn zrem(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    remove(writer, args, reply, "zrem", |set| args.iter().skip(1).filter(|member| set.remove(member)).count())
+    remove(writer, args, reply, "zrem", |set| {
+        Ok(args.iter().skip(1).filter(|member| set.remove(member)).count())
+    })
 }
 
 pub(crate) fn zremrangebyrank(
@@ -44,11 +46,13 @@ fn remove_range(
     event: &'static str,
 ) -> Outcome {
     let bounds = Bounds::read(by, &args[1], &args[2])?;
+    let (meter, format) = (writer.meter(), writer.format());
     remove(writer, args, reply, event, |set| {
-        let ranks = bounds.ranks(set, false);
+        let ranks = bounds.ranks(set, false, format);
         let removed = ranks.len();
+        meter.spend(removed * RANKED)?;
         set.remove_range(ranks);
-        removed
+        Ok(removed)
     })
 }
 
@@ -57,14 +61,15 @@ fn remove(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
     event: &'static str,
-    remove: impl FnOnce(&mut SortedSet) -> usize,
+    remove: impl FnOnce(&mut SortedSet) -> Result<usize, ReplyError>,
 ) -> Outcome {
     let key = writer.key(&args[0]);
     let removed = writer.change_if(key, |set: &mut SortedSet, _| {
         let removed = remove(set);
-        (removed, removed > 0)
+        let is_changed = matches!(removed, Ok(1..));
+        (removed, is_changed)
     })?;
-    let removed = removed.unwrap_or(0);
+    let removed = removed.unwrap_or(Ok(0))?;
     if removed > 0 {
         tell_removed(writer, key, event);
     }

@@ -20,7 +20,7 @@ pub(crate) fn zscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
     };
     let options = ScanOptions::read(args.from(2), false)?;
     let (mut found, next) = set.scan(cursor, options.count);
-    found.retain(|(member, _)| options.admit(member));
+    options.retain(reader.meter(), &mut found, |(member, _)| member)?;
     begin_reply(reply, next, found.len() * 2);
     for (member, score) in found {
         reply.bulk(member);

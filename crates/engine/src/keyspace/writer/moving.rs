@@ -6,8 +6,9 @@ use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
 use super::{Place, Record, Writer, dues};
 use crate::{
     answers::{Answer, Name},
+    entry::FORMAT_OF_CONTENTS,
     keyspace::{Keyspace, NUMBERED_COUNT, OwnSettings},
-    moves::{Change, Home, Item, Rest, Standing, bytes_left, put_rest},
+    moves::{Change, Home, Item, Rest, Standing, bytes_left, memory_left, put_rest},
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -147,10 +148,14 @@ impl Writer<'_> {
         }
     }
 
-    /// About how many bytes [`Writer::rest`] would have; 0 if nobody copies the database.
-    pub(crate) fn bytes_left(&self, have: u64) -> usize {
+    /// About how many bytes [`Writer::rest`] would have, counted until there are more than `enough`; 0 if nobody copies the
+    /// database.
+    pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
         match &self.database.home.standing {
-            Standing::Lent(lend) => bytes_left(self.database, lend, have),
+            Standing::Lent(lend) if self.format() < FORMAT_OF_CONTENTS => {
+                memory_left(self.database, lend, have)
+            }
+            Standing::Lent(lend) => bytes_left((self.database, &self.shared.answers), lend, have, enough),
             _ => 0,
         }
     }

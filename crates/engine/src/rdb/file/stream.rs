@@ -119,7 +119,7 @@ mod tests {
 
     fn stream(payload: &[u8]) -> PlainStream {
         let payload = resigned(payload).unwrap();
-        match read(&payload, FORMAT_OF_ARRAYS) {
+        match read(&payload, FORMAT_OF_ARRAYS, &crate::budget::Meter::unlimited()) {
             Ok(Plain::Stream(stream)) => stream,
             other => panic!("{other:?}"),
         }

@@ -10,11 +10,7 @@ impl Array {
     /// set to 0.
     pub(crate) fn fit_ring(&mut self, size: u64) {
         let span = self.len();
-        let kept_max = match self.next {
-            _ if size < span => size,
-            next if size > span && next != 0 && next < span => span,
-            _ => return,
-        };
+        let Some(kept_max) = self.kept_in_ring(size) else { return };
         let before = |index: u64| if index == 0 { span - 1 } else { index - 1 };
         let newest = if self.next == 0 { span - 1 } else { (self.next - 1) % span };
         let (mut kept, mut oldest, mut at) = (0, newest, newest);
@@ -46,5 +42,20 @@ impl Array {
         let len = self.len();
         let newest = self.next.checked_sub(1).filter(|index| *index < len).unwrap_or(len.saturating_sub(1));
         if back <= newest { newest - back } else { len - (back - newest) }
+    }
+
+    /// The most elements that [`Array::fit_ring`] moves.
+    pub(crate) fn moved_to_fit_ring(&self, size: u64) -> u64 {
+        self.kept_in_ring(size).map_or(0, |kept| kept.min(self.count()))
+    }
+
+    /// How many elements stay at most in a ring of that size; `None` if the array fits as it is.
+    fn kept_in_ring(&self, size: u64) -> Option<u64> {
+        let span = self.len();
+        match self.next {
+            _ if size < span => Some(size),
+            next if size > span && next != 0 && next < span => Some(span),
+            _ => None,
+        }
     }
 }

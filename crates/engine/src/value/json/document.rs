@@ -6,7 +6,7 @@ use super::{Arithmetic, DEPTH_MAX, Json, Location, Member, Object, Step, object:
 use crate::{
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
-    value::Collection,
+    value::{Amount, Collection},
 };
 
 /// See the module.
@@ -165,6 +165,14 @@ impl Document {
 }
 
 impl Collection for Document {
+    fn amount(&self) -> Amount {
+        Amount::default()
+    }
+
+    fn whole_amount(&self) -> Amount {
+        self.root.amount()
+    }
+
     /// A document is there until it is deleted, whatever it holds.
     fn is_empty(&self) -> bool {
         false
@@ -334,7 +342,7 @@ mod tests {
             let other = parse(other.as_bytes()).expect("a JSON text");
             let everything = Path::read(b"$..*").expect("a path");
             for (step, which) in steps {
-                let locations = everything.locations(document.root()).expect("few");
+                let locations = everything.locations(document.root(), &crate::budget::Meter::unlimited()).expect("few");
                 let Some(at) = locations.get(which % locations.len().max(1)) else { break };
                 match step {
                     0 => drop(document.replace(at, other.clone())),

@@ -8,12 +8,13 @@ mod evaluate;
 mod filter;
 mod parse;
 
-pub(crate) use evaluate::TooMuch;
 use evaluate::{VISITS_LOCATED_MAX, VISITS_MAX, Walk};
 use filter::Filter;
+use meridian_command::ReplyError;
 pub(crate) use parse::PathFault;
 
 use super::{Json, Location};
+use crate::budget::Meter;
 
 /// How deep brackets, parentheses and filters may stand in each other.
 const NESTING_MAX: usize = 64;
@@ -95,16 +96,22 @@ impl Path {
     }
 
     /// All values it selects, in order; one that is reached on several ways comes several times.
-    pub(crate) fn values<'j>(&self, document: &'j Json) -> Result<Vec<&'j Json>, TooMuch> {
-        let walk = Walk::new(document, VISITS_MAX);
+    pub(crate) fn values<'j>(
+        &self,
+        document: &'j Json,
+        meter: &'j Meter,
+    ) -> Result<Vec<&'j Json>, ReplyError> {
+        let walk = Walk::new(document, VISITS_MAX, meter);
         let found = walk.steps(&self.steps, vec![(document, ())])?;
         Ok(found.into_iter().map(|(value, ())| value).collect())
     }
 
     /// Where the values stand that it selects, in order, each once.
-    pub(crate) fn locations(&self, document: &Json) -> Result<Vec<Location>, TooMuch> {
-        let walk = Walk::new(document, VISITS_LOCATED_MAX);
+    pub(crate) fn locations(&self, document: &Json, meter: &Meter) -> Result<Vec<Location>, ReplyError> {
+        let walk = Walk::new(document, VISITS_LOCATED_MAX, meter);
         let found = walk.steps(&self.steps, vec![(document, Location::new())])?;
+        // Each is looked up again and changed.
+        meter.spend(found.len() * 10)?;
         let mut locations: Vec<Location> = found.into_iter().map(|(_, location)| location).collect();
         if self.steps.len() > 1 || self.has_union() {
             let mut seen = std::collections::BTreeSet::new();
@@ -128,8 +135,8 @@ impl Path {
     }
 
     /// Where what its last step starts from stands.
-    pub(crate) fn parents(&self, document: &Json) -> Result<Vec<Location>, TooMuch> {
-        let walk = Walk::new(document, VISITS_LOCATED_MAX);
+    pub(crate) fn parents(&self, document: &Json, meter: &Meter) -> Result<Vec<Location>, ReplyError> {
+        let walk = Walk::new(document, VISITS_LOCATED_MAX, meter);
         let (_, steps) = self.steps.split_last().unwrap_or((&Step::ALL, &[]));
         let found = walk.steps(steps, vec![(document, Location::new())])?;
         Ok(found.into_iter().map(|(_, location)| location).collect())

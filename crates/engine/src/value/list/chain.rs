@@ -5,6 +5,8 @@
 
 use std::{collections::VecDeque, ops::Range};
 
+use meridian_topology::CopyOnWrite;
+
 use super::{End, Item, Packed, listpack_entry_bytes};
 
 /// The bytes of a node. Small, as finding an element inside a node, and making room for one, means walking it.
@@ -19,7 +21,8 @@ struct Node {
 /// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
-    nodes: VecDeque<Node>,
+    /// Shared with the snapshots that still need them.
+    nodes: VecDeque<CopyOnWrite<Node>>,
     len: usize,
     /// What all elements would take in Redis' listpack.
     entry_bytes: usize,
@@ -34,7 +37,7 @@ impl Chain {
         let packed_bytes = items.bytes().len();
         let node = Node { count: items.count(), items };
         let len = node.count;
-        let nodes = if len == 0 { VecDeque::new() } else { VecDeque::from([node]) };
+        let nodes = if len == 0 { VecDeque::new() } else { VecDeque::from([node.into()]) };
         Chain { nodes, len, entry_bytes, packed_bytes, is_listpack: true }
     }
 
@@ -146,8 +149,8 @@ impl Chain {
         let node = if end == End::Front { self.nodes.front() } else { self.nodes.back() };
         if node.is_none_or(|node| node.items.bytes().len() + text.len() >= NODE_BYTES_MAX) {
             match end {
-                End::Front => self.nodes.push_front(Node::default()),
-                End::Back => self.nodes.push_back(Node::default()),
+                End::Front => self.nodes.push_front(CopyOnWrite::default()),
+                End::Back => self.nodes.push_back(CopyOnWrite::default()),
             }
         }
         self.len += 1;
@@ -238,7 +241,7 @@ impl Chain {
     /// Whether what it counts is there.
     #[cfg(test)]
     pub(super) fn is_counted(&self) -> bool {
-        let sum = |of: fn(&Node) -> usize| self.nodes.iter().map(of).sum::<usize>();
+        let sum = |of: fn(&Node) -> usize| self.nodes.iter().map(|node| of(node)).sum::<usize>();
         self.len == sum(|node| node.items.count())
             && self.len == sum(|node| node.count)
             && self.packed_bytes == sum(|node| node.items.bytes().len())
@@ -270,7 +273,7 @@ impl Chain {
         }
         let behind = self.nodes.split_off(at + 1);
         self.nodes.truncate(at);
-        self.nodes.extend(parts);
+        self.nodes.extend(parts.into_iter().map(CopyOnWrite::from));
         self.nodes.extend(behind);
     }
 
@@ -285,7 +288,7 @@ impl Chain {
             }
             let bytes = [left.items.bytes(), right.items.bytes()].concat();
             let count = left.count + right.count;
-            self.nodes[at] = Node { items: Packed::from_bytes(bytes), count };
+            self.nodes[at] = Node { items: Packed::from_bytes(bytes), count }.into();
             self.nodes.remove(at + 1);
         }
     }

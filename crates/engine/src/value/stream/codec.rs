@@ -6,11 +6,22 @@ use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 impl Stream {
     /// Appends everything that a snapshot keeps of the stream.
     pub(super) fn encode_all(&self, out: &mut Vec<u8>) {
-        put_id(out, self.last_id);
-        put_id(out, self.max_deleted_id);
-        put_varint(out, self.entries_added);
-        put_varint(out, self.nodes.len() as u64);
-        for node in &self.nodes {
+        self.encode_piece(0, usize::MAX, out);
+    }
+
+    /// Appends the stream from the node `first` on, until about `bytes` are written. Returns the next node, if one is left.
+    pub(crate) fn encode_piece(&self, first: usize, bytes: usize, out: &mut Vec<u8>) -> Option<usize> {
+        let end = out.len().saturating_add(bytes);
+        if first == 0 {
+            put_id(out, self.last_id);
+            put_id(out, self.max_deleted_id);
+            put_varint(out, self.entries_added);
+            put_varint(out, self.nodes.len() as u64);
+        }
+        for (at, node) in (first..).zip(self.nodes.range(first..)) {
+            if at > first && out.len() >= end {
+                return Some(at);
+            }
             put_id(out, node.first);
             put_bytes(out, node.bytes());
         }
@@ -19,6 +30,7 @@ impl Stream {
             put_bytes(out, name);
             encode_group(out, group);
         }
+        None
     }
 
     /// Reads a stream back.
@@ -37,7 +49,7 @@ impl Stream {
             }
             stream.length += node.live;
             stream.node_bytes += node.heap_size();
-            stream.nodes.push_back(node);
+            stream.nodes.push_back(node.into());
         }
         stream.find_first();
         for _ in 0..input.varint()? {

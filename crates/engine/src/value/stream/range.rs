@@ -1,6 +1,9 @@
 //! Entries of a range of ids, in either direction.
 
-use super::{Stream, StreamId, node::Fields, node::Found, node::Node};
+use super::{
+    Stream, StreamId,
+    node::{Fields, Found},
+};
 
 /// An entry that is there.
 #[derive(Clone, Debug)]
@@ -21,7 +24,7 @@ impl Stream {
     pub(crate) fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let from = self.node_from(start);
         let nodes = self.nodes.range(from..).take_while(move |node| node.first <= end);
-        let found = nodes.flat_map(Node::iter).skip_while(move |found| found.id < start);
+        let found = nodes.flat_map(|node| node.iter()).skip_while(move |found| found.id < start);
         found.take_while(move |found| found.id <= end).filter_map(Entry::of)
     }
 

@@ -108,7 +108,7 @@ fn reads_back(stream: &Stream) -> Result<(), TestCaseError> {
     restored.encode_all(&mut again);
     prop_assert_eq!(&again, &bytes);
     prop_assert_eq!(restored.first_id(), stream.first_id());
-    let sizes = |stream: &Stream| stream.nodes.iter().map(Node::listpack_bytes).collect::<Vec<_>>();
+    let sizes = |stream: &Stream| stream.nodes.iter().map(|node| node.listpack_bytes()).collect::<Vec<_>>();
     prop_assert_eq!(sizes(&restored), sizes(stream));
     for cut in 0..bytes.len() {
         prop_assert!(Stream::decode_all(&mut Input::new(&bytes[..cut])).is_err());
@@ -214,9 +214,9 @@ fn an_id_that_was_deleted_at_the_end_can_be_given_again() {
     for ms in [4, 5] {
         assert_eq!(stream.remove(StreamId::new(ms, 0), References::Keep), Removal::Removed);
     }
-    let before = stream.nodes.back().map(Node::listpack_bytes);
+    let before = stream.nodes.back().map(|node| node.listpack_bytes());
     stream.set_past(StreamId::new(3, 5), None, Some(StreamId::new(1, 0)));
-    assert!(stream.nodes.back().map(Node::listpack_bytes) < before);
+    assert!(stream.nodes.back().map(|node| node.listpack_bytes()) < before);
     let id = StreamId::new(4, 0);
     assert_eq!(stream.add(NewId::Exactly(id), &[[b"a", b"b"]], 1, LIMITS), Ok(id));
     assert!(stream.get(id).is_some() && stream.range(id, id).count() == 1);
@@ -225,7 +225,7 @@ fn an_id_that_was_deleted_at_the_end_can_be_given_again() {
     let restored = Stream::decode_all(&mut Input::new(&bytes)).expect("it is sound");
     assert_eq!((restored.len(), restored.last_id()), (4, id));
     assert_eq!(
-        restored.nodes.back().map(Node::listpack_bytes),
-        stream.nodes.back().map(Node::listpack_bytes)
+        restored.nodes.back().map(|node| node.listpack_bytes()),
+        stream.nodes.back().map(|node| node.listpack_bytes())
     );
 }

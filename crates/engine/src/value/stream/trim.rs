@@ -129,7 +129,7 @@ impl Stream {
             old.take(excess).map(|found| (found.at, found.id)).collect()
         };
         let mut removed = 0;
-        for (at, id) in self.nodes.get(index).map(goes).unwrap_or_default() {
+        for (at, id) in self.nodes.get(index).map(|node| goes(node)).unwrap_or_default() {
             if self.release(id, trim.references) {
                 self.nodes[index].delete(at);
                 removed += 1;

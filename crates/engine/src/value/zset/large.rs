@@ -5,6 +5,7 @@ use std::{cmp::Ordering, ops::Range};
 use siphasher::sip::SipHasher13;
 
 use super::{
+    chunks::Chunks,
     order,
     table::{Cell, Table},
     tree::{Entry, Tree},
@@ -21,16 +22,52 @@ struct Member {
 #[derive(Clone, Debug)]
 pub(super) struct Large {
     seed: u64,
-    members: Vec<Member>,
+    members: Chunks<Member>,
     member_bytes: usize,
     table: Table,
     tree: Tree,
 }
 
+/// The members of a large sorted set in order, as they were at one moment. It shares their memory with the set.
+#[derive(Clone, Debug)]
+pub(crate) struct Ranked {
+    pub(in crate::value) seed: u64,
+    members: Chunks<Member>,
+    tree: Tree,
+}
+
+impl Ranked {
+    pub(in crate::value) fn len(&self) -> usize {
+        self.tree.len()
+    }
+
+    /// Calls `each` with the members of these ranks and their scores.
+    pub(in crate::value) fn visit(&self, ranks: Range<usize>, mut each: impl FnMut(&[u8], f64)) {
+        self.tree.visit(ranks, false, &mut |entry| {
+            each(&self.members[entry.id as usize].bytes, entry.score);
+            true
+        });
+    }
+}
+
 impl Large {
+    pub(super) fn freeze(&self) -> Ranked {
+        Ranked { seed: self.seed, members: self.members.clone(), tree: self.tree.clone() }
+    }
+
+    pub(super) fn member_bytes(&self) -> usize {
+        self.member_bytes
+    }
+
     /// `seed` orders the table: clients must not know it.
     pub(super) fn new(seed: u64) -> Large {
-        Large { seed, members: Vec::new(), member_bytes: 0, table: Table::default(), tree: Tree::default() }
+        Large {
+            seed,
+            members: Chunks::new(),
+            member_bytes: 0,
+            table: Table::default(),
+            tree: Tree::default(),
+        }
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -42,10 +79,7 @@ impl Large {
     }
 
     pub(super) fn heap_size(&self) -> usize {
-        self.members.capacity() * size_of::<Member>()
-            + self.member_bytes
-            + self.table.heap_size()
-            + self.tree.heap_size()
+        self.members.heap_size() + self.member_bytes + self.table.heap_size() + self.tree.heap_size()
     }
 
     fn hash(&self, member: &[u8]) -> u32 {
@@ -132,9 +166,6 @@ impl Large {
         self.member_bytes -= bytes.len();
         self.renumber_last(id);
         self.members.swap_remove(id as usize);
-        if self.members.len() < self.members.capacity() / 4 {
-            self.members.shrink_to(self.members.len() * 2);
-        }
     }
 
     /// Gives the last member the number of one that is gone.

@@ -4,6 +4,8 @@
 
 use std::ops::Range;
 
+use meridian_topology::CopyOnWrite;
+
 /// A member in its place.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
@@ -22,7 +24,8 @@ pub(super) struct Tree {
 
 #[derive(Clone, Debug)]
 enum Node {
-    Leaf(Vec<Entry>),
+    /// A copy of the tree shares it.
+    Leaf(CopyOnWrite<Vec<Entry>>),
     Inner(Vec<Branch>),
 }
 
@@ -40,7 +43,7 @@ const INNER_MAX: usize = 32;
 
 impl Default for Tree {
     fn default() -> Tree {
-        Tree { root: Node::Leaf(Vec::new()), len: 0, heap: 0 }
+        Tree { root: Node::Leaf(CopyOnWrite::default()), len: 0, heap: 0 }
     }
 }
 
@@ -72,7 +75,7 @@ impl Tree {
     pub(super) fn insert(&mut self, entry: Entry, is_before: &impl Fn(&Entry) -> bool) {
         self.len += 1;
         if let Some(right) = self.root.insert(entry, is_before, &mut self.heap) {
-            let left = std::mem::replace(&mut self.root, Node::Leaf(Vec::new()));
+            let left = std::mem::replace(&mut self.root, Node::Leaf(CopyOnWrite::default()));
             self.root = Node::Inner([left, right].into_iter().filter_map(Branch::of).collect());
             self.heap += self.root.own_size();
         }
@@ -85,7 +88,7 @@ impl Tree {
         while let Node::Inner(branches) = &mut self.root
             && branches.len() <= 1
         {
-            let below = branches.pop().map_or(Node::Leaf(Vec::new()), |branch| branch.node);
+            let below = branches.pop().map_or(Node::Leaf(CopyOnWrite::default()), |branch| branch.node);
             self.heap -= self.root.own_size();
             self.root = below;
         }
@@ -94,7 +97,7 @@ impl Tree {
 
     /// Gives the entry of a rank another number.
     pub(super) fn renumber(&mut self, rank: usize, id: u32) {
-        self.root.renumber(rank, id);
+        self.root.renumber(rank, id, &mut self.heap);
     }
 
     /// Calls `each` with the entries of a range of ranks until it says false; the last first if `reverse`.
@@ -131,6 +134,15 @@ impl Node {
         }
     }
 
+    /// Gives a leaf entries of its own before it is changed. A copy has another capacity, which `heap` has to follow.
+    fn unshare(&mut self, heap: &mut usize) {
+        if let Node::Leaf(entries) = self {
+            let before = entries.capacity();
+            let own: &mut Vec<Entry> = entries;
+            *heap = *heap + own.capacity() * size_of::<Entry>() - before * size_of::<Entry>();
+        }
+    }
+
     fn count(&self) -> usize {
         match self {
             Node::Leaf(entries) => entries.len(),
@@ -153,9 +165,11 @@ impl Node {
         is_before: &impl Fn(&Entry) -> bool,
         heap: &mut usize,
     ) -> Option<Node> {
+        self.unshare(heap);
         let before = self.own_size();
         let right = match self {
             Node::Leaf(entries) => {
+                let entries = &mut **entries;
                 let at = entries.partition_point(is_before);
                 entries.insert(at, entry);
                 (entries.len() > LEAF_MAX).then(|| {
@@ -163,7 +177,7 @@ impl Node {
                     let middle = if at + 1 == entries.len() { LEAF_MAX * 7 / 8 } else { LEAF_MAX / 2 };
                     let right = entries.split_off(middle);
                     entries.shrink_to(LEAF_MAX);
-                    Node::Leaf(right)
+                    Node::Leaf(right.into())
                 })
             }
             Node::Inner(branches) => {
@@ -182,6 +196,7 @@ impl Node {
     }
 
     fn remove(&mut self, mut rank: usize, heap: &mut usize) -> Option<Entry> {
+        self.unshare(heap);
         match self {
             Node::Leaf(entries) => (rank < entries.len()).then(|| entries.remove(rank)),
             Node::Inner(branches) => {
@@ -204,13 +219,14 @@ impl Node {
         }
     }
 
-    fn renumber(&mut self, mut rank: usize, id: u32) {
+    fn renumber(&mut self, mut rank: usize, id: u32, heap: &mut usize) {
+        self.unshare(heap);
         match self {
             Node::Leaf(entries) => entries[rank].id = id,
             Node::Inner(branches) => {
                 for branch in branches {
                     if rank < branch.count {
-                        branch.node.renumber(rank, id);
+                        branch.node.renumber(rank, id, heap);
                         branch.note();
                         return;
                     }

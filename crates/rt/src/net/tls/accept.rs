@@ -95,6 +95,8 @@ pub enum Protocol {
     Redis,
     /// HTTP/1.1 or HTTP/2, as the client chooses.
     Http,
+    /// HTTP/1.1 alone.
+    Http1,
 }
 
 impl Accepted {
@@ -114,7 +116,8 @@ impl Accepted {
         let Some(credentials) = self.tls else { return Some(MaybeTls::Plain(self.stream)) };
         let current = credentials.current();
         let config = match protocol {
-            Protocol::Redis => &current.server,
+            // Where no protocol is offered, clients speak HTTP/1.1.
+            Protocol::Redis | Protocol::Http1 => &current.server,
             Protocol::Http => &current.http_server,
         };
         let peer = self.stream.peer_addr().ok();

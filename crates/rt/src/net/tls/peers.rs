@@ -36,13 +36,15 @@ pub struct PeerTls {
     credentials: Arc<Credentials>,
     required: bool,
     logged: Arc<LoggedCauses>,
+    /// No connection is made to a process with one of these keys.
+    revoked: Arc<Mutex<Vec<String>>>,
 }
 
 impl PeerTls {
     /// Both sides need a certificate of the authority. Unless TLS is `required`, others may do without: they are let in, and
     /// where TLS fails the connection is made without it.
     pub fn new(credentials: Arc<Credentials>, required: bool) -> PeerTls {
-        PeerTls { credentials, required, logged: Arc::default() }
+        PeerTls { credentials, required, logged: Arc::default(), revoked: Arc::default() }
     }
 
     /// What this process shows to others.
@@ -50,8 +52,13 @@ impl PeerTls {
         &self.credentials
     }
 
+    /// Says which keys of certificates are revoked.
+    pub fn set_revoked(&self, keys: Vec<String>) {
+        *self.revoked.lock() = keys;
+    }
+
     /// Whether there is no connection without TLS.
-    pub(in crate::net) fn is_required(&self) -> bool {
+    pub fn is_required(&self) -> bool {
         self.required
     }
 
@@ -128,7 +135,11 @@ impl PeerTls {
         if stream.fill_buf().await?.is_empty() {
             return Err(invalid("it has closed the connection"));
         }
-        Ok(MaybeTls::Tls(Box::new(stream.into())))
+        let stream = MaybeTls::Tls(Box::new(stream.into()));
+        if stream.certificate().is_some_and(|shown| self.revoked.lock().contains(&shown.key)) {
+            return Err(invalid("its certificate is revoked"));
+        }
+        Ok(stream)
     }
 }
 

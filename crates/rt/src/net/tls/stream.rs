@@ -3,6 +3,7 @@
 use std::{
     io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -10,7 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
-use crate::net::{ReadHalf, TcpStream, WriteHalf};
+use super::{Certificate, Remote};
+use crate::net::{ReadHalf, TcpStream, Watched, WriteHalf};
 
 /// A connection with TLS or without.
 #[derive(Debug)]
@@ -67,10 +69,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTls<S> {
     }
 }
 
-impl<S> Connected for MaybeTls<S> {
-    type ConnectInfo = ();
+impl MaybeTls<Watched> {
+    /// The certificate of the other side.
+    pub(super) fn certificate(&self) -> Option<Certificate> {
+        let MaybeTls::Tls(stream) = self else { return None };
+        let der = stream.get_ref().1.peer_certificates()?.first()?;
+        // It was verified, so it is one; but nobody gets the rights of a node by a certificate that cannot be read.
+        let unknown = || Certificate { name: String::new(), key: String::new(), is_for_servers: false };
+        Some(Certificate::parse(der).unwrap_or_else(unknown))
+    }
+}
 
-    fn connect_info(&self) {}
+impl Connected for MaybeTls<Watched> {
+    type ConnectInfo = Remote;
+
+    fn connect_info(&self) -> Remote {
+        let socket = match self {
+            MaybeTls::Plain(socket) => socket,
+            MaybeTls::Tls(stream) => stream.get_ref().0,
+        };
+        Remote { address: socket.connect_info().remote_addr, certificate: self.certificate().map(Arc::new) }
+    }
 }
 
 impl MaybeTls<TcpStream> {

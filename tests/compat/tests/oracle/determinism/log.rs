@@ -17,10 +17,14 @@ use super::engine;
 use crate::random::{Call, Generator, KEYS};
 
 const START_MS: u64 = 1_790_000_000_000;
+/// The reply to a deferred command.
+const DEFERRED: &[u8] = &[5];
 
 /// What a script or function does; its first key is `KEYS[1]`, its first argument `ARGV[1]`.
-const BODIES: [&str; 14] = [
+const BODIES: [&str; 16] = [
     "return redis.call('incr', KEYS[1])",
+    "local t, s = {}, '' for i = 1, 9 do t[{}] = i t[function() end] = -i end for _, v in pairs(t) do s = s .. v end return s",
+    "return redis.pcall('object', 'idletime', KEYS[1])",
     "redis.call('set', KEYS[1], ARGV[1]) return redis.pcall('lpush', KEYS[1], 'x')",
     "redis.call('sadd', KEYS[1], 1, 2, 3, 'a', 'b') return redis.call('spop', KEYS[1])",
     "return redis.pcall('srandmember', KEYS[1], -5)",
@@ -166,13 +170,14 @@ pub(super) struct Seen {
     evicted: usize,
     refused: usize,
     expired: usize,
+    deferred: usize,
     /// Commands that were answered by something else than an error.
     pub(super) answered: BTreeSet<&'static str>,
 }
 
 impl Seen {
     /// How often each of what must happen has happened.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 7] {
+    pub(super) fn counts(&self) -> [(&'static str, usize); 8] {
         [
             ("published", self.published),
             ("late replies", self.late),
@@ -181,6 +186,7 @@ impl Seen {
             ("evicted", self.evicted),
             ("refused for want of memory", self.refused),
             ("expired", self.expired),
+            ("deferred", self.deferred),
         ]
     }
 }
@@ -351,7 +357,19 @@ impl Log {
         let name = name[self.random.random_range(0..3)].as_bytes();
         let policy = ["allkeys-random", "volatile-ttl", "allkeys-lfu", "volatile-lru", "noeviction"];
         let policy = policy[self.random.random_range(0..5)].as_bytes();
-        match self.random.random_range(0..10) {
+        match self.random.random_range(0..13) {
+            10 => make(
+                EngineCommand::Setting,
+                &[b"batch-max-work", if self.random.random_bool(0.2) { b"150" } else { b"5000000" }],
+            ),
+            11 => {
+                // A list of one element, without a checksum.
+                let piece = b"\x01\x01\x01a\x09\x00\0\0\0\0\0\0\0\0";
+                make(
+                    EngineCommand::RestorePiece,
+                    &[&key, &meridian_engine::resigned(piece).expect("a payload"), b"0"],
+                )
+            }
             8 | 9 => {
                 let whole = self.random.random_bool(0.3);
                 let mut record = if whole { self.transaction().1 } else { self.any_record().1 };
@@ -372,7 +390,7 @@ impl Log {
     /// What a leader does for want of memory, at the beginning of an entry: keys go, or what needs memory is refused.
     fn evictions(&mut self) -> Vec<(EngineCommand, Vec<u8>)> {
         if self.random.random_bool(0.03) {
-            return vec![make(EngineCommand::MemoryFull, &[])];
+            return vec![make(EngineCommand::MemoryFull, if self.random.random() { &[] } else { &[b"far"] })];
         }
         if !self.random.random_bool(0.1) {
             return Vec::new();
@@ -407,7 +425,10 @@ impl Log {
         let first = self.sequence + 1;
         self.sequence += u64::from(count);
         let watermark = self.random.random_range(0..first);
-        SectionHead { session: self.session, first_sequence: first, watermark, ..head }
+        let lane = self.random.random_range(0..3);
+        // Proxies acknowledge a deferral soon.
+        let watermark = if lane > 0 { watermark.max(first.saturating_sub(8)) } else { watermark };
+        SectionHead { session: self.session, first_sequence: first, watermark, lane, ..head }
     }
 
     /// Makes an entry of a few sections and applies it.
@@ -418,6 +439,7 @@ impl Log {
             _ => self.random.random_range(0..40),
         };
         let mut builder = Builder::new(Header { time_ms: self.time_ms, seed: self.random.random() });
+        builder.admit(self.engine.index().saturating_sub(self.random.random_range(0..3)));
         let (mut watches, mut called) = (None, Vec::new());
         let evictions = self.evictions();
         let clients = self.random.random_range(0..3);
@@ -452,11 +474,12 @@ impl Log {
         }
         for (section, called) in applied.sections.iter().zip(called) {
             let answered = replies(section).into_iter().zip(called);
-            let answered = answered.filter(|(reply, _)| !reply.starts_with(b"-"));
+            let answered = answered.filter(|(reply, _)| !reply.starts_with(b"-") && *reply != DEFERRED);
             self.seen.answered.extend(answered.map(|(_, command)| command.spec().name));
         }
         for reply in applied.sections.iter().flat_map(replies) {
             self.seen.refused += usize::from(reply.starts_with(b"-OOM "));
+            self.seen.deferred += usize::from(reply == DEFERRED);
             self.seen.failed_transactions += usize::from(reply == b"*-1\r\n");
             self.seen.ran += usize::from(reply == b"+DONE\r\n");
             if let Some(sha) = reply.strip_prefix(b"$40\r\n") {

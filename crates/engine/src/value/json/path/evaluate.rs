@@ -2,8 +2,13 @@
 
 use std::cell::Cell;
 
+use meridian_command::ReplyError;
+
 use super::{Selector, Step, filter::Filter};
-use crate::value::json::{Json, Location};
+use crate::{
+    budget::Meter,
+    value::json::{Json, Location},
+};
 
 /// How many values one command may look at.
 pub(super) const VISITS_MAX: usize = 1 << 24;
@@ -11,13 +16,17 @@ pub(super) const VISITS_MAX: usize = 1 << 24;
 /// The same where the place of each is remembered.
 pub(super) const VISITS_LOCATED_MAX: usize = 1 << 22;
 
-/// A path that leads to more values than may be looked at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooMuch;
+/// Units of work to look at a value.
+const VISIT: usize = 4;
 
 /// What is remembered of the way to a value.
 pub(super) trait Trail: Clone {
     fn to(&self, position: usize) -> Self;
+
+    /// Its steps.
+    fn steps(&self) -> usize {
+        0
+    }
 }
 
 impl Trail for () {
@@ -25,6 +34,10 @@ impl Trail for () {
 }
 
 impl Trail for Location {
+    fn steps(&self) -> usize {
+        self.len() + 4
+    }
+
     fn to(&self, position: usize) -> Location {
         let mut location = self.clone();
         // Documents are texts of at most 512 MB: fewer elements than a u32 counts.
@@ -37,11 +50,12 @@ impl Trail for Location {
 pub(super) struct Walk<'j> {
     pub(super) root: &'j Json,
     visits_left: Cell<usize>,
+    pub(super) meter: &'j Meter,
 }
 
 impl<'j> Walk<'j> {
-    pub(super) fn new(root: &'j Json, visits_max: usize) -> Walk<'j> {
-        Walk { root, visits_left: Cell::new(visits_max) }
+    pub(super) fn new(root: &'j Json, visits_max: usize, meter: &'j Meter) -> Walk<'j> {
+        Walk { root, visits_left: Cell::new(visits_max), meter }
     }
 
     /// Follows the steps from each of `found`.
@@ -49,7 +63,7 @@ impl<'j> Walk<'j> {
         &self,
         steps: &[Step],
         mut found: Vec<(&'j Json, T)>,
-    ) -> Result<Vec<(&'j Json, T)>, TooMuch> {
+    ) -> Result<Vec<(&'j Json, T)>, ReplyError> {
         for step in steps {
             let mut next = Vec::new();
             for (value, trail) in found {
@@ -65,9 +79,9 @@ impl<'j> Walk<'j> {
     }
 
     /// Counts values that are looked at.
-    pub(super) fn visit(&self, count: usize) -> Result<(), TooMuch> {
-        self.visits_left.set(self.visits_left.get().checked_sub(count).ok_or(TooMuch)?);
-        Ok(())
+    pub(super) fn visit(&self, count: usize) -> Result<(), ReplyError> {
+        self.visits_left.set(self.visits_left.get().checked_sub(count).ok_or(ReplyError::JSON_TOO_MUCH)?);
+        self.meter.spend(count.saturating_mul(VISIT))
     }
 
     /// Selects from a value and from everything in it: a value before what is in it.
@@ -77,7 +91,7 @@ impl<'j> Walk<'j> {
         value: &'j Json,
         trail: &T,
         found: &mut Vec<(&'j Json, T)>,
-    ) -> Result<(), TooMuch> {
+    ) -> Result<(), ReplyError> {
         self.select(selector, value, trail, found)?;
         for (position, child) in children(value).enumerate() {
             self.visit(1)?;
@@ -88,27 +102,50 @@ impl<'j> Walk<'j> {
         Ok(())
     }
 
+    /// Adds a value to those that were found.
+    fn keep<T: Trail>(
+        &self,
+        value: &'j Json,
+        trail: T,
+        found: &mut Vec<(&'j Json, T)>,
+    ) -> Result<(), ReplyError> {
+        self.meter.spend(trail.steps() * 4)?;
+        // The many short lists of a filter are freed at once.
+        if found.len() >= 64 {
+            self.meter.reserve(16 + trail.steps() * 8)?;
+        }
+        found.push((value, trail));
+        Ok(())
+    }
+
+    fn named(&self, value: &Json, name: &str) -> Result<Option<usize>, ReplyError> {
+        self.meter.spend(VISIT + name.len() / 8)?;
+        Ok(named(value, name))
+    }
+
     fn select<T: Trail>(
         &self,
         selector: &Selector,
         value: &'j Json,
         trail: &T,
         found: &mut Vec<(&'j Json, T)>,
-    ) -> Result<(), TooMuch> {
+    ) -> Result<(), ReplyError> {
         self.visit(1)?;
         let mut add = |position: Option<usize>| {
             let Some(position) = position else { return Ok(()) };
             let Some(child) = value.child(position) else { return Ok(()) };
             self.visit(1)?;
-            found.push((child, trail.to(position)));
-            Ok(())
+            self.keep(child, trail.to(position), found)
         };
         match selector {
             Selector::All => (0..children(value).len()).try_for_each(|position| add(Some(position))),
-            Selector::Name(name) => add(named(value, name)),
-            Selector::Names(names) => names.iter().try_for_each(|name| add(named(value, name))),
+            Selector::Name(name) => add(self.named(value, name)?),
+            Selector::Names(names) => names.iter().try_for_each(|name| add(self.named(value, name)?)),
             Selector::Index(index) => add(indexed(value, *index)),
-            Selector::Indexes(indexes) => indexes.iter().try_for_each(|index| add(indexed(value, *index))),
+            Selector::Indexes(indexes) => {
+                self.meter.spend(indexes.len())?;
+                indexes.iter().try_for_each(|index| add(indexed(value, *index)))
+            }
             Selector::Slice { start, end, step } => {
                 slice(value, *start, *end, *step).try_for_each(|position| add(Some(position)))
             }
@@ -122,15 +159,15 @@ impl<'j> Walk<'j> {
         value: &'j Json,
         trail: &T,
         found: &mut Vec<(&'j Json, T)>,
-    ) -> Result<(), TooMuch> {
+    ) -> Result<(), ReplyError> {
         // What holds nothing is looked at itself, as in RedisJSON.
         if !matches!(value, Json::Array(_) | Json::Object(_)) && filter.admits(self, value)? {
-            found.push((value, trail.clone()));
+            self.keep(value, trail.clone(), found)?;
         }
         for (position, child) in children(value).enumerate() {
             self.visit(1)?;
             if filter.admits(self, child)? {
-                found.push((child, trail.to(position)));
+                self.keep(child, trail.to(position), found)?;
             }
         }
         Ok(())

@@ -2,13 +2,14 @@
 
 use std::cmp::Ordering;
 
+use meridian_command::ReplyError;
 use regex::{Regex, RegexBuilder};
 
-use super::{
-    Step,
-    evaluate::{TooMuch, Walk},
+use super::{Step, evaluate::Walk};
+use crate::{
+    budget::cost::{regex_width, regex_work},
+    value::json::Json,
 };
-use crate::value::json::Json;
 
 /// What a pattern may take in memory.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
@@ -57,7 +58,8 @@ pub(super) fn pattern(text: &str) -> Option<Regex> {
 }
 
 impl Filter {
-    pub(super) fn admits<'j>(&self, walk: &Walk<'j>, value: &'j Json) -> Result<bool, TooMuch> {
+    pub(super) fn admits<'j>(&self, walk: &Walk<'j>, value: &'j Json) -> Result<bool, ReplyError> {
+        walk.meter.spend(10)?;
         Ok(match self {
             Filter::Any(filters) => {
                 for filter in filters {
@@ -81,19 +83,23 @@ impl Filter {
             Filter::Compare(left, how, right) => {
                 let (left, right) = (left.values(walk, value)?, right.values(walk, value)?);
                 walk.visit(left.len().saturating_mul(right.len()))?;
+                for value in &right {
+                    walk.meter.spend(value.weight().saturating_mul(left.len()))?;
+                }
                 left.iter().any(|a| right.iter().any(|b| how.holds(a, b)))
             }
             Filter::Matches(text, Operand::Pattern(pattern)) => {
                 let Some(pattern) = pattern else { return Ok(false) };
-                text.values(walk, value)?.iter().any(|text| is_match(pattern, text))
+                any_match(walk, pattern, &text.values(walk, value)?)?
             }
             Filter::Matches(text, from) => {
                 let texts = text.values(walk, value)?;
                 for source in from.values(walk, value)? {
                     walk.visit(PATTERN_VISITS)?;
-                    if let Json::Text(source) = source
-                        && let Some(pattern) = pattern(source)
-                        && texts.iter().any(|text| is_match(&pattern, text))
+                    let Json::Text(source) = source else { continue };
+                    walk.meter.spend(regex_work(source.as_bytes()))?;
+                    if let Some(pattern) = pattern(source)
+                        && any_match(walk, &pattern, &texts)?
                     {
                         return Ok(true);
                     }
@@ -105,7 +111,7 @@ impl Filter {
 }
 
 impl Operand {
-    fn values<'a, 'j: 'a>(&'a self, walk: &Walk<'j>, value: &'j Json) -> Result<Vec<&'a Json>, TooMuch> {
+    fn values<'a, 'j: 'a>(&'a self, walk: &Walk<'j>, value: &'j Json) -> Result<Vec<&'a Json>, ReplyError> {
         let (steps, from) = match self {
             Operand::Literal(literal) => return Ok(vec![literal]),
             Operand::Pattern(_) => return Ok(Vec::new()),
@@ -117,8 +123,17 @@ impl Operand {
     }
 }
 
-fn is_match(pattern: &Regex, value: &Json) -> bool {
-    matches!(value, Json::Text(text) if pattern.is_match(text))
+fn any_match(walk: &Walk<'_>, pattern: &Regex, values: &[&Json]) -> Result<bool, ReplyError> {
+    let width = regex_width(pattern.as_str().as_bytes());
+    walk.meter.spend(pattern.as_str().len())?;
+    for value in values {
+        let Json::Text(text) = value else { continue };
+        walk.meter.spend(4 + text.len().saturating_mul(width) / 6)?;
+        if pattern.is_match(text) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl Comparison {

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::value::json::parse;
+use crate::{budget::Meter, value::json::parse};
 
 const STORE: &str = r#"{"store":{"book":[
     {"category":"reference","author":"Nigel Rees","title":"Sayings of the Century","price":8.95},
@@ -15,7 +15,8 @@ const STORE: &str = r#"{"store":{"book":[
 fn found(document: &str, path: &str) -> String {
     let document = parse(document.as_bytes()).expect("a JSON text");
     let path = Path::read(path.as_bytes()).expect("a path");
-    let values = path.values(&document).expect("few");
+    let meter = Meter::unlimited();
+    let values = path.values(&document, &meter).expect("few");
     let texts: Vec<String> =
         values.iter().map(|value| String::from_utf8(value.text()).expect("UTF-8")).collect();
     texts.join(" ")
@@ -136,10 +137,10 @@ fn a_walk_that_looks_at_too_much_ends() {
     let document = "[".repeat(120) + &"]".repeat(120);
     let document = parse(document.as_bytes()).expect("a JSON text");
     let path = Path::read(b"$..*").expect("a path");
-    assert_eq!(path.values(&document).expect("few").len(), 119);
+    assert_eq!(path.values(&document, &Meter::unlimited()).expect("few").len(), 119);
     let path = Path::read(("$".to_owned() + &"..[0]".repeat(30)).as_bytes()).expect("a path");
-    assert_eq!(path.values(&document).err(), Some(TooMuch));
-    assert_eq!(path.locations(&document).err(), Some(TooMuch));
+    assert!(path.values(&document, &Meter::unlimited()).is_err());
+    assert!(path.locations(&document, &Meter::unlimited()).is_err());
 }
 
 #[test]
@@ -163,9 +164,10 @@ proptest! {
     fn any_text_is_read_or_refused(text in "[$.\\[\\]*?()@a'\"0-9:,<>=!&|~ -]{0,40}") {
         let document = parse(STORE.as_bytes()).expect("a JSON text");
         if let Ok(path) = Path::read(text.as_bytes()) {
-            let values = path.values(&document);
+            let meter = Meter::unlimited();
+            let values = path.values(&document, &meter);
             let mut copy = document.clone();
-            for location in path.locations(&document).unwrap_or_default() {
+            for location in path.locations(&document, &Meter::unlimited()).unwrap_or_default() {
                 prop_assert!(copy.at_mut(&location).is_some());
             }
             prop_assert!(values.is_ok() || path.text().contains(".."));
@@ -177,10 +179,10 @@ proptest! {
         let path = ["$..*", "$..price", "$..book[*]", "$.store.book[1:3]", "$..[?(@.price)]", "$"][which];
         let document = parse(STORE.as_bytes()).expect("a JSON text");
         let path = Path::read(path.as_bytes()).expect("a path");
-        let values: Vec<Json> = path.values(&document).expect("few").into_iter().cloned().collect();
+        let values: Vec<Json> = path.values(&document, &Meter::unlimited()).expect("few").into_iter().cloned().collect();
         let mut copy = document.clone();
         let located: Vec<Json> = path
-            .locations(&document)
+            .locations(&document, &Meter::unlimited())
             .expect("few")
             .iter()
             .map(|location| copy.at_mut(location).expect("it was found").clone())

@@ -1,0 +1,38 @@
+//! Errors of commands that exceed their budget. Each names the limit.
+
+use crate::ReplyError;
+
+impl ReplyError {
+    /// A pattern takes too many steps to match.
+    pub const PATTERN_TOO_HARD: ReplyError =
+        ReplyError::new("ERR the pattern exceeds the limit of steps for matching");
+
+    /// A command would take more than `limit` units of work.
+    pub fn too_much_work(limit: u64) -> ReplyError {
+        ReplyError::from_text(format!(
+            "ERR the command exceeds the limit of {limit} units of work (command-max-work): do less at a time"
+        ))
+    }
+
+    /// The reply or the temporary memory of a command would take more than `limit` bytes.
+    pub fn too_much_memory(limit: usize) -> ReplyError {
+        ReplyError::from_text(format!(
+            "ERR the command exceeds the limit of {limit} bytes for its reply and temporary memory \
+             (command-max-memory): ask for less at a time"
+        ))
+    }
+
+    /// A command would add more than `limit` bytes of data.
+    pub fn too_much_growth(limit: usize) -> ReplyError {
+        ReplyError::from_text(format!(
+            "OOM command not allowed when it adds more than {limit} bytes, far beyond 'maxmemory'."
+        ))
+    }
+
+    /// A transaction is refused whole, because its commands alone would take more than `limit` units of work.
+    pub fn transaction_too_large(limit: u64) -> ReplyError {
+        ReplyError::from_text(format!(
+            "EXECABORT Transaction discarded because of: it exceeds the limit of {limit} units of work (command-max-work)"
+        ))
+    }
+}

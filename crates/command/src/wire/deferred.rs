@@ -1,0 +1,50 @@
+//! The reply by which a shard defers a command: it was not executed, and its proxy sends it again.
+//!
+//! A shard defers the rest of a batch when the budget of a log entry or read batch is used up. No client gets this reply.
+
+/// The reply with its length (u32, little endian). No other reply is this byte alone.
+const DEFERRED: [u8; 5] = [1, 0, 0, 0, 5];
+
+/// Appends the replies of `count` deferred commands.
+pub fn put(replies: &mut Vec<u8>, count: usize) {
+    replies.extend(std::iter::repeat_n(DEFERRED, count).flatten());
+}
+
+/// The commands of a batch that were executed before the first deferred one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Executed {
+    /// How many they are.
+    pub count: u32,
+    /// Bytes of their replies, with lengths.
+    pub bytes: usize,
+}
+
+/// Finds the first deferred command among the replies to a batch; `None` if all were executed.
+pub fn find(replies: &[u8]) -> Option<Executed> {
+    // Only the end of a batch is deferred. The reply of a blocked command may end in the same bytes, hence the walk.
+    if !replies.ends_with(&DEFERRED) {
+        return None;
+    }
+    let mut executed = Executed { count: 0, bytes: 0 };
+    loop {
+        let rest = replies.get(executed.bytes..)?;
+        if rest.starts_with(&DEFERRED) {
+            return Some(executed);
+        }
+        executed.bytes += 4 + u32::from_le_bytes(*rest.first_chunk()?) as usize;
+        executed.count += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deferred_commands_are_found_and_lookalikes_are_not() {
+        let mut replies = [&[5, 0, 0, 0][..], &DEFERRED].concat();
+        assert_eq!(find(&replies), None);
+        put(&mut replies, 2);
+        assert_eq!(find(&replies), Some(Executed { count: 1, bytes: 9 }));
+    }
+}

@@ -1,0 +1,415 @@
+//! The price of commands in units of work, about 10 ns each, and the room for their replies.
+//!
+//! Every command pays for its arguments before it runs, and for its reply afterwards. A command that walks its keys pays for
+//! that here, in advance. Where only the handler knows the amount (patterns, paths, ranges), the handler pays.
+//! A price need not be exact, but it must be equal on all replicas and in all later versions.
+
+use meridian_command::{
+    Access, Args, EngineCommand, EngineCommand as C, Flags, Group, ReplyError,
+    number::{Extended, parse_i64},
+};
+
+use super::{Meter, REPLY_BYTES_MAX};
+use crate::{
+    keyspace::{Keyspace, Reader, Record},
+    value::{Amount, ValueRef},
+};
+
+/// To find a key and to dispatch.
+const COMMAND: usize = 50;
+/// To add an element to a set or a hash, or to remove one.
+pub(crate) const ELEMENT: usize = 25;
+/// The same for a sorted set.
+pub(crate) const RANKED: usize = 60;
+/// Bytes that an element takes besides its text, in a keyspace or in temporary memory.
+pub(crate) const ELEMENT_BYTES: usize = 32;
+/// Collections of up to this many elements may be searched from their beginning.
+const PACKED_MAX: usize = 512;
+/// Larger regular expressions do not compile.
+const REGEX_STATES_MAX: usize = 50_000;
+/// Room for the reply of a read once replies have used up the budget.
+const SMALL_REPLY: usize = 1024;
+
+/// Whether a command takes no longer than reading its arguments and writing its reply.
+#[inline]
+pub(crate) fn is_light(command: EngineCommand) -> bool {
+    command.spec().flags.contains(Flags::FAST)
+        || matches!(command, C::Set | C::Setex | C::Psetex | C::Mset | C::Msetnx | C::Msetex | C::Del)
+}
+
+/// The price of a command's arguments.
+#[inline]
+pub(crate) fn of_arguments(command: EngineCommand, args: Args<'_>) -> usize {
+    let spec = command.spec();
+    let each = match spec.group {
+        Group::SortedSet | Group::Geo if spec.access == Access::Write => RANKED / 2,
+        Group::HyperLogLog => 100,
+        _ => ELEMENT / 2,
+    };
+    COMMAND + args.len() * each + bytes_of(args) / 64
+}
+
+#[inline]
+fn bytes_of(args: Args<'_>) -> usize {
+    args.iter().map(<[u8]>::len).sum()
+}
+
+/// Charges a command before it runs. `is_nested`: it is part of a transaction or script.
+///
+/// # Errors
+/// If it does not fit into the budget: it must not run.
+#[inline]
+pub(crate) fn admit<'r>(
+    meter: &Meter,
+    command: EngineCommand,
+    args: Args<'_>,
+    is_nested: bool,
+    reader: impl FnOnce() -> Reader<'r>,
+) -> Result<(), ReplyError> {
+    let spec = command.spec();
+    meter.scratch.set(0);
+    if !meter.is_enforced() || spec.is_internal() && command != C::RestorePiece {
+        return Ok(());
+    }
+    if is_nested && spec.is_write() {
+        match reply_of(command) {
+            Reply::Removed if meter.replied.get() < REPLY_BYTES_MAX => {}
+            Reply::Removed | Reply::Stored | Reply::OneValue => meter.hold(0)?,
+            Reply::Other => {}
+        }
+    }
+    let is_light = is_light(command);
+    match is_light {
+        true => meter.spend_reserve(of_arguments(command, args))?,
+        false => meter.spend(of_arguments(command, args))?,
+    }
+    if spec.flags.contains(Flags::BLOCKING) {
+        // The timeout is the first argument or the last.
+        pay_floats(meter, args.iter().take(1).chain(args.iter().last()))?;
+    }
+    if spec.flags.contains(Flags::DENYOOM) && spec.group != Group::Scripting {
+        meter.grow(bytes_of(args) + args.len() * 8)?;
+    }
+    // Alone such a command takes microseconds, and the size of an entry bounds their number.
+    let searches =
+        matches!(spec.group, Group::Hash | Group::Set | Group::SortedSet) && (is_nested || args.len() > 64);
+    if is_light && !searches && !may_walk(command, args) {
+        return Ok(());
+    }
+    let reader = reader();
+    if searches {
+        let elements = amount(&reader, args.get(0)).elements;
+        meter.spend_reserve(if elements <= PACKED_MAX { elements * args.len() / 2 } else { 0 })?;
+    }
+    match of_data(meter, &reader, command, args)? {
+        0 => Ok(()),
+        units => meter.spend(units),
+    }
+}
+
+/// Whether a command that Redis calls fast may yet walk its key, with these arguments.
+#[inline]
+fn may_walk(command: EngineCommand, args: Args<'_>) -> bool {
+    match command {
+        C::Spop | C::Zpopmin | C::Zpopmax | C::Lpop | C::Rpop => args.len() > 1,
+        C::Set => args.len() > 3 && compares_digest(args.from(2)),
+        C::Xadd => args.iter().take(3).any(looks_at_groups),
+        C::Digest | C::Delex | C::Xdelex | C::Xackdel | C::Xautoclaim => true,
+        _ => matches!(command.spec().group, Group::Array | Group::Json),
+    }
+}
+
+fn compares_digest(options: Args<'_>) -> bool {
+    options.iter().any(|word| word.eq_ignore_ascii_case(b"IFDEQ") || word.eq_ignore_ascii_case(b"IFDNE"))
+}
+
+fn looks_at_groups(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"DELREF") || word.eq_ignore_ascii_case(b"ACKED")
+}
+
+fn amount(reader: &Reader<'_>, key: Option<&[u8]>) -> Amount {
+    key.and_then(|key| reader.peek(key)).map_or_else(Amount::default, |record| record.value().amount())
+}
+
+/// The amounts of the keys behind a count at position `at`.
+fn counted(reader: &Reader<'_>, args: Args<'_>, at: usize) -> Vec<Amount> {
+    amounts(reader, args.iter().skip(at + 1).take(number(args.get(at))))
+}
+
+fn amounts<'k>(reader: &Reader<'_>, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Amount> {
+    keys.map(|key| amount(reader, Some(key))).collect()
+}
+
+/// The magnitude of an integer argument; 0 if it is none, which its handler reports.
+fn number(arg: Option<&[u8]>) -> usize {
+    arg.and_then(parse_i64).map_or(0, |number| usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX))
+}
+
+/// The largest value that follows an option.
+fn option(args: Args<'_>, name: &[u8]) -> Option<usize> {
+    let pairs = args.as_slice().windows(2).filter(|pair| pair[0].eq_ignore_ascii_case(name));
+    pairs.map(|pair| number(Some(pair[1]))).max()
+}
+
+/// How many places lie between two indexes, if both count from the same end.
+fn width(from: Option<&[u8]>, to: Option<&[u8]>) -> usize {
+    match (from.and_then(parse_i64), to.and_then(parse_i64)) {
+        (Some(from), Some(to)) if (from < 0) == (to < 0) => {
+            usize::try_from(from.abs_diff(to)).unwrap_or(usize::MAX).saturating_add(1)
+        }
+        _ => usize::MAX,
+    }
+}
+
+/// The price of the data that a command walks.
+fn of_data(meter: &Meter, reader: &Reader<'_>, command: C, args: Args<'_>) -> Result<usize, ReplyError> {
+    let first = || amount(reader, args.get(0));
+    let keys = || reader.keyspace().map_or(0, Keyspace::keys);
+    let at_most = |count: usize| count.min(first().elements);
+    Ok(match command {
+        C::Keys => keys() * 8,
+        C::Scan => option(args, b"COUNT").unwrap_or(0).min(keys()) * 8,
+        C::Hscan | C::Sscan | C::Zscan => at_most(option(args, b"COUNT").unwrap_or(0)) * 8,
+        C::Hgetall | C::Hkeys | C::Hvals | C::Smembers => first().elements * 4,
+        C::Set if !compares_digest(args.from(2)) => 0,
+        C::Set | C::Digest | C::Delex => first().bytes / 64,
+        C::Bitcount => first().bytes.min(width(args.get(1), args.get(2))) / 64,
+        C::Bitpos => first().bytes.min(width(args.get(2), args.get(3))) / 64,
+        C::Bitop => {
+            let longest = args.iter().skip(2).map(|key| amount(reader, Some(key)).bytes).max().unwrap_or(0);
+            meter.grow(longest)?;
+            longest.saturating_mul(args.len()) / 32
+        }
+        C::Pfcount if args.len() == 1 => 1000,
+        C::Pfcount | C::Pfmerge | C::Pfdebug => args.len() * 5000,
+        C::Pfselftest => 20_000_000,
+        C::Copy | C::Dump => {
+            let whole = whole(reader, args.get(0));
+            if command == C::Copy {
+                meter.grow(whole.bytes)?
+            } else {
+                meter.reserve(whole.bytes)?
+            }
+            whole.elements * ELEMENT + whole.bytes / 8
+        }
+        C::Lpos | C::Linsert | C::Lrem => {
+            let list = first();
+            list.elements * 2 + list.bytes / 64
+        }
+        C::Lindex | C::Lset | C::Lrange | C::Ltrim => first().bytes / 8192,
+        C::Lpop | C::Rpop => at_most(number(args.get(1))) * 4,
+        C::Spop | C::Zpopmin | C::Zpopmax => at_most(number(args.get(1))) * RANKED,
+        C::Zmpop | C::Bzmpop => {
+            let sets = counted(reader, args, usize::from(command == C::Bzmpop));
+            let largest = sets.iter().map(|set| set.elements).max().unwrap_or(0);
+            option(args, b"COUNT").unwrap_or(0).min(largest) * RANKED
+        }
+        _ => match command.spec().group {
+            Group::Set | Group::SortedSet => of_combining(reader, command, args),
+            Group::Stream => of_stream(reader, command, args),
+            Group::Array => of_array(reader, command, args),
+            Group::Json => pay_json_arguments(meter, args).map(|()| 0)?,
+            _ => 0,
+        },
+    })
+}
+
+/// The amount of a key of any type. That of a stream or a document takes a walk.
+pub(crate) fn whole(reader: &Reader<'_>, key: Option<&[u8]>) -> Amount {
+    key.and_then(|key| reader.peek(key)).map_or_else(Amount::default, |record| record.value().whole_amount())
+}
+
+fn of_combining(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
+    let (sets, each) = match command {
+        C::Sinter | C::Sunion | C::Sdiff => (amounts(reader, args.iter()), ELEMENT),
+        C::Sinterstore | C::Sunionstore | C::Sdiffstore => (amounts(reader, args.iter().skip(1)), ELEMENT),
+        C::Sintercard | C::Zintercard => (counted(reader, args, 0), 0),
+        C::Zinter | C::Zunion | C::Zdiff => (counted(reader, args, 0), RANKED),
+        C::Zinterstore | C::Zunionstore | C::Zdiffstore => (counted(reader, args, 1), 2 * RANKED),
+        _ => return 0,
+    };
+    let price = |set: &Amount, each: usize| set.elements * each + set.bytes / 8;
+    let walked = match command {
+        C::Sunion | C::Sunionstore | C::Zunion | C::Zunionstore => {
+            return sets.iter().map(|set| price(set, each)).fold(0, usize::saturating_add);
+        }
+        C::Sdiff | C::Sdiffstore | C::Zdiff | C::Zdiffstore => sets.first(),
+        _ => sets.iter().min_by_key(|set| set.elements),
+    };
+    let Some(walked) = walked else { return 0 };
+    let look_up = |set: &Amount| if set.elements <= PACKED_MAX { 2 + set.elements / 4 } else { 12 };
+    sets.iter().map(|set| price(walked, look_up(set))).fold(price(walked, each), usize::saturating_add)
+}
+
+fn of_stream(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
+    let key = args.get(0).and_then(|key| reader.peek(key));
+    let Some(ValueRef::Stream(stream)) = key.map(Record::value) else { return 0 };
+    let groups = stream.groups().len();
+    let group = || args.get(1).and_then(|name| stream.group(name));
+    let pending = || group().map_or(0, |group| group.pending_count());
+    match command {
+        C::Xtrim | C::Xadd if args.iter().take(8).any(looks_at_groups) => {
+            // An approximate trim stops after a hundred nodes.
+            let entries = if args.iter().take(8).any(|word| word == b"~") { 10_000 } else { usize::MAX };
+            entries.min(stream.len()).saturating_mul(groups) / 4
+        }
+        C::Xdelex | C::Xackdel => args.len().saturating_mul(groups) * 4,
+        C::Xpending if args.iter().any(|word| word.eq_ignore_ascii_case(b"IDLE")) => pending() * 2,
+        C::Xpending => group().map_or(0, |group| group.consumers().len()) * 2,
+        C::Xautoclaim => option(args, b"COUNT").unwrap_or(100).saturating_mul(10).min(pending()) * ELEMENT,
+        C::XinfoStream => stream.node_count().min(1000) * 20 + groups * 20,
+        _ => 0,
+    }
+}
+
+fn of_array(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
+    let array = || amount(reader, args.get(0));
+    let range = || width(args.get(1), args.get(2));
+    match command {
+        C::Arscan => range().min(option(args, b"LIMIT").unwrap_or(usize::MAX)).min(array().elements) * 8,
+        C::Argetrange => range().min(1 << 20) * 2,
+        C::Arop => {
+            let array = array();
+            range().min(array.elements) * (40 + array.bytes / array.elements.max(1) / 4)
+        }
+        C::Arlastitems => number(args.get(1)).min(array().elements.max(1 << 20)) * 8,
+        C::Arinfo => array().elements / 8,
+        _ => 0,
+    }
+}
+
+/// Charges the parsing of values and paths. A value takes far more memory than its text.
+fn pay_json_arguments(meter: &Meter, args: Args<'_>) -> Result<(), ReplyError> {
+    for text in args.iter().skip(1) {
+        meter.spend(text.len() / 2)?;
+        let values = memchr::memchr3_iter(b',', b'[', b'{', text).count();
+        meter.reserve(text.len() + values * ELEMENT_BYTES)?;
+        meter.spend(values * 8)?;
+        if !matches!(text.first(), Some(b'"' | b'{')) && text.contains(&b'?') {
+            let starts: Vec<usize> = memchr::memmem::find_iter(text, b"=~").chain([text.len()]).collect();
+            starts.windows(2).try_for_each(|pattern| pay_regex(meter, &text[pattern[0]..pattern[1]]))?;
+        }
+    }
+    Ok(())
+}
+
+/// Charges the reading of texts as [`Extended`] numbers.
+///
+/// # Errors
+/// If that exceeds the budget.
+pub(crate) fn pay_floats<'t>(
+    meter: &Meter,
+    texts: impl IntoIterator<Item = &'t [u8]>,
+) -> Result<(), ReplyError> {
+    match texts.into_iter().map(Extended::work).sum() {
+        0 => Ok(()),
+        units => meter.spend(units),
+    }
+}
+
+/// An upper bound of the states that a regular expression has at once: its length, times its counts of repetition.
+pub(crate) fn regex_width(pattern: &[u8]) -> usize {
+    let counts = pattern.split(|byte| *byte == b'{').skip(1).map(|behind| {
+        let count = behind.split(|byte| *byte == b'}').next().unwrap_or_default();
+        count.split(|byte| *byte == b',').map(|bound| number(Some(bound))).max().unwrap_or(0).max(1)
+    });
+    counts.fold(pattern.len(), usize::saturating_mul).min(REGEX_STATES_MAX)
+}
+
+/// Charges the compiling of a regular expression.
+///
+/// # Errors
+/// If that exceeds the budget.
+pub(crate) fn pay_regex(meter: &Meter, pattern: &[u8]) -> Result<(), ReplyError> {
+    meter.spend(regex_work(pattern))?;
+    meter.reserve(16_384 + regex_states(pattern) * 64)
+}
+
+/// Units of work to compile a regular expression.
+pub(crate) fn regex_work(pattern: &[u8]) -> usize {
+    5000 + regex_states(pattern) * 50 + pattern.len()
+}
+
+/// Classes of Unicode make even a short one large, and repeated ones as large as it may be.
+fn regex_states(pattern: &[u8]) -> usize {
+    let width = regex_width(pattern);
+    width + if pattern.contains(&b'\\') { (width * 100).clamp(2000, 10_000) } else { 0 }
+}
+
+/// The relation of a command's reply to the stored data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reply {
+    /// It is the only copy of data that the command removes, and must never be dropped.
+    Removed,
+    /// It is one stored value, which can always be read.
+    OneValue,
+    /// It is a write that returns stored data.
+    Stored,
+    Other,
+}
+
+#[inline]
+fn reply_of(command: C) -> Reply {
+    match command {
+        C::Set | C::Getset | C::Getdel | C::Hgetdel | C::JsonArrpop | C::Spop => Reply::Removed,
+        C::Lpop | C::Rpop | C::Lmpop | C::Blpop | C::Brpop | C::Blmpop => Reply::Removed,
+        C::Zpopmin | C::Zpopmax | C::Zmpop | C::Bzpopmin | C::Bzpopmax | C::Bzmpop => Reply::Removed,
+        C::Get | C::Getex | C::Getrange | C::Substr | C::Hget | C::Lindex | C::Arget => Reply::OneValue,
+        C::Lmove | C::Blmove | C::Rpoplpush | C::Brpoplpush => Reply::OneValue,
+        C::Hgetex | C::Xreadgroup | C::Xclaim | C::Xautoclaim => Reply::Stored,
+        _ => Reply::Other,
+    }
+}
+
+/// Bytes that the reply of a command may take.
+#[inline]
+pub(crate) fn room(meter: &Meter, command: C) -> usize {
+    if !meter.is_enforced() {
+        return REPLY_BYTES_MAX;
+    }
+    let (spec, limits) = (command.spec(), meter.limits());
+    match reply_of(command) {
+        // Their inner commands are bounded, and the sum of the replies by twice the largest.
+        _ if matches!(command, C::ExecuteAll | C::ExecuteOnce) => 3 * REPLY_BYTES_MAX,
+        _ if spec.is_internal() => REPLY_BYTES_MAX,
+        Reply::Removed => REPLY_BYTES_MAX,
+        _ if meter.replied.get() >= limits.memory && !spec.is_write() => SMALL_REPLY,
+        Reply::OneValue if limits.work != super::QUICK_READ_WORK => REPLY_BYTES_MAX,
+        _ => limits.memory.saturating_add(1024).min(REPLY_BYTES_MAX),
+    }
+}
+
+/// Charges a command for its reply. `is_kept`: the reply goes to the client, not to a script.
+#[inline]
+pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
+    // The inner commands have paid. The others answer differently on each replica.
+    if matches!(
+        command,
+        C::ExecuteAll
+            | C::ExecuteOnce
+            | C::ObjectIdletime
+            | C::ObjectFreq
+            | C::JsonDebugMemory
+            | C::MemoryUsage
+    ) {
+        return;
+    }
+    let is_copy = reply.first() == Some(&b'$') && command.spec().group != Group::Json || command == C::Mget;
+    meter.note((reply.len() / if is_copy { 32 } else { 4 }) as u64);
+    if is_kept {
+        meter.replied.set(meter.replied.get().saturating_add(reply.len()));
+    }
+    if command == C::Xreadgroup {
+        // Every entry that it returns becomes pending.
+        meter.note_growth(reply.len());
+    }
+}
+
+/// The error of a command whose reply has outgrown `room`.
+pub(crate) fn overflow(meter: &Meter, room: usize) -> ReplyError {
+    if !meter.is_enforced() {
+        return ReplyError::REPLY_TOO_LONG;
+    }
+    let error = meter.out_of_memory();
+    if room >= REPLY_BYTES_MAX { ReplyError::REPLY_TOO_LONG } else { error }
+}

@@ -1,0 +1,125 @@
+//! Decides which commands of a log entry are deferred. Replicated state: it follows from the log, and is part of snapshots.
+//!
+//! A deferred command is not executed. It uses up its sequence, and its proxy sends it again. Three rules defer:
+//!
+//! - **The budget of the entry.** A database that has used it up waits for a later entry.
+//! - **Overruns.** Several entries are in flight, and each may hold a heavy command of the same database. So after an overrun
+//!   the heavy commands of that database are deferred, until the leader admits them again in the header of an entry.
+//! - **Order and backpressure.** Behind a deferred command everything of its client is deferred, until the proxy acknowledges
+//!   the deferral. A whole session is deferred while the shard remembers too many of its replies.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use meridian_command::{Flags, wire::Record as Call};
+
+use super::cost::is_light;
+use crate::{
+    entry::SectionHead,
+    snapshot::{CorruptSnapshot, Input, put_varint},
+};
+
+/// Replies of a section count against its session from this many bytes on.
+const NOTABLE_BYTES: usize = 64 << 10;
+/// Bytes of unacknowledged replies from which on a session is deferred.
+const SESSION_BYTES: u64 = 32 << 20;
+
+/// The state behind the rules.
+#[derive(Debug, Default)]
+pub(crate) struct Throttle {
+    /// The index of the entry in which a database has last overrun its budget.
+    overruns: BTreeMap<u32, u64>,
+    /// Sections that were deferred or had large replies, by session and in order.
+    unacknowledged: BTreeMap<u64, VecDeque<Section>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Section {
+    /// The sequence of its last command.
+    last: u64,
+    /// Its lane if its end was deferred; otherwise 0.
+    deferred: u32,
+    reply_bytes: u64,
+}
+
+/// Whether a command still runs while its database is throttled: it neither takes long nor adds data.
+pub(crate) fn passes(call: &Call<'_>) -> bool {
+    is_light(call.head.command) && !call.head.command.spec().flags.contains(Flags::DENYOOM)
+}
+
+impl Throttle {
+    /// Forgets the overruns up to this index.
+    pub(crate) fn admit(&mut self, index: u64) {
+        self.overruns.retain(|_, overrun| *overrun > index);
+    }
+
+    /// Notes that a database has overrun its budget in the entry of that index.
+    pub(crate) fn note_overrun(&mut self, database: u32, index: u64) {
+        self.overruns.insert(database, index);
+    }
+
+    /// Whether the heavy commands of a database are deferred.
+    pub(crate) fn is_throttled(&self, database: u32) -> bool {
+        self.overruns.contains_key(&database)
+    }
+
+    /// Drops what the section's watermark acknowledges. Returns whether all of the section has to be deferred.
+    pub(crate) fn holds_back(&mut self, head: &SectionHead) -> bool {
+        let Some(sections) = self.unacknowledged.get_mut(&head.session) else { return false };
+        while sections.pop_front_if(|section| section.last <= head.watermark).is_some() {}
+        if sections.is_empty() {
+            self.unacknowledged.remove(&head.session);
+            return false;
+        }
+        sections.iter().any(|section| section.deferred == head.lane)
+            || sections.iter().map(|section| section.reply_bytes).sum::<u64>() >= SESSION_BYTES
+    }
+
+    /// Notes the outcome of a section.
+    pub(crate) fn note_section(&mut self, head: &SectionHead, is_deferred: bool, reply_bytes: usize) {
+        if head.session != 0 && (is_deferred || reply_bytes >= NOTABLE_BYTES) {
+            let last = head.first_sequence + u64::from(head.count) - 1;
+            let deferred = if is_deferred { head.lane } else { 0 };
+            let section = Section { last, deferred, reply_bytes: reply_bytes as u64 };
+            self.unacknowledged.entry(head.session).or_default().push_back(section);
+        }
+    }
+
+    /// Forgets the sessions that the shard has forgotten.
+    pub(crate) fn retain_sessions(&mut self, is_known: impl Fn(u64) -> bool) {
+        self.unacknowledged.retain(|session, _| is_known(*session));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.overruns.is_empty() && self.unacknowledged.is_empty()
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.overruns.len() as u64);
+        for (database, index) in &self.overruns {
+            put_varint(out, u64::from(*database));
+            put_varint(out, *index);
+        }
+        put_varint(out, self.unacknowledged.values().map(VecDeque::len).sum::<usize>() as u64);
+        for (session, sections) in &self.unacknowledged {
+            for section in sections {
+                for number in [*session, section.last, u64::from(section.deferred), section.reply_bytes] {
+                    put_varint(out, number);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn decode(input: &mut Input<'_>) -> Result<Throttle, CorruptSnapshot> {
+        let small = |number: u64| u32::try_from(number).map_err(|_| CorruptSnapshot::Malformed);
+        let mut throttle = Throttle::default();
+        for _ in 0..input.varint()? {
+            throttle.overruns.insert(small(input.varint()?)?, input.varint()?);
+        }
+        for _ in 0..input.varint()? {
+            let (session, last) = (input.varint()?, input.varint()?);
+            let section = Section { last, deferred: small(input.varint()?)?, reply_bytes: input.varint()? };
+            throttle.unacknowledged.entry(session).or_default().push_back(section);
+        }
+        Ok(throttle)
+    }
+}

@@ -1,0 +1,207 @@
+//! Executes one command: checks it, charges it, calls its handler, and frames its reply.
+
+use meridian_command::{
+    EngineCommand, Flags, Protocol, ReplyError, ReplyWriter, acl::ScriptReport, wire::Record as Call,
+};
+use meridian_topology::Format;
+
+use super::serve;
+use crate::{
+    attention::Origin,
+    budget::{BATCH_REPLY_BYTES, Meter, cost},
+    dispatch::{Handler, handler},
+    keyspace::{NUMBERED_COUNT, Reader, Writer},
+};
+
+/// Whether memory is full and a command may need more. What scripts and transactions hold is looked at by themselves;
+/// those who wait are served in any case, as in Redis.
+pub(super) fn refuses(writer: &Writer<'_>, call: &Call<'_>) -> bool {
+    writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM)
+}
+
+/// Whether a command is refused because its database holds far more than its limit. Redis lets these commands through when
+/// memory is full, although they can add data.
+pub(crate) fn exceeds_quota(writer: &Writer<'_>, command: EngineCommand, args: &[&[u8]]) -> bool {
+    use EngineCommand as C;
+    writer.is_far_over_quota()
+        && match (command, args) {
+            (C::Rename | C::Renamenx, [from, to]) => to.len() > from.len(),
+            (C::Xreadgroup | C::Xclaim | C::Xautoclaim, _) => true,
+            _ => command.spec().flags.contains(Flags::DENYOOM),
+        }
+}
+
+/// Executes one command of an entry. With an origin it may block.
+pub(super) fn execute(
+    writer: &mut Writer<'_>,
+    call: &Call<'_>,
+    origin: Option<Origin>,
+    replies: &mut Vec<u8>,
+) {
+    writer.attention().waiters.may_park = origin;
+    let start = replies.len();
+    // Clients that wait are woken together, like the commands of a transaction.
+    let is_nested = writer.meter().work() > 0;
+    framed(writer.meter(), call, replies, |reply| handle(writer, call, is_nested, reply));
+    tell(&writer.take_script_report(), start, replies);
+    writer.attention().waiters.may_park = None;
+}
+
+/// Puts what was refused to scripts before the reply, whose length stands at `start`.
+pub(super) fn tell(told: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
+    if told.is_empty() {
+        return;
+    }
+    let at = start + 4;
+    replies.splice(at..at, told.encode());
+    let length = u32::try_from(replies.len() - at).expect("replies are bounded");
+    replies[start..at].copy_from_slice(&length.to_le_bytes());
+}
+
+/// Executes a command inside another (EXEC, a script), which must have seen to it that nobody blocks, and appends its
+/// reply without a length.
+pub(crate) fn nested(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec<u8>) {
+    let start = replies.len();
+    framed(writer.meter(), call, replies, |reply| handle(writer, call, true, reply));
+    replies.drain(start..start + 4);
+}
+
+fn handle(
+    writer: &mut Writer<'_>,
+    call: &Call<'_>,
+    is_nested: bool,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<(), ReplyError> {
+    let (command, args) = (call.head.command, call.args());
+    writer.select(call.head.numbered);
+    writer.leave_untouched(untouched(call));
+    // Earlier versions do not know of it, and apply the same entries.
+    reply.set_lenient(call.manner.lenient && u32::from(writer.format()) >= Format::LENIENCE.0);
+    // A client that waits is served in any case.
+    if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)
+        && exceeds_quota(writer, command, args.as_slice())
+    {
+        return Err(ReplyError::OUT_OF_MEMORY);
+    }
+    cost::admit(writer.meter(), command, args, is_nested, || writer.reader())?;
+    let answered = match handler(command) {
+        Handler::Read(read) => writer.reading(|reader| read(reader, args, reply)),
+        Handler::Write(write) | Handler::ReadOrBlock(_, write) => write(writer, args, reply),
+    };
+    writer.count_change();
+    answered?;
+    serve::park(writer, call, reply);
+    Ok(())
+}
+
+/// Answers a read outside the log, behind its length. False if the command may write: nothing is appended then.
+#[inline]
+pub(crate) fn answer_read(
+    reader: &mut Reader<'_>,
+    call: &Call<'_>,
+    is_nested: bool,
+    replies: &mut Vec<u8>,
+) -> bool {
+    let (Handler::Read(read) | Handler::ReadOrBlock(read, _)) = handler(call.head.command) else {
+        return false;
+    };
+    reader.select(call.head.numbered);
+    reader.leave_untouched(untouched(call));
+    framed(reader.meter(), call, replies, |reply| {
+        reply.set_lenient(call.manner.lenient);
+        cost::admit(reader.meter(), call.head.command, call.args(), is_nested, || reader.again())?;
+        read(reader, call.args(), reply)
+    });
+    true
+}
+
+/// Whether keys that a call looks at do not count as used: TOUCH uses them whatever its client wants.
+fn untouched(call: &Call<'_>) -> bool {
+    call.manner.untouched && call.head.command != EngineCommand::Touch
+}
+
+/// Writes a reply behind its length. An error replaces whatever was written of the reply.
+#[inline]
+pub(super) fn framed(
+    meter: &Meter,
+    call: &Call<'_>,
+    replies: &mut Vec<u8>,
+    answer: impl FnOnce(&mut ReplyWriter<'_>) -> Result<(), ReplyError>,
+) {
+    let start = replies.len() + 4;
+    replies.extend_from_slice(&[0; 4]);
+    let (command, protocol) = (call.head.command, call.head.protocol);
+    bounded(meter, command, protocol, replies, |reply| check(call).and_then(|()| answer(reply)));
+    cost::replied(meter, command, &replies[start..], true);
+    let length = u32::try_from(replies.len() - start).expect("replies are bounded");
+    replies[start - 4..start].copy_from_slice(&length.to_le_bytes());
+}
+
+/// Appends the reply of a command, or its error, within the room that the budget leaves.
+#[inline]
+pub(crate) fn bounded(
+    meter: &Meter,
+    command: EngineCommand,
+    protocol: Protocol,
+    replies: &mut Vec<u8>,
+    answer: impl FnOnce(&mut ReplyWriter<'_>) -> Result<(), ReplyError>,
+) {
+    let (start, room) = (replies.len(), cost::room(meter, command));
+    let mut reply = ReplyWriter::bounded(replies, protocol, room);
+    if let Some(on_long) = meter.on_long() {
+        reply.warn_after(BATCH_REPLY_BYTES, on_long);
+    }
+    let answered = answer(&mut reply);
+    let is_over =
+        reply.is_over() || answered.as_ref().is_err_and(|error| *error == ReplyError::REPLY_TOO_LONG);
+    let Some(error) = is_over.then(|| cost::overflow(meter, room)).or(answered.err()) else { return };
+    replies.truncate(start);
+    error.write(replies);
+    if is_over && room > BATCH_REPLY_BYTES {
+        replies.shrink_to_fit();
+    }
+}
+
+/// How many words of a call are the command's name, by the command's number.
+const NAME_WORDS: [usize; NAME_WORDS_COUNT] = {
+    let mut words = [1; NAME_WORDS_COUNT];
+    let mut n = 0;
+    while n < EngineCommand::ALL.len() {
+        let name = EngineCommand::ALL[n].spec().name.as_bytes();
+        let mut at = 0;
+        while at < name.len() {
+            if name[at] == b'|' {
+                words[EngineCommand::ALL[n].id() as usize] += 1;
+            }
+            at += 1;
+        }
+        n += 1;
+    }
+    words
+};
+
+/// One more than the largest number.
+const NAME_WORDS_COUNT: usize = {
+    let mut count = 0;
+    let mut n = 0;
+    while n < EngineCommand::ALL.len() {
+        let id = EngineCommand::ALL[n].id() as usize;
+        if id >= count {
+            count = id + 1;
+        }
+        n += 1;
+    }
+    count
+};
+
+/// Refuses what handlers may rely on not to happen: the proxy has checked it, but proxies can be wrong.
+fn check(call: &Call<'_>) -> Result<(), ReplyError> {
+    if call.head.numbered >= NUMBERED_COUNT {
+        return Err(ReplyError::DB_OUT_OF_RANGE);
+    }
+    let spec = call.head.command.spec();
+    if !spec.arity.admits(call.args().len() + NAME_WORDS[usize::from(call.head.command.id())]) {
+        return Err(ReplyError::wrong_arity(spec));
+    }
+    Ok(())
+}

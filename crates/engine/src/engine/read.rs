@@ -1,0 +1,161 @@
+//! Reads outside the log, within the budget of a read batch.
+
+use std::sync::atomic::Ordering;
+
+use meridian_command::wire::{self, Records, deferred};
+use meridian_topology::DatabaseId;
+
+use super::{
+    Engine,
+    call::{answer_read, tell},
+    elsewhere, keys_of,
+};
+use crate::{
+    budget::{Meter, Spent},
+    effect::Effect,
+    keyspace::{Reader, look_ahead},
+    moves::Home,
+    random::Random,
+};
+
+/// What came of a read besides its replies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Looked {
+    /// What somebody may have to hear of: events of keys that were not there.
+    pub effects: Vec<Effect>,
+    /// A script was ended by [`RunningScripts`], and its reply says so.
+    pub killed: bool,
+}
+
+/// The budget of a batch of reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadMode {
+    /// The thread has other tasks: a read that takes milliseconds ends with [`ReadError::Long`].
+    pub quick: bool,
+    /// The sender sends deferred commands again, so the batch ends when its budget is used up.
+    pub may_defer: bool,
+}
+
+/// As of when a read looks, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// Now: a read that meets a key that has fallen due since the last entry is not answered.
+    Now(u64),
+    /// As if an entry of that time had been applied: what is due by then is gone. The answer counts only once there is such
+    /// an entry, or a key could come back.
+    Ahead(u64),
+    /// As the last entry has left the state, in the place of a command of that entry.
+    LastEntry,
+}
+
+/// Why a read was not answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// It met a key that expires between the last entry and now: apply an entry of a later time and read again.
+    #[error("a key falls due: an entry must move time first")]
+    NeedsTick,
+    /// The bytes are no command records.
+    #[error("malformed command record")]
+    Malformed,
+    /// It holds a command that may write.
+    #[error("not a read")]
+    NotARead,
+    /// The database is served by another shard, which the log tells whoever asks there.
+    #[error("the database is served by another shard")]
+    Elsewhere,
+    /// It takes too long for [`ReadMode::quick`].
+    #[error("the read needs a thread of its own")]
+    Long,
+}
+
+impl Engine {
+    /// Answers command records that only read, at the leader's clock `now_ms`. Appends for every command the length of
+    /// its reply (u32, little endian) and the reply; after an error nothing is appended.
+    pub fn read(
+        &self,
+        database: DatabaseId,
+        now_ms: u64,
+        commands: &[u8],
+        replies: &mut Vec<u8>,
+    ) -> Result<(), ReadError> {
+        self.read_with_effects(database, Moment::Now(now_ms), ReadMode::default(), commands, replies)
+            .map(drop)
+    }
+
+    /// As [`Engine::read`]; tells what else came of it.
+    pub fn read_with_effects(
+        &self,
+        database: DatabaseId,
+        moment: Moment,
+        mode: ReadMode,
+        commands: &[u8],
+        replies: &mut Vec<u8>,
+    ) -> Result<Looked, ReadError> {
+        let start = replies.len();
+        let answered = self.read_all(database, moment, mode, commands, replies);
+        if answered.is_err() {
+            replies.truncate(start);
+        }
+        answered
+    }
+
+    fn read_all(
+        &self,
+        database: DatabaseId,
+        moment: Moment,
+        mode: ReadMode,
+        commands: &[u8],
+        replies: &mut Vec<u8>,
+    ) -> Result<Looked, ReadError> {
+        let (entry_ms, now_ms) = match moment {
+            Moment::Now(now_ms) => (self.time_ms, now_ms),
+            Moment::Ahead(now_ms) => (self.time_ms.max(now_ms), now_ms),
+            Moment::LastEntry => (self.time_ms, self.time_ms),
+        };
+        let random = Random::new(self.reads.fetch_add(1, Ordering::Relaxed));
+        let id = database.0;
+        let database = self.store.databases.get(&id);
+        let is_away = |home: &Home| !home.is_served() && elsewhere::is_bound(id, home, commands);
+        if database.is_some_and(|database| is_away(&database.home)) {
+            return Err(ReadError::Elsewhere);
+        }
+        let limits = self.store.shared.limits(database);
+        let meter = Meter::new(if mode.quick { limits.quick() } else { limits }, None);
+        let mut reader =
+            Reader::new((id, database), &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));
+        if moment == Moment::LastEntry {
+            reader.in_place_of_log();
+        }
+        look_ahead(&self.store.shared.placing, keys_of(database, commands));
+        let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
+        let (mut spent, mut rest) = (Spent::default(), commands);
+        for call in Records::new(commands) {
+            let call = call.map_err(|_| ReadError::Malformed)?;
+            if mode.may_defer && spent.fills_batch(&limits) {
+                deferred::put(replies, wire::commands(rest).count());
+                break;
+            }
+            if mode.quick && (spent.work > meter.limits().work || spent.fills_batch(&limits)) {
+                return Err(ReadError::Long);
+            }
+            rest = &rest[call.bytes.len()..];
+            let start = replies.len();
+            if !answer_read(&mut reader, &call, false, replies) {
+                return Err(ReadError::NotARead);
+            }
+            tell(&reader.take_script_report(), start, replies);
+            if reader.needs_tick() {
+                return Err(ReadError::NeedsTick);
+            }
+            if mode.quick && meter.has_refused() {
+                return Err(ReadError::Long);
+            }
+            spent.add(meter.take());
+            observed.iter_mut().for_each(|observed| observed.executed(&call, &replies[start + 4..]));
+        }
+        if let Some(observed) = observed {
+            observed.end();
+        }
+        Ok(Looked { effects: reader.take_misses(), killed: reader.was_killed() })
+    }
+}

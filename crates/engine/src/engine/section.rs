@@ -1,0 +1,179 @@
+//! Applies one section of a log entry: exactly once, within the budget of its database.
+
+use bytes::Bytes;
+use meridian_command::{
+    ReplyError,
+    wire::{Records, Unreadable, deferred},
+};
+use smallvec::SmallVec;
+
+use super::{
+    Engine, LateReply, SectionResult,
+    call::{execute, framed, refuses},
+    elsewhere, serve,
+};
+use crate::{
+    attention::Origin,
+    budget::{Limits, Meter, Spent, throttle::passes},
+    entry::{CorruptEntry, FORMAT_OF_BUDGETS, SectionHead},
+    keyspace::{Database, Shared, Writer},
+    random::Random,
+    session::{Admission, Block},
+};
+
+/// Bytes to reserve for a reply: most are shorter.
+const REPLY_BYTES_GUESS: usize = 16;
+
+/// The state of one entry while it is applied.
+pub(super) struct Run {
+    format: u8,
+    pub(super) random: Random,
+    pub(super) meter: Meter,
+    databases: SmallVec<[Account; 4]>,
+    /// The work of all databases.
+    work: u64,
+}
+
+/// One database's use of an entry.
+struct Account {
+    database: u32,
+    spent: Spent,
+    has_overrun: bool,
+}
+
+impl Run {
+    pub(super) fn new(format: u8, random: Random, meter: Meter) -> Run {
+        Run { format, random, meter, databases: SmallVec::new(), work: 0 }
+    }
+
+    /// Puts the limits of a database into force.
+    pub(super) fn enter(&self, database: &Database, shared: &Shared) -> Limits {
+        let limits =
+            if self.format >= FORMAT_OF_BUDGETS { shared.limits(Some(database)) } else { Limits::NONE };
+        self.meter.set_limits(limits);
+        limits
+    }
+
+    /// The databases that have overrun their budget.
+    pub(super) fn overruns(&self) -> impl Iterator<Item = u32> {
+        self.databases.iter().filter(|account| account.has_overrun).map(|account| account.database)
+    }
+
+    fn account(&mut self, database: u32) -> usize {
+        self.databases.iter().position(|account| account.database == database).unwrap_or_else(|| {
+            self.databases.push(Account { database, spent: Spent::default(), has_overrun: false });
+            self.databases.len() - 1
+        })
+    }
+}
+
+impl Engine {
+    pub(super) fn section(
+        &mut self,
+        run: &mut Run,
+        head: &SectionHead,
+        commands: &[u8],
+        late: &mut Vec<LateReply>,
+    ) -> Result<SectionResult, CorruptEntry> {
+        let remembered = match self.sessions.admit(head, self.time_ms) {
+            Admission::Execute { remembered } => remembered,
+            Admission::Gap { expected } => return Ok(SectionResult::Gap { expected }),
+            Admission::Expired => return Ok(SectionResult::SessionExpired),
+            Admission::Overtaken => return Ok(SectionResult::Overtaken),
+        };
+        // A record of a short key takes some 40 bytes.
+        let mut replies =
+            Vec::with_capacity((commands.len() / 40).min(1024) * REPLY_BYTES_GUESS + REPLY_BYTES_GUESS);
+        for sequence in (head.first_sequence..).take(remembered as usize) {
+            self.sessions.answer(head.session, sequence, &mut replies);
+        }
+        let new_from = replies.len();
+        self.execute_new(run, head, commands, remembered, &mut replies, late)?;
+        let replies = Bytes::from(replies);
+        let block = Block {
+            first: head.first_sequence + u64::from(remembered),
+            count: head.count - remembered,
+            replies: replies.slice(new_from..),
+        };
+        self.sessions.remember(head.session, block);
+        self.time_ms = self.time_ms.max(self.store.shared.time_min_ms);
+        // All commands of a section are sent away, or none.
+        Ok(elsewhere::read(&replies).map_or(SectionResult::Done(replies), SectionResult::Elsewhere))
+    }
+
+    /// Appends the replies to the commands behind the first `remembered` ones.
+    fn execute_new(
+        &mut self,
+        run: &mut Run,
+        head: &SectionHead,
+        commands: &[u8],
+        remembered: u32,
+        replies: &mut Vec<u8>,
+        late: &mut Vec<LateReply>,
+    ) -> Result<(), CorruptEntry> {
+        let (id, format, shared) = (head.database.0, run.format, &mut self.store.shared);
+        let database = self.store.databases.entry(id).or_insert_with(|| Database::new(id));
+        database.storage.log(commands.len());
+        let (limits, account) = (run.enter(database, shared), run.account(id));
+        let may_defer = format >= FORMAT_OF_BUDGETS && head.lane != 0;
+        let mut defers = shared.throttle.holds_back(head) && may_defer;
+        let is_throttled = shared.throttle.is_throttled(id);
+        let (account, mut reply_bytes) = (&mut run.databases[account], 0);
+        let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
+        let home = writer.home();
+        let elsewhere = home
+            .refusal(format, head.slot_version, commands)
+            .filter(|_| !defers && elsewhere::is_bound(id, home, commands));
+        let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));
+        let mut count = 0_u32;
+        for call in Records::new(commands) {
+            let call = call.map_err(|error| match error {
+                Unreadable::Malformed => CorruptEntry::Malformed,
+                Unreadable::Command(command) => CorruptEntry::Command { format, command },
+            })?;
+            count += 1;
+            if count <= remembered {
+                continue;
+            }
+            let origin =
+                Origin { session: head.session, sequence: head.first_sequence + u64::from(count - 1) };
+            writer.done_by(origin);
+            let is_crowded = is_throttled || run.work > limits.work;
+            defers |= may_defer
+                && elsewhere.is_none()
+                && (account.spent.fills_batch(&limits) || is_crowded && !passes(&call));
+            if defers {
+                deferred::put(replies, 1);
+                continue;
+            }
+            if let Some(place) = elsewhere {
+                elsewhere::put(place, replies);
+            } else if refuses(&writer, &call) {
+                framed(&run.meter, &call, replies, |_| Err(ReplyError::OUT_OF_MEMORY));
+            } else {
+                let start = replies.len() + 4;
+                execute(&mut writer, &call, Some(origin).filter(|_| head.session != 0), replies);
+                observed.iter_mut().for_each(|observed| observed.executed(&call, &replies[start..]));
+            }
+            let mut spent = run.meter.take();
+            reply_bytes += spent.replied;
+            // The clients that it wakes share another budget.
+            if serve::ready(&mut writer, late) {
+                spent.add(run.meter.take());
+            }
+            account.spent.add(spent);
+            run.work = run.work.saturating_add(spent.work);
+        }
+        if count != head.count {
+            return Err(CorruptEntry::Malformed);
+        }
+        if let Some(observed) = observed {
+            observed.end();
+        }
+        if format >= FORMAT_OF_BUDGETS && count > remembered {
+            account.has_overrun |= account.spent.overruns(&limits);
+            self.store.shared.throttle.note_section(head, defers, reply_bytes);
+        }
+        Ok(())
+    }
+}

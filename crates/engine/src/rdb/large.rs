@@ -1,0 +1,138 @@
+//! Writes a large key as snapshot files of Redis have it, piece by piece.
+
+use super::{
+    array, kind, mark, stream,
+    value::{plain_entries, plain_stream_without_entries},
+    write::{put_length, put_text},
+};
+use crate::{
+    snapshot::LargeRecord,
+    value::{
+        Cursor, Element, Frozen,
+        stream::{Stream, StreamId},
+    },
+};
+
+/// The pieces of a key behind its head.
+#[derive(Debug)]
+pub(crate) struct Export {
+    value: Frozen,
+    time_ms: u64,
+    /// The earliest expiry of a hash's fields, from which the others count.
+    earliest: Option<u64>,
+    next: Option<Place>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Element(Cursor),
+    Entry(StreamId),
+}
+
+impl Export {
+    /// The head of a key's item and its pieces, without what had expired by `time_ms`. `None` if that is everything.
+    pub(crate) fn begin(record: LargeRecord, time_ms: u64) -> Option<(Vec<u8>, Export)> {
+        if record.expiry.is_some_and(|at_ms| at_ms <= time_ms) {
+            return None;
+        }
+        let mut head = vec![mark::DATABASE];
+        put_length(&mut head, record.numbered().into());
+        if let Some(at_ms) = record.expiry {
+            head.push(mark::EXPIRY_MS);
+            head.extend(at_ms.to_le_bytes());
+        }
+        let mut export = Export { value: record.value, time_ms, earliest: None, next: None };
+        // The file wants the count in front, and only a first pass tells it.
+        let (kind, count) = export.survey()?;
+        head.push(kind);
+        put_text(&mut head, &record.key);
+        head.extend(export.earliest.iter().flat_map(|earliest| earliest.to_le_bytes()));
+        match export.value.array() {
+            Some(elements) => array::write_head(&mut head, count, elements.next().unwrap_or(u64::MAX)),
+            None => put_length(&mut head, count),
+        }
+        Some((head, export))
+    }
+
+    /// The type in the file, and the number of elements or of a stream's nodes.
+    fn survey(&mut self) -> Option<(u8, u64)> {
+        if let Some(entries) = self.value.stream() {
+            let (mut nodes, mut next) = (0, Some(StreamId::MIN));
+            while let Some(from) = next {
+                let piece;
+                (piece, next) = plain_entries(entries, from, self.value.piece);
+                nodes += stream::nodes(&piece).len() as u64;
+            }
+            self.next = Some(Place::Entry(StreamId::MIN));
+            return Some((kind::STREAM_LISTPACKS_2, nodes));
+        }
+        let (mut found, mut count, mut next) = (None, 0, Some(Cursor::default()));
+        while let Some(cursor) = next {
+            next = self.value.visit(cursor, |element| {
+                found = Some(match element {
+                    Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time_ms => return,
+                    Element::Field { expiry, .. } => {
+                        self.earliest = self.earliest.into_iter().chain(expiry).min();
+                        if self.earliest.is_some() { kind::HASH_METADATA } else { kind::HASH }
+                    }
+                    Element::Item(_) => kind::LIST,
+                    Element::Member(_) => kind::SET,
+                    Element::Scored(..) => kind::ZSET_2,
+                    Element::Indexed(..) => kind::ARRAY,
+                });
+                count += 1;
+            });
+        }
+        self.next = Some(Place::Element(Cursor::default()));
+        Some((found?, count))
+    }
+
+    fn put(&self, out: &mut Vec<u8>, element: Element<'_>) {
+        match element {
+            Element::Item(text) | Element::Member(text) => put_text(out, text),
+            Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time_ms => {}
+            Element::Field { name, value, expiry } => {
+                if let Some(earliest) = self.earliest {
+                    put_length(out, expiry.map_or(0, |at_ms| at_ms - earliest + 1));
+                }
+                put_text(out, name);
+                put_text(out, value);
+            }
+            Element::Scored(member, score) => {
+                put_text(out, member);
+                out.extend(score.to_le_bytes());
+            }
+            Element::Indexed(index, text) => array::write_element(out, index, text),
+        }
+    }
+
+    fn put_entries(&self, out: &mut Vec<u8>, entries: &Stream, from: StreamId) -> Option<StreamId> {
+        let (piece, next) = plain_entries(entries, from, self.value.piece);
+        stream::write_nodes(out, &stream::nodes(&piece));
+        if next.is_none() {
+            let first = entries.first_id();
+            stream::write_end(
+                out,
+                &plain_stream_without_entries(entries),
+                entries.len(),
+                (first.ms, first.seq),
+            );
+        }
+        next
+    }
+}
+
+impl Iterator for Export {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        self.next = match self.next? {
+            Place::Element(cursor) => {
+                self.value.visit(cursor, |element| self.put(&mut out, element)).map(Place::Element)
+            }
+            Place::Entry(from) => self.put_entries(&mut out, self.value.stream()?, from).map(Place::Entry),
+        };
+        Some(out)
+    }
+}

@@ -1,0 +1,159 @@
+//! A large value as it was at one moment, to be written out piece by piece while commands go on.
+//!
+//! Large collections keep their elements in chunks that are copied on write. So freezing one copies a list of pointers, and
+//! a later write copies the chunk that it changes.
+
+use super::{
+    List, Value, ValueRef,
+    array::{Array, INDEX_MAX},
+    dictionary::{Dictionary, encode_field, text},
+    stream::Stream,
+    zset::Ranked,
+};
+use crate::{
+    keyspace::Record,
+    snapshot::{put_bytes, put_varint},
+};
+
+/// Values of this many bytes and more are frozen.
+const FROZEN_BYTES: usize = 1 << 20;
+/// About the bytes of a piece.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// A large value, and how many of its elements make a piece.
+#[derive(Debug)]
+pub(crate) struct Frozen {
+    body: Body,
+    /// The number of its type in snapshots.
+    pub(crate) kind: u8,
+    pub(crate) piece: usize,
+}
+
+#[derive(Debug)]
+enum Body {
+    List(List),
+    /// With the byte in front of the table in a snapshot.
+    Set(u8, Dictionary),
+    Hash(u8, Dictionary),
+    SortedSet(Ranked),
+    Stream(Box<Stream>),
+    Array(Box<Array>),
+}
+
+/// The place of the next piece: a rank, an index or a hash. The first piece is at the default.
+pub(crate) type Cursor = u64;
+
+/// One element of a frozen value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Element<'e> {
+    Item(&'e [u8]),
+    Member(&'e [u8]),
+    Field { name: &'e [u8], value: &'e [u8], expiry: Option<u64> },
+    Scored(&'e [u8], f64),
+    Indexed(u64, &'e [u8]),
+}
+
+impl Frozen {
+    /// Freezes the value of a record, if it is a large collection. Whether it is differs between replicas.
+    pub(crate) fn of(record: &Record) -> Option<Frozen> {
+        let bytes = record.heap_size();
+        if bytes < FROZEN_BYTES {
+            return None;
+        }
+        let value = record.value();
+        let (kind, piece) = (value.kind(), (value.amount().elements / (bytes / PIECE_BYTES)).max(1));
+        let body = match &value {
+            ValueRef::Set(set) => set.table().map(|(form, table)| Body::Set(form, table.clone()))?,
+            ValueRef::Hash(hash) => hash.table().map(|(form, table)| Body::Hash(form, table.clone()))?,
+            ValueRef::SortedSet(set) => Body::SortedSet(set.freeze()?),
+            ValueRef::Str { .. } | ValueRef::Json(_) => return None,
+            ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Array(_) => match value.into_value() {
+                Value::List(list) => Body::List(list),
+                Value::Stream(stream) => Body::Stream(stream),
+                Value::Array(array) => Body::Array(array),
+                _ => return None,
+            },
+        };
+        Some(Frozen { body, kind, piece })
+    }
+
+    /// The stream, if it is one. A stream has no [`Element`]s.
+    pub(crate) fn stream(&self) -> Option<&Stream> {
+        if let Body::Stream(stream) = &self.body { Some(stream) } else { None }
+    }
+
+    /// The array, if it is one.
+    pub(crate) fn array(&self) -> Option<&Array> {
+        if let Body::Array(array) = &self.body { Some(array) } else { None }
+    }
+
+    /// Calls `each` with the elements of one piece. Returns the place of the next one, if there is one.
+    pub(crate) fn visit(&self, cursor: Cursor, mut each: impl FnMut(Element<'_>)) -> Option<Cursor> {
+        let ranks = || cursor as usize..cursor as usize + self.piece;
+        let behind = |length: usize| (ranks().end < length).then(|| ranks().end as u64);
+        match &self.body {
+            Body::List(list) => {
+                list.walk(ranks(), |_, item| each(Element::Item(&item.text())));
+                behind(list.len())
+            }
+            Body::SortedSet(set) => {
+                set.visit(ranks(), |member, score| each(Element::Scored(member, score)));
+                behind(set.len())
+            }
+            Body::Set(_, table) | Body::Hash(_, table) => {
+                let (records, next) = table.scan(cursor, self.piece);
+                for record in records {
+                    each(match self.body {
+                        Body::Set(..) => Element::Member(record.key()),
+                        _ => Element::Field {
+                            name: record.key(),
+                            value: text(record),
+                            expiry: record.expiry(),
+                        },
+                    });
+                }
+                (next != 0).then_some(next)
+            }
+            Body::Array(array) => {
+                let mut elements = array.range(cursor, INDEX_MAX);
+                elements
+                    .by_ref()
+                    .take(self.piece)
+                    .for_each(|(index, item)| each(Element::Indexed(index, &item.text())));
+                elements.next().map(|(index, _)| index)
+            }
+            Body::Stream(_) => None,
+        }
+    }
+
+    /// Appends one piece of the bytes that [`Collection::encode`](super::Collection::encode) would write. Returns the place
+    /// of the next one, if there is one.
+    pub(crate) fn encode(&self, cursor: Cursor, out: &mut Vec<u8>) -> Option<Cursor> {
+        match &self.body {
+            Body::Stream(stream) => {
+                return stream.encode_piece(cursor as usize, PIECE_BYTES, out).map(|node| node as u64);
+            }
+            Body::Array(array) => return array.encode_piece(cursor, self.piece, out),
+            _ if cursor != 0 => {}
+            Body::List(list) => list.encode_head(out),
+            Body::Set(form, table) | Body::Hash(form, table) => {
+                out.push(*form);
+                table.encode_head(out);
+            }
+            Body::SortedSet(set) => {
+                out.push(1);
+                out.extend_from_slice(&set.seed.to_le_bytes());
+                put_varint(out, set.len() as u64);
+            }
+        }
+        self.visit(cursor, |element| match element {
+            Element::Item(text) | Element::Indexed(_, text) => put_bytes(out, text),
+            Element::Member(member) => encode_field(out, member, b"", None),
+            Element::Field { name, value, expiry } => encode_field(out, name, value, expiry),
+            Element::Scored(member, score) => {
+                put_bytes(out, member);
+                out.extend_from_slice(&score.to_bits().to_le_bytes());
+            }
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! Commands, transactions and log entries stay within their budgets, on all replicas alike.
+
+use meridian_command::{EngineCommand, Protocol, wire};
+use meridian_engine::{
+    Engine, SectionResult,
+    entry::{Builder, Header, SectionHead},
+};
+use meridian_topology::DatabaseId;
+
+use crate::support::{apply, call, entry, read, restored, run, set, unframed, words};
+
+/// An engine with the smallest budgets, and something to amplify.
+fn engine() -> Engine {
+    let mut engine = Engine::new(7);
+    for (name, value) in [
+        ("command-max-work", "5000000"),
+        ("script-max-instructions", "5000000"),
+        ("command-max-memory", "33554432"),
+    ] {
+        set(&mut engine, name, value);
+    }
+    for line in [
+        format!("SET text {}", "ab".repeat(2500)),
+        format!("SET {} 1", "a".repeat(100_000)),
+        "SETRANGE value 4000000 x".to_owned(),
+        "SADD set a b c".to_owned(),
+        format!("ARSET floats 0{}", " 1e4000".repeat(1000)),
+        format!("RPUSH list{}", " value".repeat(100)),
+        format!("JSON.SET json $ [{}0]", "0,".repeat(20_000)),
+    ] {
+        assert!(!run(&mut engine, 1, &line).starts_with('-'), "{line:.40}");
+    }
+    engine
+}
+
+fn is_limit(reply: &str) -> bool {
+    reply.starts_with('-') && (reply.contains("(command-max-") || reply.contains("far beyond 'maxmemory'"))
+}
+
+#[test]
+fn amplifiers_are_refused_before_they_change_anything() {
+    let mut engine = engine();
+    for line in [
+        "SETRANGE new 500000000 x".to_owned(),
+        "SETBIT new 4000000000 1".to_owned(),
+        "BITFIELD new SET u8 4000000000 1".to_owned(),
+        "SORT list BY nosort GET * STORE new".to_owned(),
+        format!("JSON.SET json $[*] \"{}\"", "x".repeat(50_000)),
+        "LCS text text".to_owned(),
+        format!("KEYS *{}b", "a".repeat(50_000)),
+        "SRANDMEMBER set -4611686018427387903".to_owned(),
+        format!("MGET{}", " value".repeat(100)),
+        "AROP floats 0 1000 SUM".to_owned(),
+    ] {
+        let reply = run(&mut engine, 2, &line);
+        assert!(is_limit(&reply), "{line:.40}: {reply:.200}");
+        assert_eq!(run(&mut engine, 2, "EXISTS new"), ":0\r\n", "{line:.40}");
+    }
+    assert_eq!(run(&mut engine, 2, "JSON.GET json $[-1]"), "$3\r\n[0]\r\n");
+}
+
+#[test]
+fn reads_outside_the_log_have_the_same_budget() {
+    let reply = read(&engine(), 2, "SRANDMEMBER set -4611686018427387903").unwrap();
+    assert!(is_limit(&reply), "{reply:.200}");
+}
+
+#[test]
+fn a_transaction_has_one_budget_and_goes_on_after_a_runtime_error() {
+    let mut engine = engine();
+    let endless = call(&[b"EVAL", b"0-16383", b"while true do end", b"0"]);
+    let records = [call(&words("SET first 1")), endless.repeat(1000), call(&words("SET last 1"))].concat();
+    let mut transaction = Vec::new();
+    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, numbered: 0 };
+    wire::encode(&mut transaction, head, [&b""[..], &records].into_iter());
+    let applied = apply(&mut engine, &entry(2, 1, 0, &[transaction]));
+    let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
+    let reply = String::from_utf8(unframed(replies).remove(0)).unwrap();
+    assert!(reply.matches("(command-max-work)").count() >= 999, "{reply:.500}");
+    assert_eq!(run(&mut engine, 2, "EXISTS first last"), ":2\r\n");
+}
+
+#[test]
+fn an_entry_defers_the_rest_of_a_greedy_pipeline_and_executes_its_neighbours() {
+    let mut engines = [engine(), restored(&mut engine())];
+    let mut builder = Builder::new(Header { time_ms: 2, seed: 1 });
+    let head = |database, session, count| SectionHead {
+        database: DatabaseId(database),
+        session,
+        first_sequence: 1,
+        count,
+        lane: 1,
+        ..SectionHead::default()
+    };
+    builder.section(head(0, 1, 255), &call(&words("GET value")).repeat(255));
+    builder.section(head(1, 2, 1), &call(&words("INCR neighbour")));
+    let entry = builder.finish();
+    let [first, second] = engines.each_mut().map(|engine| apply(engine, &entry).sections);
+    assert_eq!(first, second);
+    let [SectionResult::Done(greedy), SectionResult::Done(neighbour)] = &first[..] else {
+        panic!("not done")
+    };
+    assert!((4_000_000..16_000_000).contains(&greedy.len()), "{} bytes of replies", greedy.len());
+    assert_eq!(unframed(neighbour), [b":1\r\n"]);
+}
+
+#[test]
+fn huge_floats_are_priced_by_their_digits() {
+    let mut engine = engine();
+    for call in ["'INCRBYFLOAT','f','1e4000'", "'HINCRBYFLOAT','h','f','1e4000'", "'BLPOP','none','1e-4000'"]
+    {
+        run(&mut engine, 2, "SET calls 0");
+        run(
+            &mut engine,
+            2,
+            &format!("EVAL 0-16383 while\ttrue\tdo\tredis.call('INCR','calls')redis.call({call})end 0"),
+        );
+        let calls: u32 =
+            run(&mut engine, 2, "INCRBY calls 0").trim_matches([':', '\r', '\n']).parse().unwrap();
+        assert!((1..50).contains(&calls), "{call}: {calls} calls");
+    }
+}

@@ -1,0 +1,103 @@
+//! `meridian admin token`: named tokens with which administrators use a cluster that has a secret.
+
+use std::time::Duration;
+
+use meridian_http::{described, draw_password, shown_time};
+use meridian_rt::net::sha256;
+use meridian_topology::{AdminRole, Administrator, AdministratorChange, DatabaseChange};
+use serde_json::json;
+use tabled::builder::Builder;
+
+use crate::{admin::Target, config::Span, failure::Failure, output, process};
+
+/// How long the cluster may take to answer.
+const ANSWER: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    subject: Subject,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Subject {
+    /// Create, list and revoke tokens of administrators
+    #[command(subcommand)]
+    Token(Verb),
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Create a token and print it, which is shown only now. Commands take it from MERIDIAN_ADMIN_TOKEN
+    Create {
+        /// Name of its holder, as the audit log shows it
+        name: String,
+        /// view: status and lists. backup: also `backup create`. admin: all commands
+        #[arg(long, value_name = "ROLE")]
+        role: AdminRole,
+        /// Refuse the token after so long, such as 90d
+        #[arg(long, value_name = "DURATION")]
+        expires: Option<Span>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// List the tokens
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Revoke a token
+    Revoke {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+pub(crate) fn run(Arguments { subject: Subject::Token(verb) }: &Arguments) -> Result<(), Failure> {
+    process::run_client(async {
+        match verb {
+            Verb::Create { name, role, expires, target } => {
+                let token = described("", expires.map(|span| span.0)).map_err(Failure::usage)?;
+                let secret = draw_password();
+                let made = Administrator { role: *role, hash: sha256(secret.as_bytes()), token };
+                let change = AdministratorChange::Create(name.clone(), made);
+                target.admin()?.change(DatabaseChange::Administrators(change)).await?;
+                output::print(&format!("{name}.{secret}\n"))
+            }
+            Verb::List { json, target } => list(target, *json).await,
+            Verb::Revoke { name, target } => {
+                let change = AdministratorChange::Revoke(name.clone());
+                target.admin()?.revoke(DatabaseChange::Administrators(change)).await
+            }
+        }
+    })
+}
+
+async fn list(target: &Target, json: bool) -> Result<(), Failure> {
+    let (map, _) = target.admin()?.nodes(ANSWER).await?;
+    let tokens = map.administrators.tokens.iter().map(|(name, Administrator { role, token, .. })| {
+        (name.clone(), role.to_string(), token.created_ms.map(shown_time), token.expires_ms.map(shown_time))
+    });
+    if json {
+        let shown = tokens.map(|(name, role, created, expires)| {
+            json!({ "name": name, "role": role, "created": created, "expires": expires })
+        });
+        return output::print(&format!("{}\n", shown.collect::<serde_json::Value>()));
+    }
+    let mut table = Builder::default();
+    table.push_record(["NAME", "ROLE", "CREATED", "EXPIRES"]);
+    for (name, role, created, expires) in tokens {
+        table.push_record([
+            name,
+            role,
+            created.unwrap_or_default(),
+            expires.unwrap_or_else(|| "never".to_owned()),
+        ]);
+    }
+    output::print(&output::columns(table))
+}

@@ -1,0 +1,56 @@
+//! The fields of format 5 in commands that earlier formats have too: descriptions of tokens, allow-lists, secrets of nodes.
+
+use meridian_proto::meta::{self, change_administrators::Change, command::Kind};
+use meridian_topology::{Format, Limits};
+
+use super::{Refused, State};
+
+impl State {
+    /// Gives new tokens their time of creation. Before format 5 it drops the new fields, as replicas of earlier versions do.
+    pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
+        let is_known = self.map.format >= Format::ACCESS;
+        let stamp = |token: &mut Option<meta::Token>| match is_known {
+            true => _ = token.get_or_insert_default().created_ms.get_or_insert(time_ms),
+            false => *token = None,
+        };
+        let limits = match kind {
+            Kind::ChangeUsers(command) => {
+                return command.changes.iter_mut().for_each(|user| stamp(&mut user.token));
+            }
+            Kind::ChangeAdministrators(meta::ChangeAdministrators { change: Some(Change::Create(made)) }) => {
+                return stamp(&mut made.token);
+            }
+            Kind::CreateDatabase(command) => {
+                command.users.iter_mut().for_each(|user| stamp(&mut user.token));
+                &mut command.limits
+            }
+            Kind::SetDatabaseLimits(command) => &mut command.limits,
+            Kind::AddNode(meta::AddNode { node: Some(node), .. })
+            | Kind::AnnounceNode(meta::AnnounceNode { node: Some(node) })
+                if !is_known =>
+            {
+                return node.secret = 0;
+            }
+            Kind::RecordUsage(command) if !is_known => return command.uses.clear(),
+            _ => return,
+        };
+        if let Some(limits) = limits.as_mut().filter(|_| !is_known) {
+            limits.allowed = None;
+        }
+    }
+
+    /// Programs of earlier versions name no allow-list, and must not remove one.
+    pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), Refused> {
+        let keeps = command.limits.as_ref().is_none_or(|limits| limits.allowed.is_none());
+        let mut limits = limits_of(command.limits)?;
+        if let Some((_, before)) = self.map.database_named(&command.name).filter(|_| keeps) {
+            limits.allowed = before.limits.allowed.clone();
+        }
+        self.map.set_limits(&command.name, limits)?;
+        Ok(())
+    }
+}
+
+pub(super) fn limits_of(limits: Option<meta::DatabaseLimits>) -> Result<Limits, Refused> {
+    Limits::try_from(limits.unwrap_or_default()).map_err(|_| Refused::Invalid("the allow-list is invalid"))
+}

@@ -1,0 +1,235 @@
+//! Puts the replies of a batch into the order of its commands, and counts them.
+
+use std::{borrow::Cow, collections::BTreeMap, time::Duration};
+
+use meridian_command::{
+    Args, Command, ReplyError, Route,
+    wire::{Records, without_key},
+};
+use meridian_resp::elements;
+use meridian_router::merge::{Answer, merge, without_mark};
+use meridian_rt::clock::Instant;
+use smallvec::SmallVec;
+
+use super::{
+    batch::{Merged, PartResult, Slot, Source, name_as_sent},
+    script_report,
+};
+use crate::{
+    Settings, Shared, audit,
+    clients::Client,
+    observe::Observed,
+    stats::{Stats, Tally},
+};
+
+/// A reply of more bytes that is alone is not copied.
+const MOVED_BYTES: usize = 1 << 20;
+
+/// Makes the buffer in which a large reply came that of the client, if there is no other reply.
+fn take_over(slots: &[Slot], results: &mut [Option<PartResult>], out: &mut Vec<u8>) -> bool {
+    let [Slot { command: Some(command), source: Source::Part(0), silent: false, .. }] = slots else {
+        return false;
+    };
+    let [Some(Ok(replies))] = results else { return false };
+    let is_one = || {
+        split_reply(replies)
+            .is_some_and(|(reply, rest)| rest.is_empty() && without_mark(reply).len() == reply.len())
+    };
+    // What scripts tell has to be taken out first.
+    if replies.len() < MOVED_BYTES || !out.is_empty() || command.spec().route == Route::Script || !is_one() {
+        return false;
+    }
+    *out = Vec::from(std::mem::take(replies));
+    out.drain(..4);
+    true
+}
+
+/// A large buffer grows by an eighth: to double it would cost more than the reply.
+#[inline]
+fn append(out: &mut Vec<u8>, reply: &[u8]) {
+    let needed = out.len() + reply.len();
+    if needed > out.capacity() && needed > 4 * MOVED_BYTES {
+        out.reserve_exact(reply.len() + needed / 8);
+    }
+    out.extend_from_slice(reply);
+}
+
+/// Appends the replies of complete commands in their order.
+pub(super) fn assemble(
+    slots: &[Slot],
+    here: &[u8],
+    results: &mut [Option<PartResult>],
+    (shared, client): (&Shared, &Client),
+    started: Instant,
+    out: &mut Vec<u8>,
+) {
+    // The commands of a batch share the time it took.
+    let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
+    let taken_over = take_over(slots, results, out);
+    let mut readers: Vec<Reader<'_>> = results.iter().map(|result| Reader::new(&[], result)).collect();
+    write((slots, here), &mut readers, (shared, client), (took, taken_over), out);
+}
+
+/// Appends the replies of some commands, each of which `took` so long. `taken_over`: the only reply is in `out` already.
+pub(super) fn write(
+    (slots, here): (&[Slot], &[u8]),
+    readers: &mut [Reader<'_>],
+    (shared, client): (&Shared, &Client),
+    (took, taken_over): (Duration, bool),
+    out: &mut Vec<u8>,
+) {
+    let (stats, mut tally) = (&shared.stats, Tally::default());
+    for slot in slots {
+        let start = if taken_over { 0 } else { out.len() };
+        match &slot.source {
+            Source::Part(_) if taken_over => {}
+            Source::Here(range) => append(out, &here[range.clone()]),
+            Source::Part(part) => {
+                append(out, without_mark(&readers[*part].next()));
+                if slot.command.is_some_and(|command| command.spec().route == Route::Script) {
+                    script_report::hear(out, start, shared, client);
+                }
+            }
+            Source::Exec(exec) => {
+                append(out, &readers[exec.part].next());
+                script_report::hear(out, start, shared, client);
+                let replies = elements(&out[start..]).into_iter().flatten();
+                for ((command, _), reply) in exec.commands.iter().zip(replies) {
+                    tally.add(stats, *command, took, stats.reply(reply));
+                    audit::outcome(shared, client, *command, reply);
+                }
+            }
+            Source::Merged(merged) => merge_next(merged, readers, out),
+        }
+        if let Some(command) = slot.command {
+            let failed = stats.reply(&out[start..]);
+            audit::outcome(shared, client, command, &out[start..]);
+            if failed && Stats::is_rejection(&out[start..]) {
+                stats.rejected(Some(command));
+            } else {
+                tally.add(stats, command, took, failed);
+            }
+        }
+        if slot.silent {
+            out.truncate(start);
+        }
+    }
+    tally.flush(stats);
+}
+
+/// Notes the commands of a batch that took long. `texts` are the records of its parts.
+pub(super) fn note_slow<'a>(
+    slots: &[Slot],
+    texts: &dyn Fn(usize) -> &'a [u8],
+    shared: &Shared,
+    client: &Client,
+    started: Instant,
+) {
+    let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
+    let settings = shared.config.load();
+    if !Observed::is_slow(&settings, took) {
+        return;
+    }
+    let mut records: BTreeMap<usize, Records<'_>> = BTreeMap::new();
+    for slot in slots {
+        let parts = match &slot.source {
+            Source::Here(_) => continue,
+            Source::Exec(exec) => {
+                let whole = records.entry(exec.part).or_insert_with(|| Records::new(texts(exec.part))).next();
+                if let Some(Ok(whole)) = whole.map(|whole| whole.map(without_key)) {
+                    let inner = whole.args().iter().nth(1).unwrap_or_default();
+                    let share = took / u32::try_from(exec.commands.len().max(1)).unwrap_or(u32::MAX);
+                    for ((command, capitals), record) in exec.commands.iter().zip(Records::new(inner)) {
+                        let Ok(record) = record else { break };
+                        note(shared, &settings, client, share, (*command, *capitals), &record.args());
+                    }
+                }
+                continue;
+            }
+            Source::Part(part) => std::slice::from_ref(part),
+            Source::Merged(merged) => &merged.parts[..],
+        };
+        // Of a command that went to several shards the words that the first one got.
+        let mut first = None;
+        for part in parts {
+            let next = records.entry(*part).or_insert_with(|| Records::new(texts(*part))).next();
+            let next = next.map(|record| record.map(without_key));
+            first = first.or(next);
+        }
+        let (Some(command), Some(Ok(record))) = (slot.command, first) else { continue };
+        note(shared, &settings, client, took, (command, slot.capitals), &record.args());
+    }
+}
+
+/// Notes one command by its record.
+fn note(
+    shared: &Shared,
+    settings: &Settings,
+    client: &Client,
+    took: Duration,
+    (command, capitals): (Command, u64),
+    args: &Args<'_>,
+) {
+    if !Observed::is_slow(settings, took) {
+        return;
+    }
+    let name = name_as_sent(command, capitals);
+    let mut words: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
+    let from = usize::from(matches!(command.spec().route, Route::Cursor | Route::Script));
+    words.extend(args.from(from).iter());
+    shared.observed.note_slow(settings, client, command, took, words.into_iter());
+}
+
+fn merge_next(merged: &Merged, readers: &mut [Reader<'_>], out: &mut Vec<u8>) {
+    let answers: SmallVec<[Answer<'_>; 8]> =
+        merged.parts.iter().map(|part| readers[*part].answer()).collect();
+    merge(merged.how, merged.writes, merged.protocol, &answers, &merged.by_key, out);
+}
+
+/// Reads the replies of a part one by one.
+#[derive(Clone)]
+pub(super) struct Reader<'a> {
+    /// Replies that came before the part's end, because the shard deferred the rest.
+    pub(super) early: &'a [u8],
+    pub(super) rest: Result<&'a [u8], &'a ReplyError>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(early: &'a [u8], result: &'a Option<PartResult>) -> Reader<'a> {
+        let rest = match result {
+            Some(Ok(replies)) => Ok(&replies[..]),
+            Some(Err(error)) => Err(error),
+            None => Ok(&[][..]),
+        };
+        Reader { early, rest }
+    }
+
+    /// What is answered to the next command. A part with too few replies answers with an error rather than shifting them.
+    pub(super) fn answer(&mut self) -> Answer<'a> {
+        static MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
+        if let Some((reply, early)) = split_reply(self.early) {
+            self.early = early;
+            return Ok(reply);
+        }
+        let (reply, rest) = split_reply(self.rest?).ok_or(&MALFORMED)?;
+        self.rest = Ok(rest);
+        Ok(reply)
+    }
+
+    /// The next reply.
+    fn next(&mut self) -> Cow<'a, [u8]> {
+        self.answer().map_or_else(
+            |error| {
+                let mut reply = Vec::new();
+                error.write(&mut reply);
+                Cow::Owned(reply)
+            },
+            Cow::Borrowed,
+        )
+    }
+}
+
+pub(crate) fn split_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = replies.split_first_chunk::<4>()?;
+    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+}

@@ -1,0 +1,258 @@
+//! Keeps the order of each client although the shard may defer commands.
+//!
+//! A shard defers the end of a part when a budget is used up, and with it all later writes of that client. Three rules keep
+//! the client's order:
+//!
+//! - A write is held until the client's earlier reads are answered: a read that is sent again must not see it.
+//! - The answer to a read counts only after the answers to all earlier parts: it may have passed a deferred write.
+//! - After a deferral the link takes back all parts of the client, and one task sends them in slices ([`super::slices`]).
+//!   The deferred part holds back the watermark until then, so the shard executes nothing behind it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use meridian_command::{ReplyError, wire::deferred};
+use meridian_rt::clock::Instant;
+use smallvec::SmallVec;
+
+use super::{Answers, Item, Link, Part, State, slices};
+
+/// Longer replies to reads are dropped, and read again later, while their client has no room for them.
+const LARGE_REPLIES: usize = 64 << 10;
+
+/// The clients that have parts under way.
+#[derive(Default)]
+pub(super) struct Lanes {
+    by_client: BTreeMap<u64, Lane>,
+    /// Clients whose parked answers or held parts may go on.
+    stirred: Vec<u64>,
+}
+
+#[derive(Default)]
+struct Lane {
+    /// Tickets of its unresolved items, in order.
+    open: SmallVec<[u64; 4]>,
+    /// How many of them are reads outside the log.
+    reads: usize,
+    /// Parts that wait for their turn.
+    held: VecDeque<Part>,
+    /// Held parts time out no earlier than this: the shard has answered the client meanwhile.
+    deadline: Option<Instant>,
+    mode: Mode,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Mode {
+    #[default]
+    Flowing,
+    /// Its first item was deferred; the answers to its other writes are awaited.
+    Stalled,
+    /// A task sends its parts.
+    Sliced,
+}
+
+impl Lane {
+    fn admits(&self, part: &Part) -> bool {
+        self.mode == Mode::Flowing && !(part.logged && self.reads > 0)
+    }
+
+    fn open(&mut self, ticket: u64, part: &Part) {
+        self.open.push(ticket);
+        self.reads += usize::from(!part.logged);
+    }
+
+    fn is_idle(&self) -> bool {
+        self.open.is_empty() && self.held.is_empty() && self.mode != Mode::Sliced
+    }
+}
+
+impl Lanes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_client.is_empty()
+    }
+}
+
+impl Item {
+    fn is_in_lane(&self) -> bool {
+        self.client != 0 && !self.is_slice
+    }
+
+    /// Whether the rest of it, or all, has to be sent again.
+    fn is_unfinished(&self, replies: &[u8]) -> bool {
+        let has_room = || self.waiter.as_ref().is_none_or(|waiter| waiter.target.has_room(waiter.part));
+        deferred::find(replies).is_some() || !self.logged && replies.len() > LARGE_REPLIES && !has_room()
+    }
+}
+
+impl State {
+    /// Queues a part, or holds it until its client's earlier parts allow that.
+    pub(super) fn admit(&mut self, part: Part) {
+        if part.client != 0 {
+            let lane = self.lanes.by_client.entry(part.client).or_default();
+            if !lane.held.is_empty() || !lane.admits(&part) {
+                return lane.held.push_back(part);
+            }
+            lane.open(self.first_ticket + self.items.len() as u64, &part);
+        }
+        self.push(part, false);
+    }
+
+    /// Marks an item as resolved.
+    pub(super) fn close(&mut self, index: usize) {
+        let (item, ticket) = (&mut self.items[index], self.first_ticket + index as u64);
+        item.resolved = true;
+        item.parked = None;
+        let Some(lane) = self.lanes.by_client.get_mut(&item.client).filter(|_| item.is_in_lane()) else {
+            return;
+        };
+        lane.open.retain(|open| *open != ticket);
+        lane.reads -= usize::from(!item.logged);
+        if lane.is_idle() {
+            self.lanes.by_client.remove(&item.client);
+        } else {
+            self.lanes.stirred.push(item.client);
+        }
+    }
+
+    /// Has [`Link::advance`] look at a client.
+    pub(super) fn stir(&mut self, client: u64) {
+        self.lanes.stirred.push(client);
+    }
+
+    /// Answers the held parts that have run out of time.
+    pub(super) fn expire_held(&mut self, now: Instant, answers: &mut Answers) {
+        for (client, lane) in &mut self.lanes.by_client {
+            if lane.mode == Mode::Sliced || lane.deadline.is_some_and(|deadline| deadline > now) {
+                continue;
+            }
+            while let Some(part) = lane.held.pop_front_if(|part| part.deadline <= now) {
+                answers.push((part.waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
+                self.lanes.stirred.push(*client);
+            }
+        }
+    }
+
+    /// The next part for the task that sends a client's parts in slices.
+    pub(super) fn next_held(&mut self, client: u64) -> Option<Part> {
+        self.lanes.by_client.get_mut(&client)?.held.pop_front()
+    }
+
+    /// Ends the slicing. `rest` goes first; `deadline` is given if the shard has answered lately.
+    pub(super) fn resume(&mut self, client: u64, rest: Option<Part>, deadline: Option<Instant>) {
+        let Some(lane) = self.lanes.by_client.get_mut(&client) else { return };
+        rest.into_iter().for_each(|rest| lane.held.push_front(rest));
+        (lane.mode, lane.deadline) = (Mode::Flowing, deadline);
+        self.lanes.stirred.push(client);
+    }
+
+    fn index_of_ticket(&self, ticket: u64) -> usize {
+        usize::try_from(ticket - self.first_ticket).expect("an open item is in the queue")
+    }
+
+    /// Hands out the parked answers at the front of a lane. Returns the index of a deferred item that stops them.
+    fn unpark(&mut self, client: u64, answers: &mut Answers) -> Option<usize> {
+        loop {
+            let index = self.index_of_ticket(*self.lanes.by_client.get(&client)?.open.first()?);
+            let replies = self.items[index].parked.clone()?;
+            if self.items[index].is_unfinished(&replies) {
+                return Some(index);
+            }
+            self.resolve(index, Ok(replies), answers);
+        }
+    }
+
+    /// Takes all items of a client out of the queue, unless the shard may still execute one of them.
+    fn take_back(&mut self, client: u64) -> Option<VecDeque<Part>> {
+        let open = self.lanes.by_client.get(&client)?.open.iter();
+        let open: Vec<usize> = open.map(|ticket| self.index_of_ticket(*ticket)).collect();
+        let is_pending =
+            |item: &Item| item.first_sequence != 0 && item.parked.is_none() && item.elsewhere.is_none();
+        if open.iter().any(|index| is_pending(&self.items[*index])) {
+            return None;
+        }
+        let mut parts = VecDeque::new();
+        for index in open {
+            self.moved -= usize::from(self.items[index].elsewhere.is_some());
+            parts.extend(self.items[index].take_part());
+            self.close(index);
+        }
+        Some(parts)
+    }
+
+    /// Queues the held parts of a client as far as their order allows.
+    fn release(&mut self, client: u64, answers: &mut Answers) {
+        while let Some(lane) = self.lanes.by_client.get_mut(&client) {
+            if lane.is_idle() {
+                self.lanes.by_client.remove(&client);
+                return;
+            }
+            if !lane.held.front().is_some_and(|part| lane.admits(part)) {
+                return;
+            }
+            let Some(mut part) = lane.held.pop_front() else { return };
+            part.deadline = part.deadline.max(lane.deadline.unwrap_or(part.deadline));
+            if part.deadline <= Instant::now() {
+                answers.push((part.waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
+                continue;
+            }
+            lane.open(self.first_ticket + self.items.len() as u64, &part);
+            self.push(part, false);
+        }
+    }
+}
+
+impl Link {
+    /// Hands out the replies to an item, or parks them until its turn.
+    pub(super) fn take_replies(
+        &self,
+        state: &mut State,
+        index: usize,
+        replies: Bytes,
+        answers: &mut Answers,
+    ) {
+        let item = &mut state.items[index];
+        if let Some(lane) = state.lanes.by_client.get_mut(&item.client).filter(|_| item.is_in_lane()) {
+            if !lane.held.is_empty() {
+                lane.deadline = Some(self.finder.deadline());
+            }
+            let is_first = lane.open.first() == Some(&(state.first_ticket + index as u64));
+            if !is_first && !item.logged || item.is_unfinished(&replies) {
+                item.parked = Some(replies);
+                return state.lanes.stirred.push(item.client);
+            }
+        }
+        state.resolve(index, Ok(replies), answers);
+    }
+
+    /// Lets the clients go on whose items have been answered. Ends every change of the state.
+    pub(super) fn advance(&self, state: &mut State, answers: &mut Answers) {
+        while let Some(client) = state.lanes.stirred.pop() {
+            let deferred = state.unpark(client, answers);
+            if state.moved > 0 {
+                self.send_moved(state, client);
+            }
+            match (deferred, state.lanes.by_client.get_mut(&client)) {
+                (Some(index), Some(lane)) => {
+                    lane.mode = Mode::Stalled;
+                    self.begin_slices(state, client, index);
+                }
+                (None, Some(lane)) if lane.mode == Mode::Stalled => lane.mode = Mode::Flowing,
+                _ => {}
+            }
+            state.release(client, answers);
+            self.pump(state, answers);
+        }
+    }
+
+    fn begin_slices(&self, state: &mut State, client: u64, deferred: usize) {
+        let Some(this) = self.this.upgrade() else { return };
+        let item = &state.items[deferred];
+        // Without a waiter the part has timed out, and its rest is dropped.
+        let replies = item.parked.clone().filter(|_| item.waiter.is_some());
+        let Some(mut parts) = state.take_back(client) else { return };
+        let lane = state.lanes.by_client.entry(client).or_default();
+        parts.append(&mut lane.held);
+        (lane.held, lane.mode) = (parts, Mode::Sliced);
+        tokio::spawn(slices::send(this, client, replies));
+    }
+}

@@ -1,0 +1,196 @@
+//! Shares the rate limit of a database among the processes that serve it.
+//!
+//! Five times a second every process that has had commands for a limited database tells one node how many, and gets its share
+//! back. All processes ask the same node, so the shares add up to the limit. That node keeps nothing that the next requests
+//! would not tell another one. A process that reaches none keeps its share.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use meridian_proto::exec::{
+    RateDemand, RateShare, ShareRatesRequest, ShareRatesResponse, exec_service_client::ExecServiceClient,
+};
+use meridian_rt::{clock::Instant, random};
+use meridian_topology::{DatabaseId, NodeId, ShardId};
+use parking_lot::Mutex;
+
+use crate::{Router, peer::meant_for};
+
+const INTERVAL: Duration = Duration::from_millis(200);
+/// How long a node may take to answer.
+const ANSWER: Duration = Duration::from_secs(1);
+/// The demand of a process that is silent for so long does not count.
+const SILENT: Duration = Duration::from_millis(1500);
+/// A process keeps asking for a share for so long after its last command.
+const LINGER: Duration = Duration::from_secs(30);
+/// Every process may use this part of the limit, however busy the others are.
+const SHARE_MIN: f64 = 0.001;
+
+/// The parts of a database's rate and burst that one process may use, between 0 and 1.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Share {
+    /// The shares of all processes add up to 1.
+    pub rate: f64,
+    /// The part that the other processes do not use.
+    pub burst: f64,
+}
+
+impl Share {
+    /// The share of a process that is alone.
+    pub const WHOLE: Share = Share { rate: 1.0, burst: 1.0 };
+}
+
+/// The rate limiter of one database in this process.
+pub trait Limited: Send + Sync + Debug {
+    /// Commands that were let through or refused since the last call, and the limit per second. `None` without a limit.
+    fn take_asked(&self) -> Option<(u64, u64)>;
+
+    /// Puts a share into force.
+    fn set_share(&self, share: Share);
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Rates {
+    own: Mutex<BTreeMap<DatabaseId, Own>>,
+    /// At the node that is asked: by database and process, the demand as a part of the limit, and when it was told.
+    demands: Mutex<BTreeMap<(u32, u64), (f64, Instant)>>,
+}
+
+#[derive(Debug)]
+struct Own {
+    limiter: Weak<dyn Limited>,
+    /// A moving average, and when there was a command last.
+    demand: Option<(f64, Instant)>,
+}
+
+impl Rates {
+    /// Sees to the share of a limiter as long as that lives.
+    pub fn add(&self, database: DatabaseId, limiter: Weak<dyn Limited>) {
+        self.own.lock().insert(database, Own { limiter, demand: None });
+    }
+
+    /// The demands of this process over the last `elapsed`.
+    fn measure(&self, elapsed: Duration, now: Instant) -> Vec<RateDemand> {
+        let mut demands = Vec::new();
+        self.own.lock().retain(|database, own| {
+            let Some(limiter) = own.limiter.upgrade() else { return false };
+            let Some((asked, limit)) = limiter.take_asked() else { return true };
+            let part = (asked as f64 / elapsed.as_secs_f64() / limit as f64).min(2.0);
+            own.demand = match own.demand {
+                None if asked == 0 => None,
+                None => Some((part, now)),
+                Some((_, last)) if asked == 0 && now > last + LINGER => {
+                    limiter.set_share(Share::WHOLE);
+                    None
+                }
+                Some((before, last)) => {
+                    Some((f64::midpoint(before, part), if asked > 0 { now } else { last }))
+                }
+            };
+            demands.extend(own.demand.map(|(demand, _)| RateDemand { database: database.0, demand }));
+            true
+        });
+        demands
+    }
+
+    /// Takes the demands of a process, and answers with its shares.
+    pub fn share(&self, request: &ShareRatesRequest) -> ShareRatesResponse {
+        let (mut all, now) = (self.demands.lock(), Instant::now());
+        all.retain(|_, (_, told)| now < *told + SILENT);
+        let shares = request.demands.iter().map(|RateDemand { database, demand }| {
+            all.remove(&(*database, request.process));
+            let others = all.range((*database, 0)..=(*database, u64::MAX)).map(|(_, (demand, _))| *demand);
+            let Share { rate, burst } = fair_share(*demand, others.collect());
+            all.insert((*database, request.process), (*demand, now));
+            RateShare { database: *database, rate, burst }
+        });
+        ShareRatesResponse { shares: shares.collect() }
+    }
+
+    fn take(&self, response: ShareRatesResponse) {
+        let own = self.own.lock();
+        for RateShare { database, rate, burst } in response.shares {
+            if let Some(limiter) = own.get(&DatabaseId(database)).and_then(|own| own.limiter.upgrade()) {
+                limiter.set_share(Share { rate, burst });
+            }
+        }
+    }
+}
+
+/// Max-min fairness: no process gets more than another that wants more. Spare capacity is split evenly.
+fn fair_share(own: f64, others: Vec<f64>) -> Share {
+    let mut all = others;
+    all.push(own);
+    all.sort_by(f64::total_cmp);
+    let (mut left, count) = (1.0, all.len() as f64);
+    for (served, demand) in all.iter().enumerate() {
+        let level = left / (count - served as f64);
+        if *demand >= level {
+            let rate = own.min(level).max(SHARE_MIN);
+            // A modest process may rise to the level of the others at once.
+            return Share { rate, burst: level.max(rate) };
+        }
+        left -= demand;
+    }
+    Share { rate: (own + left / count).max(SHARE_MIN), burst: own + left }
+}
+
+/// Keeps the shares of this process up to date as long as there is the router.
+pub(crate) async fn follow(router: Weak<Router>) {
+    let (process, mut measured) = (random::next_u64(), Instant::now());
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(router) = router.upgrade() else { return };
+        let now = Instant::now();
+        let demands = router.served().rates().measure(now - std::mem::replace(&mut measured, now), now);
+        if !demands.is_empty()
+            && let Some(response) = ask(&router, ShareRatesRequest { process, demands }).await
+        {
+            router.served().rates().take(response);
+        }
+    }
+}
+
+/// Asks the leader of the meta group, or else the first node that answers.
+async fn ask(router: &Arc<Router>, request: ShareRatesRequest) -> Option<ShareRatesResponse> {
+    let map = router.map();
+    let leader = map.shards.get(&ShardId::META).and_then(|meta| meta.leader_hint);
+    let nodes: Vec<NodeId> = leader.into_iter().chain(map.nodes.keys().copied()).collect();
+    for node in nodes.into_iter().filter(|node| !router.is_lost(*node)) {
+        if router.node() == Some(node) {
+            return Some(router.served().rates().share(&request));
+        }
+        let Some(mut client) = router.channel(node).map(ExecServiceClient::new) else { continue };
+        match tokio::time::timeout(ANSWER, client.share_rates(meant_for(map.cluster, request.clone()))).await
+        {
+            Ok(Ok(response)) => return Some(response.into_inner()),
+            _ => tracing::debug!(%node, "no share of rate limits from this node"),
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_add_up_to_the_limit() {
+        for (demands, expected) in [
+            ([2.0, 2.0, 2.0], [1.0 / 3.0; 3]),
+            ([0.1, 2.0, 0.7], [0.1, 0.45, 0.45]),
+            ([0.1, 0.2, 0.4], [0.2, 0.3, 0.5]),
+        ] {
+            for (at, expected) in expected.into_iter().enumerate() {
+                let mut others = demands.to_vec();
+                let share = fair_share(others.remove(at), others);
+                assert!((share.rate - expected).abs() < 1e-9, "{demands:?} at {at}: {share:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The credential that a process sends with every call to a node.
+
+use std::fmt;
+
+use sha2::{Digest, Sha256};
+use tonic::{
+    Request, Status,
+    metadata::{AsciiMetadataValue, errors::InvalidMetadataValue},
+    service::Interceptor,
+};
+
+/// The header that carries it.
+pub const AUTHORIZATION: &str = "authorization";
+
+/// The SHA-256 of something, in hexadecimal digits.
+pub fn sha256(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A cluster secret, a token of an administrator, or nothing.
+#[derive(Clone, Default)]
+pub struct Bearer(Option<AsciiMetadataValue>);
+
+impl Bearer {
+    /// The scheme of the header for the token of an administrator.
+    pub const TOKEN_SCHEME: &str = "Bearer ";
+    /// The header by which a caller asks to be refused unless it has this role, so that a long command fails at its start.
+    pub const ROLE_HEADER: &str = "meridian-role";
+
+    /// The value of the header for a cluster secret. It is a hash, so that a secret may have any characters.
+    pub fn header_of_secret(secret: &str) -> String {
+        format!("Secret {}", sha256(format!("meridian cluster secret {secret}").as_bytes()))
+    }
+
+    /// Sends a cluster secret.
+    pub fn secret(secret: &str) -> Bearer {
+        Bearer::of(&Bearer::header_of_secret(secret)).expect("a hash is text")
+    }
+
+    /// Sends the token of an administrator.
+    ///
+    /// # Errors
+    /// If it has characters that no token has.
+    pub fn token(token: &str) -> Result<Bearer, InvalidMetadataValue> {
+        Bearer::of(&format!("{}{token}", Bearer::TOKEN_SCHEME))
+    }
+
+    fn of(header: &str) -> Result<Bearer, InvalidMetadataValue> {
+        let mut value: AsciiMetadataValue = header.parse()?;
+        value.set_sensitive(true);
+        Ok(Bearer(Some(value)))
+    }
+}
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(value) = &self.0 {
+            request.metadata_mut().insert(AUTHORIZATION, value.clone());
+        }
+        Ok(request)
+    }
+}
+
+impl fmt::Debug for Bearer {
+    /// Without the credential.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Bearer").field(&self.0.is_some()).finish()
+    }
+}

@@ -1,0 +1,133 @@
+//! The credentials of administrators, as far as the cluster map has them.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use crate::Token;
+
+/// So many tokens, and so many revoked certificates, a cluster keeps.
+const ENTRIES_MAX: usize = 1024;
+
+/// The rights of an administrator. Each role has those of the roles before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AdminRole {
+    /// Sees nodes, shards and databases, but no data.
+    View,
+    /// Copies all data.
+    Backup,
+    /// Changes the cluster and its data.
+    Admin,
+}
+
+impl fmt::Display for AdminRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            AdminRole::View => "view",
+            AdminRole::Backup => "backup",
+            AdminRole::Admin => "admin",
+        })
+    }
+}
+
+impl FromStr for AdminRole {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<AdminRole, Self::Err> {
+        let mut roles = [AdminRole::View, AdminRole::Backup, AdminRole::Admin].into_iter();
+        roles
+            .find(|role| text.trim().eq_ignore_ascii_case(&role.to_string()))
+            .ok_or("write view, backup or admin")
+    }
+}
+
+/// The token of an administrator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Administrator {
+    /// Its rights.
+    pub role: AdminRole,
+    /// The SHA-256 of its secret, in hexadecimal digits.
+    pub hash: String,
+    /// Its times.
+    pub token: Token,
+}
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Administrators {
+    /// By name.
+    pub tokens: BTreeMap<String, Administrator>,
+    /// The names of revoked certificates, by the SHA-256 of their public keys: a renewed certificate stays revoked.
+    pub revoked: BTreeMap<String, String>,
+}
+
+/// A change of [`Administrators`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdministratorChange {
+    /// Adds a token of that name.
+    Create(String, Administrator),
+    /// Removes the token of that name.
+    Revoke(String),
+    /// Revokes the certificates with a public key.
+    RevokeKey {
+        /// See [`Administrators::revoked`].
+        key: String,
+        /// The name in the certificate.
+        name: String,
+    },
+    /// Accepts them again.
+    AcceptKey(String),
+}
+
+/// Why administrators were not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AdministratorError {
+    /// The name is taken.
+    #[error("there is a token \"{0}\" already")]
+    Exists(String),
+    /// There is no such token.
+    #[error("there is no token {0:?}")]
+    Unknown(String),
+    /// Not a name.
+    #[error("{0:?} is no name for a token: it has 1 to 63 letters, digits and - _ . @")]
+    Name(String),
+    /// The certificate is not revoked.
+    #[error("the certificate is not revoked")]
+    NotRevoked,
+    /// There are too many.
+    #[error("a cluster has at most {ENTRIES_MAX} tokens of administrators, and as many revoked certificates")]
+    TooMany,
+}
+
+impl Administrators {
+    /// Makes a change.
+    ///
+    /// # Errors
+    /// If it is refused: nothing has changed then.
+    pub fn change(&mut self, change: AdministratorChange) -> Result<(), AdministratorError> {
+        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+        match change {
+            AdministratorChange::Create(name, _)
+                if !(1..=63).contains(&name.len()) || !name.bytes().all(fits) =>
+            {
+                return Err(AdministratorError::Name(name));
+            }
+            AdministratorChange::Create(name, _) if self.tokens.contains_key(&name) => {
+                return Err(AdministratorError::Exists(name));
+            }
+            AdministratorChange::Create(..) if self.tokens.len() >= ENTRIES_MAX => {
+                return Err(AdministratorError::TooMany);
+            }
+            AdministratorChange::RevokeKey { .. } if self.revoked.len() >= ENTRIES_MAX => {
+                return Err(AdministratorError::TooMany);
+            }
+            AdministratorChange::Create(name, administrator) => drop(self.tokens.insert(name, administrator)),
+            AdministratorChange::Revoke(name) => {
+                drop(self.tokens.remove(&name).ok_or(AdministratorError::Unknown(name))?)
+            }
+            AdministratorChange::RevokeKey { key, name } => drop(self.revoked.insert(key, name)),
+            AdministratorChange::AcceptKey(key) => {
+                drop(self.revoked.remove(&key).ok_or(AdministratorError::NotRevoked)?)
+            }
+        }
+        Ok(())
+    }
+}
