@@ -18,12 +18,12 @@ use crate::{
     random::Random,
 };
 
-/// What came of a read besides its replies.
+/// The results of a read besides its replies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Looked {
-    /// What somebody may have to hear of: events of keys that were not there.
+    /// Events of keys that were not there.
     pub effects: Vec<Effect>,
-    /// A script was ended by [`RunningScripts`], and its reply says so.
+    /// A script was ended by [`RunningScripts`](crate::RunningScripts), and its reply says so.
     pub killed: bool,
 }
 
