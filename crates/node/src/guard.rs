@@ -23,7 +23,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// So many refusals are remembered for that.
 const REFUSALS_MAX: usize = 1000;
 
-/// See the module.
+/// Checks the calls at the gRPC listener, and logs refusals.
 pub(crate) struct Guard {
     process: Arc<Process>,
     refusals: Mutex<BTreeMap<(Option<IpAddr>, String), Instant>>,

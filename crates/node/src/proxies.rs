@@ -13,7 +13,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// So many are remembered.
 const PROXIES_MAX: usize = 4096;
 
-/// See the module.
+/// The standalone proxies that this node has heard from.
 #[derive(Debug, Default)]
 pub(crate) struct Proxies(watch::Sender<BTreeMap<u64, (ProxyState, Instant)>>);
 

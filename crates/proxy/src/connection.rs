@@ -588,7 +588,7 @@ fn admit<'a>(
     Ok(call)
 }
 
-/// What has to come before the command at hand is executed or refused: the confirmation of the users, the end of a pause, or
+/// The step that comes before the command at hand is executed or refused: the confirmation of the users, the end of a pause, or
 /// its record in the audit log.
 fn first(
     session: &mut Session,

@@ -38,7 +38,7 @@ pub use meridian_proto::{
     },
     meta::{DatabaseLoad, DatabaseUsage},
 };
-/// What a leader tells of its shard.
+/// The statistics that a leader reports of its shard.
 pub use rates::{Limited, Rates, Share};
 pub use users::unconfirmed;
 

@@ -53,7 +53,7 @@ pub trait Limited: Send + Sync + Debug {
     fn set_share(&self, share: Share);
 }
 
-/// See the module.
+/// The shares of the databases' rate limits.
 #[derive(Debug, Default)]
 pub struct Rates {
     own: Mutex<BTreeMap<DatabaseId, Own>>,

@@ -50,7 +50,7 @@ pub struct Administrator {
     pub token: Token,
 }
 
-/// See the module.
+/// Administrator tokens and revoked certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Administrators {
     /// By name.

@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_millis(50);
 /// The rest lasts this fraction of the work.
 const REST_SHARE: u32 = 4;
 
-/// See the module.
+/// The rests of databases after long entries and long reads.
 #[derive(Debug, Default)]
 pub(super) struct Fairness {
     /// The last entry whose effect on memory is known.

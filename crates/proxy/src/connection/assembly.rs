@@ -35,7 +35,7 @@ fn take_over(slots: &[Slot], results: &mut [Option<PartResult>], out: &mut Vec<u
         split_reply(replies)
             .is_some_and(|(reply, rest)| rest.is_empty() && without_mark(reply).len() == reply.len())
     };
-    // What scripts tell has to be taken out first.
+    // The report of a script has to be taken out first.
     if replies.len() < MOVED_BYTES || !out.is_empty() || command.spec().route == Route::Script || !is_one() {
         return false;
     }
@@ -204,7 +204,7 @@ impl<'a> Reader<'a> {
         Reader { early, rest }
     }
 
-    /// What is answered to the next command. A part with too few replies answers with an error rather than shifting them.
+    /// The reply to the next command. A part with too few replies answers with an error rather than shifting them.
     pub(super) fn answer(&mut self) -> Answer<'a> {
         static MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
         if let Some((reply, early)) = split_reply(self.early) {

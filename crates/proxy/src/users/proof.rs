@@ -13,7 +13,7 @@ pub(crate) struct Proof(Arc<Account>);
 /// Who a connection is.
 #[derive(Clone, Debug)]
 pub(crate) enum Login {
-    /// Nobody yet. It is shown as the user `default`, and has none of its rights.
+    /// An unauthenticated connection. It is shown as the user `default`, and has none of its rights.
     Guest(Arc<Account>),
     Proven(Proof),
 }
