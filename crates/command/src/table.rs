@@ -306,6 +306,7 @@ commands!(
         WhereSlots = 435 => internal::WHERE_SLOTS,
         HoldSlots = 436 => internal::HOLD_SLOTS,
         RestorePiece = 488 => internal::RESTORE_PIECE,
+        Throttle = 489 => internal::THROTTLE,
 
         // Transactions and blocking: what proxies send to shards.
         ExecuteAll = 380 => transactions::EXECUTE_ALL,

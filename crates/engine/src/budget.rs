@@ -26,6 +26,8 @@ const BATCH_GROWTH_MIN: usize = 256 << 10;
 const QUICK_WORK: u64 = 500_000;
 /// The same for a read, of which many may be queued on that thread.
 const QUICK_READ_WORK: u64 = 150_000;
+/// The work of a read that has not been admitted as a long one: about 0.1 s.
+const TRIAL_WORK: u64 = 10_000_000;
 /// Steps of a pattern in a unit of work.
 const STEPS_PER_UNIT: u64 = 2;
 
@@ -75,10 +77,26 @@ impl Limits {
         }
     }
 
-    /// The limits of a read on a thread that has other tasks. A read that exceeds them starts again on another thread.
-    pub(crate) fn quick(self) -> Limits {
-        Limits { work: QUICK_READ_WORK, memory: BATCH_REPLY_BYTES, ..self }
+    /// The limits of a read with this allowance.
+    pub(crate) fn within(self, allowance: Allowance) -> Limits {
+        match allowance {
+            Allowance::Quick => Limits { work: QUICK_READ_WORK, memory: BATCH_REPLY_BYTES, ..self },
+            Allowance::Trial => Limits { work: TRIAL_WORK.min(self.work), ..self },
+            Allowance::Full => self,
+        }
     }
+}
+
+/// The part of its budget that a read may use. A read that needs more ends with [`ReadError::Long`](crate::ReadError::Long).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Allowance {
+    /// A few milliseconds, for a thread that has other tasks.
+    Quick,
+    /// A tenth of a second, while a heavy write of the same database may be waiting for the read.
+    Trial,
+    /// All of it.
+    #[default]
+    Full,
 }
 
 /// The use of a budget.

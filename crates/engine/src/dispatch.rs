@@ -35,6 +35,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         // From leaders.
         C::Evict => Write(internal::evict),
         C::MemoryFull => Write(internal::memory_full),
+        C::Throttle => Write(internal::throttle),
         C::MoveSlots => Write(moves::order),
         C::WhereSlots => Read(moves::whereabouts),
         C::HoldSlots => Write(moves::hold),

@@ -13,8 +13,7 @@ use bytes::Bytes;
 use meridian_command::{EngineCommand, wire::Records};
 use meridian_topology::{DatabaseId, Format};
 
-/// From this format on scripts are charged for all that they do, and may call `MEMORY USAGE`. What runs outside the log goes
-/// by it.
+/// From this format on scripts are charged for all that they do, and may call `MEMORY USAGE`.
 pub(crate) const FORMAT_OF_WORK: u8 = 2;
 
 /// That of the entries which this version writes where all others read them.
@@ -179,6 +178,22 @@ pub fn is_tick(entry: &[u8]) -> bool {
 pub fn seed(entry: &[u8]) -> Option<u64> {
     let seed = entry.get(HEADER_BYTES - 8..HEADER_BYTES)?;
     seed.try_into().ok().map(u64::from_le_bytes)
+}
+
+/// The first distinct commands of an entry with their databases, for the log of the process: `database 3: SET, database 5: EVAL`.
+pub fn describe(entry: &[u8]) -> String {
+    const NAMED: usize = 8;
+    let Ok(entry) = Entry::parse(entry) else { return String::new() };
+    let (mut sections, mut names) = (entry.sections(), Vec::new());
+    while let Ok(Some((head, commands))) = sections.next() {
+        for call in Records::new(commands).flatten() {
+            let name = format!("database {}: {}", head.database.0, call.head.command.spec().name);
+            if names.len() < NAMED && !names.contains(&name) {
+                names.push(name);
+            }
+        }
+    }
+    names.join(", ")
 }
 
 /// Whether `commands` are exactly `count` well-formed records.

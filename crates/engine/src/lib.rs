@@ -29,6 +29,7 @@ mod snapshot;
 mod stats;
 mod value;
 
+pub use budget::Allowance;
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
     Applied, Arrival, Copied, CopyLost, Copying, Effort, Engine, LateReply, Looked, Moment, MoveStep,

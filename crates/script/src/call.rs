@@ -30,6 +30,10 @@ use crate::{
 
 /// What a call takes besides what grows with its size. Measured: 1 to 2 µs, where an instruction takes 10 ns.
 const CALL_INSTRUCTIONS: u64 = 150;
+/// An error becomes a table by way of the safe binding.
+const ERROR_INSTRUCTIONS: usize = 200;
+/// To take one word from Lua's stack.
+const WORD_INSTRUCTIONS: usize = 3;
 /// Words are copied, and a reply becomes values of Lua.
 const BYTES_PER_INSTRUCTION: usize = 4;
 
@@ -117,6 +121,7 @@ impl Gate {
         let mut reply = self.reply.take();
         reply.clear();
         let mut work = CALL_INSTRUCTIONS;
+        work::add_if_full_prices(words.as_ref().map_or(0, |words| words.len() * WORD_INSTRUCTIONS));
         let executed = self.execute(words, &mut work, &mut reply);
         self.reply.set(reply);
         let failure = match (self.budget.charge(work), executed) {
@@ -146,6 +151,7 @@ impl Gate {
                 }
             }
         };
+        work::add_if_full_prices(ERROR_INSTRUCTIONS);
         if protected {
             return raise::error_table(lua, lua.create_string(failed)?);
         }

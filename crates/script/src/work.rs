@@ -77,6 +77,13 @@ pub(crate) fn spend_if_full_prices(count: usize) -> Result<(), Over> {
     if FULL_PRICES.get() { spend(count) } else { Ok(()) }
 }
 
+/// Like [`add`], for work that earlier formats do not count.
+pub(crate) fn add_if_full_prices(count: usize) {
+    if FULL_PRICES.get() {
+        add(count);
+    }
+}
+
 /// Counts at the prices of a format from now on.
 pub(crate) fn price_for(format: u8) {
     FULL_PRICES.set(format >= FORMAT_OF_FULL_PRICES);

@@ -23,6 +23,9 @@ pub(super) const EVICT: Row = Row::internal("EVICT", AtLeast(2));
 /// With an argument, since format 5: the database holds twice its limit, and scripts lose their exemptions too.
 pub(super) const MEMORY_FULL: Row = Row::internal("MEMORY-FULL", AtLeast(1));
 
+/// Defers the heavy commands of the database for the rest of the entry: one of its long reads holds the leader. From leaders.
+pub(super) const THROTTLE: Row = Row::internal("THROTTLE", Exactly(1)).since_format(5);
+
 /// A step of slots on their way to another shard: `order`, see `Order` of the engine. From leaders.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
 

@@ -12,7 +12,7 @@ use meridian_command::{
 use super::{Meter, REPLY_BYTES_MAX};
 use crate::{
     keyspace::{Keyspace, Reader, Record},
-    value::{Amount, ValueRef},
+    value::{Amount, ValueRef, stream::StreamId},
 };
 
 /// To find a key and to dispatch.
@@ -25,6 +25,8 @@ pub(crate) const RANKED: usize = 60;
 pub(crate) const ELEMENT_BYTES: usize = 32;
 /// Collections of up to this many elements may be searched from their beginning.
 const PACKED_MAX: usize = 512;
+/// Bytes of a stream's node that a look-up passes in a unit of work.
+const NODE_BYTES_PER_UNIT: usize = 8;
 /// Larger regular expressions do not compile.
 const REGEX_STATES_MAX: usize = 50_000;
 /// Room for the reply of a read once replies have used up the budget.
@@ -43,6 +45,7 @@ pub(crate) fn of_arguments(command: EngineCommand, args: Args<'_>) -> usize {
     let spec = command.spec();
     let each = match spec.group {
         Group::SortedSet | Group::Geo if spec.access == Access::Write => RANKED / 2,
+        Group::SortedSet | Group::Geo => ELEMENT,
         Group::HyperLogLog => 100,
         _ => ELEMENT / 2,
     };
@@ -114,7 +117,9 @@ fn may_walk(command: EngineCommand, args: Args<'_>) -> bool {
         C::Spop | C::Zpopmin | C::Zpopmax | C::Lpop | C::Rpop => args.len() > 1,
         C::Set => args.len() > 3 && compares_digest(args.from(2)),
         C::Xadd => args.iter().take(3).any(looks_at_groups),
-        C::Digest | C::Delex | C::Xdelex | C::Xackdel | C::Xautoclaim => true,
+        C::Digest | C::Delex | C::Xdel | C::Xdelex | C::Xackdel | C::Xclaim | C::Xautoclaim | C::Xsetid => {
+            true
+        }
         _ => matches!(command.spec().group, Group::Array | Group::Json),
     }
 }
@@ -247,16 +252,27 @@ fn of_stream(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
     let groups = stream.groups().len();
     let group = || args.get(1).and_then(|name| stream.group(name));
     let pending = || group().map_or(0, |group| group.pending_count());
+    let id = |word: &[u8]| StreamId::parse(word.strip_prefix(b"(").unwrap_or(word), 0);
+    let walk = |id: StreamId| stream.node_bytes_at(id) / NODE_BYTES_PER_UNIT;
+    let look_ups = || args.iter().skip(1).filter_map(id).map(walk).sum::<usize>();
     match command {
+        C::Xdel | C::Xclaim | C::Xrange | C::Xrevrange => look_ups(),
+        C::Xsetid => walk(StreamId::MAX),
         C::Xtrim | C::Xadd if args.iter().take(8).any(looks_at_groups) => {
             // An approximate trim stops after a hundred nodes.
             let entries = if args.iter().take(8).any(|word| word == b"~") { 10_000 } else { usize::MAX };
             entries.min(stream.len()).saturating_mul(groups) / 4
         }
-        C::Xdelex | C::Xackdel => args.len().saturating_mul(groups) * 4,
+        C::Xdelex | C::Xackdel => args.len().saturating_mul(groups) * 4 + look_ups(),
         C::Xpending if args.iter().any(|word| word.eq_ignore_ascii_case(b"IDLE")) => pending() * 2,
         C::Xpending => group().map_or(0, |group| group.consumers().len()) * 2,
-        C::Xautoclaim => option(args, b"COUNT").unwrap_or(100).saturating_mul(10).min(pending()) * ELEMENT,
+        C::Xautoclaim => {
+            let (start, count) =
+                (args.get(4).and_then(id).unwrap_or(StreamId::MIN), option(args, b"COUNT").unwrap_or(100));
+            let claimed = group().into_iter().flat_map(|group| group.pending_from(start)).take(count);
+            count.saturating_mul(10).min(pending()) * ELEMENT + claimed.map(|(id, _)| walk(id)).sum::<usize>()
+        }
+        C::Xtrim => walk(StreamId::MIN),
         C::XinfoStream => stream.node_count().min(1000) * 20 + groups * 20,
         _ => 0,
     }
@@ -395,7 +411,18 @@ pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
         return;
     }
     let is_copy = reply.first() == Some(&b'$') && command.spec().group != Group::Json || command == C::Mget;
-    meter.note((reply.len() / if is_copy { 32 } else { 4 }) as u64);
+    // Scores and coordinates are formatted.
+    let has_floats = matches!(command.spec().group, Group::SortedSet | Group::Geo);
+    meter.note(
+        (reply.len()
+            / if is_copy {
+                32
+            } else if has_floats {
+                2
+            } else {
+                4
+            }) as u64,
+    );
     if is_kept {
         meter.replied.set(meter.replied.get().saturating_add(reply.len()));
     }

@@ -5,6 +5,7 @@
 //! - **The budget of the entry.** A database that has used it up waits for a later entry.
 //! - **Overruns.** Several entries are in flight, and each may hold a heavy command of the same database. So after an overrun
 //!   the heavy commands of that database are deferred, until the leader admits them again in the header of an entry.
+//!   The leader also throttles a database while one of its reads takes long (`THROTTLE`).
 //! - **Order and backpressure.** Behind a deferred command everything of its client is deferred, until the proxy acknowledges
 //!   the deferral. A whole session is deferred while the shard remembers too many of its replies.
 
@@ -55,6 +56,11 @@ impl Throttle {
     /// Notes that a database has overrun its budget in the entry of that index.
     pub(crate) fn note_overrun(&mut self, database: u32, index: u64) {
         self.overruns.insert(database, index);
+    }
+
+    /// Throttles a database until the next entry, which forgives the index 0 in any case.
+    pub(crate) fn note_long_read(&mut self, database: u32) {
+        self.overruns.entry(database).or_insert(0);
     }
 
     /// Whether the heavy commands of a database are deferred.

@@ -2,7 +2,7 @@
 //!
 //! Most take microseconds whatever they find. Those whose time grows with what their keys hold, or with the number of
 //! keys, are looked at more closely. A wrong guess costs little: the budget's meter notices long work
-//! while it happens (`Engine::on_long`, `ReadMode::quick`).
+//! while it happens (`Engine::on_long`, `Allowance::Quick`).
 
 use meridian_command::{
     EngineCommand, Group,

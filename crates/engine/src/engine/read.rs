@@ -11,7 +11,7 @@ use super::{
     elsewhere, keys_of,
 };
 use crate::{
-    budget::{Meter, Spent},
+    budget::{Allowance, Meter, Spent},
     effect::Effect,
     keyspace::{Reader, look_ahead},
     moves::Home,
@@ -30,8 +30,8 @@ pub struct Looked {
 /// The budget of a batch of reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadMode {
-    /// The thread has other tasks: a read that takes milliseconds ends with [`ReadError::Long`].
-    pub quick: bool,
+    /// The part of the budget that each command may use.
+    pub allowance: Allowance,
     /// The sender sends deferred commands again, so the batch ends when its budget is used up.
     pub may_defer: bool,
 }
@@ -63,8 +63,8 @@ pub enum ReadError {
     /// The database is served by another shard, which the log tells whoever asks there.
     #[error("the database is served by another shard")]
     Elsewhere,
-    /// It takes too long for [`ReadMode::quick`].
-    #[error("the read needs a thread of its own")]
+    /// It exceeds its [`Allowance`].
+    #[error("the read needs a larger allowance")]
     Long,
 }
 
@@ -120,7 +120,7 @@ impl Engine {
             return Err(ReadError::Elsewhere);
         }
         let limits = self.store.shared.limits(database);
-        let meter = Meter::new(if mode.quick { limits.quick() } else { limits }, None);
+        let meter = Meter::new(limits.within(mode.allowance), None);
         let mut reader =
             Reader::new((id, database), &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));
         if moment == Moment::LastEntry {
@@ -135,7 +135,8 @@ impl Engine {
                 deferred::put(replies, wire::commands(rest).count());
                 break;
             }
-            if mode.quick && (spent.work > meter.limits().work || spent.fills_batch(&limits)) {
+            let is_quick = mode.allowance == Allowance::Quick;
+            if is_quick && (spent.work > meter.limits().work || spent.fills_batch(&limits)) {
                 return Err(ReadError::Long);
             }
             rest = &rest[call.bytes.len()..];
@@ -147,7 +148,8 @@ impl Engine {
             if reader.needs_tick() {
                 return Err(ReadError::NeedsTick);
             }
-            if mode.quick && meter.has_refused() {
+            let is_cut_short = meter.has_refused() || meter.left() == 0;
+            if is_cut_short && (is_quick || meter.limits().work < limits.work) && !reader.was_killed() {
                 return Err(ReadError::Long);
             }
             spent.add(meter.take());

@@ -1,4 +1,4 @@
-//! Commands that the cluster sends itself: SETTING, SETTINGS, EVICT, MEMORY-FULL.
+//! Commands that the cluster sends itself: SETTING, SETTINGS, EVICT, MEMORY-FULL, THROTTLE.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
@@ -59,6 +59,12 @@ pub(crate) fn evict(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 
 pub(crate) fn memory_full(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     writer.note_full(if args.is_empty() { Fill::Full } else { Fill::FarOver });
+    reply.ok();
+    Ok(())
+}
+
+pub(crate) fn throttle(writer: &mut Writer<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    writer.throttle();
     reply.ok();
     Ok(())
 }

@@ -539,6 +539,11 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Defers the heavy commands of the database for the rest of the entry.
+    pub(crate) fn throttle(&mut self) {
+        self.shared.throttle.note_long_read(self.database.id);
+    }
+
     /// Takes a key out and frees it; false if it is absent.
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.take(key) else { return false };

@@ -7,7 +7,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use meridian_command::wire::deferred;
-use meridian_engine::{Moment, ReadError, ReadMode};
+use meridian_engine::{Moment, ReadError};
 use meridian_raft::Group;
 use meridian_router::{
     local::{Batch, Outcome},
@@ -72,9 +72,9 @@ impl LongRead {
         let LongRead { batch, turn, now_ms, state, group, hub, needs_tick, proposer } = self;
         let mut replies = Vec::new();
         let planned = (batch.database, batch.slot_version);
-        let mode = ReadMode { quick: false, may_defer: batch.lane != 0 };
-        let read = || turn.read(planned, Moment::Ahead(now_ms), mode, &batch.commands, &mut replies);
-        let read = state.fairness().timed(batch.database, || state.scripts().unless_given_up(read));
+        let read = |mode| turn.read(planned, Moment::Ahead(now_ms), mode, &batch.commands, &mut replies);
+        let read =
+            state.scripts().unless_given_up(|| state.fairness().read(batch.database, batch.lane != 0, read));
         drop(turn);
         let outcome = match read {
             // The client that has ended it does not want another leader to begin it anew.
@@ -88,7 +88,8 @@ impl LongRead {
             }
             Some(Err(ReadError::Malformed | ReadError::NotARead)) => Outcome::Malformed,
             Some(Ok(_)) | None => Outcome::NotLeader(None),
-            Some(Err(ReadError::NeedsTick | ReadError::Elsewhere | ReadError::Long)) => {
+            Some(Err(ReadError::Long)) => all_deferred(batch.count),
+            Some(Err(ReadError::NeedsTick | ReadError::Elsewhere)) => {
                 needs_tick.store(true, Ordering::Relaxed);
                 Outcome::NotLeader(None)
             }

@@ -155,6 +155,17 @@ impl Evictions {
     }
 }
 
+/// Throttles these databases for the rest of an entry. Returns the number of sections that this takes.
+pub(super) fn throttle(builder: &mut Builder, databases: &[DatabaseId]) -> usize {
+    if databases.is_empty() || builder.format() < Format::BUDGETS {
+        return 0;
+    }
+    let mut commands = Vec::new();
+    record(&mut commands, EngineCommand::Throttle, 0, &[]);
+    databases.iter().for_each(|database| section(builder, *database, 1, &commands));
+    databases.len()
+}
+
 /// How many of the victims have keys of no more than `limit` bytes together; one at least, if there are any.
 fn fitting(victims: &[Victim], limit: usize) -> usize {
     let mut bytes = 0_usize;

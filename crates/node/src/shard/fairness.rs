@@ -2,6 +2,10 @@
 //!
 //! The engine bounds one command, and one database's share of an entry or read batch. This module bounds how soon the next
 //! may follow. It goes by the clock, so it is no replicated state: the leader's decisions enter the log as a header field.
+//!
+//! A long read keeps entries from being applied, and an entry that is in the log cannot be deferred any more. If it held a heavy
+//! write of the same database, the neighbours would wait for both. So a read gets its whole budget only under a *claim*: entries
+//! that are proposed during the claim throttle the database, and the earlier ones have to be applied first.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use meridian_engine::{Allowance, ReadError, ReadMode};
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -21,6 +26,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const LONG: Duration = Duration::from_millis(50);
 /// The rest lasts this fraction of the work.
 const REST_SHARE: u32 = 4;
+/// A claim ends after this time unless its read is sent again.
+const CLAIM: Duration = Duration::from_millis(500);
 
 /// The rests of databases after long entries and long reads.
 #[derive(Debug, Default)]
@@ -30,6 +37,49 @@ pub(super) struct Fairness {
     /// Long entries in which a database has overrun its budget: the index, and the end of the rest.
     overruns: Mutex<VecDeque<(u64, Instant)>>,
     readers: Mutex<BTreeMap<DatabaseId, Readers>>,
+    claims: Mutex<Claims>,
+    /// The number of entries with commands of clients that were applied or have failed.
+    completed: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Claims {
+    /// The number of entries with commands of clients that were proposed.
+    proposed: u64,
+    by_database: BTreeMap<DatabaseId, Claim>,
+}
+
+#[derive(Debug)]
+struct Claim {
+    /// The claim is granted once this many entries have completed.
+    fence: u64,
+    until: Instant,
+    /// Reads that run under it.
+    running: usize,
+}
+
+/// Keeps a claim from ending while its read runs.
+struct Granted<'f> {
+    fairness: &'f Fairness,
+    database: DatabaseId,
+    begun: Instant,
+}
+
+impl Drop for Granted<'_> {
+    fn drop(&mut self) {
+        let (now, took) = (Instant::now(), self.begun.elapsed());
+        if took > LONG {
+            self.fairness
+                .with_readers(self.database, |readers| readers.rests_until = now + took / REST_SHARE);
+        }
+        if let Some(claim) = self.fairness.claims.lock().by_database.get_mut(&self.database) {
+            claim.running -= 1;
+            // A short read may have used the claim of another one.
+            if took > LONG {
+                claim.until = now;
+            }
+        }
+    }
 }
 
 /// The long reads of one database.
@@ -75,15 +125,56 @@ impl Fairness {
         follows_entry || self.readers.lock().get(&database).is_some_and(|readers| readers.rests_until > now)
     }
 
-    /// Runs a read, and has its database rest if that took long.
-    pub(super) fn timed<R>(&self, database: DatabaseId, read: impl FnOnce() -> R) -> R {
-        let begun = Instant::now();
-        let result = read();
-        let took = begun.elapsed();
-        if took > LONG {
-            self.with_readers(database, |readers| readers.rests_until = Instant::now() + took / REST_SHARE);
+    /// Counts an entry that is about to be proposed. Returns the databases that it has to throttle.
+    pub(super) fn begin_entry(&self) -> Vec<DatabaseId> {
+        let mut claims = self.claims.lock();
+        claims.proposed += 1;
+        claims.by_database.retain(|_, claim| claim.running > 0 || claim.until > Instant::now());
+        claims.by_database.keys().copied().collect()
+    }
+
+    /// An entry of [`Fairness::begin_entry`] was applied, or has failed.
+    pub(super) fn end_entry(&self) {
+        self.completed.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Runs a read that may take long; a second time if it outgrows its trial. [`ReadError::Long`]: it has to be deferred.
+    pub(super) fn read<R>(
+        &self,
+        database: DatabaseId,
+        may_defer: bool,
+        mut read: impl FnMut(ReadMode) -> Result<R, ReadError>,
+    ) -> Result<R, ReadError> {
+        let mode = |allowance| ReadMode { allowance, may_defer };
+        if !may_defer {
+            return read(mode(Allowance::Full));
         }
-        result
+        let mut granted = self.granted(database);
+        if granted.is_none() {
+            match read(mode(Allowance::Trial)) {
+                Err(ReadError::Long) => self.claim(database),
+                result => return result,
+            }
+            granted = self.granted(database);
+        }
+        let _granted = granted.ok_or(ReadError::Long)?;
+        read(mode(Allowance::Full))
+    }
+
+    fn claim(&self, database: DatabaseId) {
+        let (mut claims, until) = (self.claims.lock(), Instant::now() + CLAIM);
+        let fence = claims.proposed;
+        claims.by_database.entry(database).or_insert(Claim { fence, until, running: 0 }).until = until;
+    }
+
+    fn granted(&self, database: DatabaseId) -> Option<Granted<'_>> {
+        let mut claims = self.claims.lock();
+        let claim = claims.by_database.get_mut(&database)?;
+        if claim.fence > self.completed.load(Ordering::Acquire) {
+            return None;
+        }
+        claim.running += 1;
+        Some(Granted { fairness: self, database, begun: Instant::now() })
     }
 
     fn with_readers<R>(&self, database: DatabaseId, change: impl FnOnce(&mut Readers) -> R) -> R {
@@ -107,6 +198,22 @@ mod tests {
         assert_eq!(fairness.admitted(), 6);
         tokio::time::advance(Duration::from_millis(251)).await;
         assert_eq!(fairness.admitted(), 8);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_read_waits_for_the_entries_that_do_not_throttle_its_database() {
+        let (fairness, database) = (Fairness::default(), DatabaseId(1));
+        let long = |mode: ReadMode| match mode.allowance {
+            Allowance::Full => Ok(fairness.begin_entry()),
+            _ => Err(ReadError::Long),
+        };
+        assert_eq!(fairness.begin_entry(), []);
+        assert_eq!(fairness.read(database, true, long), Err(ReadError::Long));
+        assert_eq!(fairness.begin_entry(), [database]);
+        fairness.end_entry();
+        assert_eq!(fairness.read(database, true, long), Ok(vec![database]));
+        tokio::time::advance(CLAIM).await;
+        assert_eq!(fairness.begin_entry(), []);
     }
 
     #[tokio::test(start_paused = true)]

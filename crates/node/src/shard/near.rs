@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::wire::deferred;
-use meridian_engine::{Moment, ReadError, ReadMode};
+use meridian_engine::{Moment, ReadError};
 use meridian_router::local::{NearAnswer, Shown, Wanted};
 use meridian_topology::DatabaseId;
 
@@ -104,10 +104,9 @@ impl Shard {
         let state = Arc::clone(&self.state);
         let read = tokio::task::spawn_blocking(move || {
             let (mut replies, _permit) = (Vec::new(), permit);
-            let (planned, mode) =
-                ((database, wanted.slot_version), ReadMode { quick: false, may_defer: true });
-            let read = || turn.read(planned, Moment::Now(now_ms), mode, &commands, &mut replies);
-            let looked = state.fairness().timed(database, read).ok()?;
+            let planned = (database, wanted.slot_version);
+            let read = |mode| turn.read(planned, Moment::Now(now_ms), mode, &commands, &mut replies);
+            let looked = state.fairness().read(database, true, read).ok()?;
             // Only the link to the leader sends a batch in slices.
             deferred::find(&replies).is_none().then_some((replies, looked))
         });

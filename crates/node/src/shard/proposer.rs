@@ -45,7 +45,7 @@ use pace::{ENTRIES_IN_FLIGHT, Pace};
 
 use super::{
     ShardState,
-    evictions::{Evictions, Evictors},
+    evictions::{Evictions, Evictors, throttle},
     scripts::{Lanes, is_script_read, take_out},
     state::Applied,
 };
@@ -620,7 +620,8 @@ fn propose_with(
     let header = header(state);
     let mut builder = entry::Builder::with_format(queue.format.get(), header);
     builder.admit(admitted);
-    let own_sections = evictions.begin(&mut builder);
+    let own_sections =
+        evictions.begin(&mut builder) + throttle(&mut builder, &state.fairness().begin_entry());
     let reads = take_out(&mut batches, own_sections);
     let has_reads = !reads.is_empty();
     if has_reads {
@@ -649,6 +650,7 @@ fn propose_with(
         Box::new(move |result| {
             let took = proposed_at.elapsed();
             // The next entry may leave before the replies of this one are handed out.
+            state.fairness().end_entry();
             queue.settled(evictions.victims);
             queue.completed(commands, (took, result.is_ok()), state.is_limited());
             if has_reads {

@@ -23,7 +23,7 @@ use std::{
 use bytes::Bytes;
 use meridian_command::wire::deferred;
 use meridian_engine::{
-    Moment, ReadMode, RunningScripts, SectionResult, entry, in_place_of_reads, runs_on_leader_alone,
+    Moment, ReadError, RunningScripts, SectionResult, entry, in_place_of_reads, runs_on_leader_alone,
 };
 use meridian_router::local::{Batch, Outcome};
 use meridian_rt::clock::Instant;
@@ -131,10 +131,9 @@ impl Scripts {
             let (mut replies, begun) = (Vec::new(), Instant::now());
             // The log has let them in.
             let planned = (database, 0);
-            let mode = ReadMode { quick: false, may_defer };
-            let read =
-                AssertUnwindSafe(|| state.read(planned, Moment::LastEntry, mode, &commands, &mut replies));
-            let read = fairness.timed(database, || self.unless_given_up(|| catch_unwind(read)));
+            let read = |mode| state.read(planned, Moment::LastEntry, mode, &commands, &mut replies);
+            let read = AssertUnwindSafe(|| fairness.read(database, may_defer, read));
+            let read = self.unless_given_up(|| catch_unwind(read));
             *took += begun.elapsed();
             *replied += replies.len();
             let outcome = match read {
@@ -142,6 +141,7 @@ impl Scripts {
                     applied.effects.extend(looked.effects);
                     Outcome::Done(replies.into())
                 }
+                Some(Ok(Err(ReadError::Long))) => all_deferred(count),
                 Some(Ok(Err(_))) => Outcome::Malformed,
                 // It has changed nothing, so it need not end the replica, and after it those of the next leaders.
                 Some(Err(_)) => {

@@ -13,8 +13,8 @@ use std::{
 use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
-    Copied, CopyLost, Copying, Effect, Effort, Engine, Evictor, LateReply, Looked, MemoryLimit, Moment,
-    Observer, ReadError, ReadMode, Restorer, SectionResult, Stats, Victim, entry,
+    Allowance, Copied, CopyLost, Copying, Effect, Effort, Engine, Evictor, LateReply, Looked, MemoryLimit,
+    Moment, Observer, ReadError, ReadMode, Restorer, SectionResult, Stats, Victim, entry,
 };
 use meridian_raft::{Reply, SnapshotSource, StateMachine};
 use meridian_router::local::{Outcome, Ticket};
@@ -37,6 +37,8 @@ use crate::clock::NodeClock;
 /// How many bytes of a snapshot are made under one hold of the lock.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
+/// An entry that takes longer is logged.
+const SLOW_ENTRY: Duration = Duration::from_secs(1);
 /// Nothing falls due.
 const NEVER: u64 = u64::MAX;
 
@@ -166,7 +168,8 @@ impl ShardState {
             // Found out by the read itself, it would be too late: writes of the client may have followed it by then.
             return if state.engine.has_new_script(database, commands) { Read::Learns } else { Read::Long };
         }
-        let mode = ReadMode { quick: blocking::has_threads(), may_defer: false };
+        let allowance = if blocking::has_threads() { Allowance::Quick } else { Allowance::Full };
+        let mode = ReadMode { allowance, may_defer: false };
         Read::Answered(state.read((database, slot_version), Moment::Now(now_ms), mode, commands, replies))
     }
 
@@ -430,6 +433,10 @@ impl StateMachine for ShardState {
         outcome.took = begun.elapsed();
         let took = u64::try_from(outcome.took.as_nanos()).unwrap_or(u64::MAX);
         self.busy_nanos.fetch_add(took, Ordering::Relaxed);
+        if outcome.took > SLOW_ENTRY {
+            let (shard, commands) = (self.shard, entry::describe(payload));
+            tracing::warn!(%shard, index, took = ?outcome.took, commands, "slow log entry");
+        }
         Box::new(outcome)
     }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Setup};
+use meridian_testkit::{Cluster, Setup, within};
 
 use crate::{WITHIN, read_back, write};
 
@@ -117,6 +117,32 @@ fn a_directory_of_a_newer_version_is_refused() {
         fs::write(&identity, text)?;
         cluster.start_node(0)?;
         cluster.wait_ready()?;
+        read_back(&mut cluster.client(0)?, "a", 10)
+    });
+}
+
+#[test]
+fn a_node_that_died_in_an_entry_names_it_and_can_skip_it() {
+    Setup::new(1).run(|cluster| {
+        let mut client = cluster.client(0)?;
+        write(&mut client, "a", 10)?;
+        client.call(&["CONFIG", "SET", "script-max-instructions", "1000000000000"])?;
+        client.send(&["EVAL", "redis.log(redis.LOG_WARNING, 'the loop begins') while true do end", "0"])?;
+        let logged = |cluster: &Cluster, text: &str| {
+            let line =
+                || cluster.nodes()[0].log_of_run().ok()?.split_once(text).map(|(_, rest)| rest.to_owned());
+            within(WITHIN, text, line)
+        };
+        logged(cluster, "the loop begins")?;
+        cluster.node(0).kill();
+        cluster.start_node(0)?;
+        let advice = logged(cluster, "set skip_entries to \"")?;
+        let entry = advice.split('"').next().context("the entry is named")?;
+        cluster.node(0).kill();
+        cluster.node(0).set_environment([("MERIDIAN_SKIP_ENTRIES", entry)]);
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        write(&mut cluster.client(0)?, "b", 10)?;
         read_back(&mut cluster.client(0)?, "a", 10)
     });
 }

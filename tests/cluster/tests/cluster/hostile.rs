@@ -186,7 +186,7 @@ mod timed {
         Setup::new(3).shards(2).http().memory_cap(1 << 30).run(|cluster| {
             let mut admin = cluster.client(0)?;
             admin.call(&["CONFIG", "SET", "maxmemory", "200mb"])?;
-            if cfg!(debug_assertions) && std::env::var_os("MERIDIAN_BIN").is_none() {
+            if crate::is_debug_build() {
                 // A unit of work takes several times as long in this build.
                 let work = "20000000";
                 admin.call(&["CONFIG", "SET", "command-max-work", work, "script-max-instructions", work])?;

@@ -44,10 +44,14 @@ mod timed {
     use crate::{
         WITHIN,
         databases::{Application, db},
+        is_debug_build,
     };
 
     /// `MERIDIAN_MEMBERS` sets another size.
     const MEMBERS: usize = 500_000;
+    const WAIT_MAX: Duration = Duration::from_millis(200);
+    /// The debug build takes several times as long for a piece, and seconds for the whole key.
+    const DEBUG_WAIT_MAX: Duration = Duration::from_millis(800);
 
     #[test]
     fn a_large_key_is_backed_up_and_restored_in_pieces() -> Result<()> {
@@ -89,7 +93,8 @@ mod timed {
                 record.writes().iter().map(|write| write.answered - write.sent).max().unwrap_or_default();
             let extra = peak.saturating_sub(before);
             eprintln!("{members} members: {} MB of extra memory, longest wait {longest:?}", extra >> 20);
-            ensure!(extra <= 64 << 20 && longest <= Duration::from_millis(200));
+            let wait_max = if is_debug_build() { DEBUG_WAIT_MAX } else { WAIT_MAX };
+            ensure!(extra <= 64 << 20 && longest <= wait_max);
 
             let mut copy = Application::new(cluster, "copy")?.client(cluster, 0)?;
             for question in

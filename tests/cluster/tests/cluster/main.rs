@@ -65,6 +65,11 @@ use meridian_testkit::{Client, Value};
 /// How long anything may take on a machine that is busy with other tests.
 const WITHIN: Duration = Duration::from_secs(60);
 
+/// Whether the nodes run the slow build of the tests.
+fn is_debug_build() -> bool {
+    cfg!(debug_assertions) && std::env::var_os("MERIDIAN_BIN").is_none()
+}
+
 /// Sets so many keys.
 fn write(client: &mut Client, prefix: &str, count: usize) -> Result<()> {
     let commands: Vec<Vec<String>> = (0..count)

@@ -23,6 +23,8 @@ use crate::{
 
 /// Units of work that the sandbox charges for any call.
 const PAID_BY_SCRIPT: u64 = 100;
+/// Units of work of a walk over the command table.
+const INTROSPECTION: u64 = 10_000;
 /// Copies of keys longer than this, in bytes, count against the budget.
 const LONG_KEY: usize = 1024;
 
@@ -100,6 +102,12 @@ pub(crate) fn is_own(command: EngineCommand, format: u8) -> bool {
     }
 }
 
+/// Whether a command describes the command table, which differs between versions.
+fn is_introspection(command: ProxyCommand) -> bool {
+    let name = command.spec().name;
+    name.starts_with("COMMAND") || name.ends_with("|HELP")
+}
+
 impl Host for ShardHost<'_, '_> {
     fn knows(&mut self, command: Command) -> bool {
         command.spec().format <= self.format()
@@ -153,6 +161,9 @@ impl Host for ShardHost<'_, '_> {
                 cost::replied(meter, command, &reply[start..], false);
             }
             Command::Proxy(command) => {
+                if has_budget && is_introspection(command) {
+                    meter.note(INTROSPECTION);
+                }
                 let mut writer =
                     ReplyWriter::bounded(reply, protocol, cost::room(meter, EngineCommand::Eval));
                 let answered = self.proxy(command, args, &mut writer).ok_or(Refused::NotFromScripts)?;

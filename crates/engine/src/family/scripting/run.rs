@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     budget::Meter,
-    entry::FORMAT_OF_WORK,
+    entry::NEWEST,
     family::Outcome,
     keyspace::{Reader, Writer},
     running::FunctionCall,
@@ -87,7 +87,7 @@ pub(super) fn terms(reader: &Reader<'_>, format: u8, seed: u64) -> Terms {
         seed,
         // The error of the first script names its own limit, although its arguments have cost a little.
         instructions: if meter.work() < instructions / 16 {
-            instructions
+            instructions.min(meter.limits().work)
         } else {
             instructions.min(meter.left())
         },
@@ -302,7 +302,7 @@ fn outside(
 ) -> Outcome {
     let (running, database) = reader.running();
     let guard = running.begin(database, function);
-    let mut terms = terms(reader, FORMAT_OF_WORK, reader.random().next());
+    let mut terms = terms(reader, NEWEST, reader.random().next());
     terms.kill = Some(Arc::clone(&guard.kill));
     let mut inner = reader.again();
     let numbered = inner.numbered();

@@ -56,6 +56,11 @@ impl Stream {
         self.range_backwards(StreamId::MIN, StreamId::MAX).next()
     }
 
+    /// Bytes of the node that a look-up of this id walks. One large entry makes a large node.
+    pub(crate) fn node_bytes_at(&self, id: StreamId) -> usize {
+        self.nodes.get(self.node_from(id)).or(self.nodes.back()).map_or(0, |node| node.listpack_bytes())
+    }
+
     /// The first node that reaches to `start`.
     pub(super) fn node_from(&self, start: StreamId) -> usize {
         self.nodes.partition_point(|node| node.last < start)

@@ -88,8 +88,12 @@ impl Generator<'_> {
     /// The calls of one connection or request, and whether they are a transaction.
     pub(super) fn round(&mut self) -> (Vec<Call>, bool) {
         let one = self.call();
-        let calls = match self.random.random_range(0..10) {
-            0 => vec![call(&["EVAL", REPEAT, "1", KEYS[0]]).into_iter().chain(one).collect()],
+        let calls = match self.random.random_range(0..12) {
+            0 | 3 => {
+                let eval = self.choose(&["EVAL", "EVAL_RO"]);
+                vec![call(&[&eval, REPEAT, "1", KEYS[0]]).into_iter().chain(one).collect()]
+            }
+            4 => vec![call(&[&self.choose(&["EVAL", "EVAL_RO"]), &self.choose(&SCRIPTS), "1", KEYS[0]])],
             1 | 2 => {
                 let bytes: usize = one.iter().map(String::len).sum();
                 vec![one; (2_000_000 / bytes).clamp(1, 300)]

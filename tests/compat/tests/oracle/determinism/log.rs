@@ -392,6 +392,9 @@ impl Log {
         if self.random.random_bool(0.03) {
             return vec![make(EngineCommand::MemoryFull, if self.random.random() { &[] } else { &[b"far"] })];
         }
+        if self.random.random_bool(0.02) {
+            return vec![make(EngineCommand::Throttle, &[])];
+        }
         if !self.random.random_bool(0.1) {
             return Vec::new();
         }

@@ -1,0 +1,161 @@
+//! The queue of a link: tickets, attempts, and the sequence numbers of its session.
+
+use bytes::Bytes;
+use meridian_command::ReplyError;
+use meridian_rt::clock::Instant;
+
+use super::*;
+
+impl State {
+    pub(super) fn push(&mut self, part: Part, is_slice: bool) {
+        if self.items.is_empty() && self.session_is_old() {
+            self.begin_session();
+        }
+        self.bytes += part.commands.len();
+        self.items.push_back(Item {
+            database: part.database,
+            logged: part.logged,
+            placed: part.placed,
+            count: part.count,
+            commands: part.commands,
+            slot_version: part.slot_version,
+            deadline: part.deadline,
+            client: part.client,
+            waiter: Some(part.waiter),
+            first_sequence: 0,
+            before: 0,
+            sends: 0,
+            resolved: false,
+            is_slice,
+            parked: None,
+            elsewhere: None,
+            since: (part.logged && spans::are_collected()).then(Instant::now),
+        });
+    }
+
+    /// Takes over how far the replica in this process has come, if it is the target.
+    pub(super) fn note_index(&mut self) {
+        if let Some((_, Target::Local(replica))) = &self.target {
+            self.index = self.index.max(replica.index());
+        }
+    }
+
+    /// Gives an item its sequences if it has none and returns the ticket it travels under.
+    pub(super) fn mark_sent(&mut self, index: usize) -> u64 {
+        let item = &mut self.items[index];
+        item.sends += 1;
+        if item.logged && item.first_sequence == 0 {
+            item.first_sequence = self.next_sequence;
+            self.next_sequence += u64::from(item.count);
+        }
+        (self.attempt & ATTEMPT_MASK) << TICKET_BITS | ((self.first_ticket + index as u64) & TICKET_MASK)
+    }
+
+    /// The item that an answer belongs to, unless it is of an earlier attempt or already resolved.
+    pub(super) fn index_of(&self, wire_ticket: u64) -> Option<usize> {
+        if wire_ticket >> TICKET_BITS != self.attempt & ATTEMPT_MASK {
+            return None;
+        }
+        let index = (wire_ticket & TICKET_MASK).wrapping_sub(self.first_ticket & TICKET_MASK) & TICKET_MASK;
+        let index = usize::try_from(index).ok()?;
+        self.items.get(index).filter(|item| !item.resolved).map(|_| index)
+    }
+
+    pub(super) fn resolve(&mut self, index: usize, result: Result<Bytes, ReplyError>, answers: &mut Answers) {
+        self.close(index);
+        if let Some(waiter) = self.items[index].waiter.take() {
+            answers.push((waiter, result));
+        }
+    }
+
+    /// Answers a write that no node can read, and has commands that do nothing take its sequences: without them the shard
+    /// would take none of the next. `false`: it has none, or that is what was refused.
+    pub(super) fn fill_gap(&mut self, index: usize, answers: &mut Answers) -> bool {
+        let item = &mut self.items[index];
+        let nothing = waiting::nothing(item.count);
+        if !item.logged || item.commands == nothing {
+            return false;
+        }
+        self.bytes = self.bytes - item.commands.len() + nothing.len();
+        item.commands = nothing;
+        answers.extend(item.waiter.take().map(|waiter| (waiter, Err(ReplyError::INTERNAL_MALFORMED))));
+        self.restart();
+        true
+    }
+
+    /// Session, sequence and watermark that an item travels with.
+    pub(super) fn place(&self, item: &Item) -> (u64, u64, u64) {
+        match (item.logged, item.before) {
+            (true, _) => (self.session, item.first_sequence, self.watermark),
+            (false, 0) => (0, 0, 0),
+            (false, before) => (0, before, self.session),
+        }
+    }
+
+    /// Whether the shard may have forgotten the session.
+    pub(super) fn session_is_old(&self) -> bool {
+        Moment::now().longest_since(&self.session_seen) > SESSION_IDLE
+    }
+
+    /// Takes a new session. Sequences of the old one would mean other commands in it.
+    pub(super) fn begin_session(&mut self) {
+        self.last_session = std::mem::replace(&mut self.session, new_session());
+        self.session_seen = Moment::now();
+        self.next_sequence = 1;
+        self.watermark = 0;
+        self.items.iter_mut().for_each(|item| item.first_sequence = 0);
+    }
+
+    /// Everything without an answer will be sent again, under a new attempt.
+    pub(super) fn restart(&mut self) {
+        self.attempt += 1;
+        self.sent = 0;
+        self.items.iter_mut().for_each(|item| item.parked = None);
+    }
+
+    pub(super) fn pop_resolved(&mut self) {
+        while self.items.front().is_some_and(|item| item.resolved) {
+            let Some(item) = self.items.pop_front() else { return };
+            self.bytes -= item.commands.len();
+            self.first_ticket += 1;
+            self.sent = self.sent.saturating_sub(1);
+            if item.first_sequence != 0 {
+                self.watermark = item.first_sequence + u64::from(item.count) - 1;
+            }
+        }
+    }
+
+    /// Whether an item was sent in an earlier attempt, which may have got through.
+    pub(super) fn was_sent_before(&self, index: usize) -> bool {
+        self.items[index].sends > u32::from(index < self.sent)
+    }
+
+    /// The leader takes no writes: those from `index` on are not applied, unless an earlier attempt has got through.
+    /// Their sequences are gone with the session, so the shard executes none of them later either.
+    pub(super) fn give_up_writes(&mut self, index: usize, answers: &mut Answers) {
+        for at in 0..self.items.len() {
+            if self.items[at].resolved || !self.items[at].logged {
+                continue;
+            }
+            let refused = at >= index && !self.was_sent_before(at);
+            let error = if refused { ReplyError::DISK_FULL } else { ReplyError::OUTCOME_UNKNOWN };
+            self.resolve(at, Err(error), answers);
+        }
+        self.begin_session();
+        self.restart();
+    }
+
+    /// The shard has forgotten the session, or may have: starts another. `refused` is the first item that it has told so of.
+    /// What was sent before that, or in an earlier attempt, may have been executed: a large reply may still be on its way.
+    pub(super) fn renew_session(&mut self, refused: usize, answers: &mut Answers) {
+        for index in 0..self.items.len() {
+            let item = &self.items[index];
+            let may_be_executed = index < refused || self.was_sent_before(index);
+            if !item.resolved && item.logged && may_be_executed {
+                self.resolve(index, Err(ReplyError::OUTCOME_UNKNOWN), answers);
+            }
+        }
+        self.begin_session();
+        self.restart();
+    }
+}
