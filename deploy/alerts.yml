@@ -27,6 +27,19 @@ groups:
         annotations:
           summary: "the replica of shard {{ $labels.shard }} on node {{ $labels.node }} has stopped"
 
+      - alert: MeridianReplicasDiverged
+        expr: meridian_shard_diverged > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "replicas of shard {{ $labels.shard }} hold different data"
+
+      - alert: MeridianReplicasNotCompared
+        expr: meridian_shard_full_check_age_seconds > 172800
+        for: 2h
+        annotations:
+          summary: "the replicas of shard {{ $labels.shard }} were not found equal for two days"
+
       - alert: MeridianReplicaBehind
         expr: meridian_follower_lag_entries > 10000
         for: 10m

@@ -22,8 +22,21 @@ use crate::{
 
 /// `COMMAND COUNT`.
 pub fn count(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    reply.integer(top_level().count() as i64);
+    count_in(u8::MAX, reply)
+}
+
+/// `COMMAND COUNT` as the release of a format answered it.
+pub fn count_in(format: u8, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
+    reply.integer(top_level().filter(|spec| is_in(format, spec)).count() as i64);
     Ok(())
+}
+
+/// Whether the release of a format had a command.
+fn is_in(format: u8, spec: &CommandSpec) -> bool {
+    /// Commands of the connection that came with format 4. Their rows name no format, since no log has them.
+    const SINCE_4: [&str; 5] =
+        ["ACL|GENTOKEN", "ACL|RESTTOKEN", "CLIENT|CONSISTENCY", "CLIENT|IDEMPOTENCY", "HOTKEYS"];
+    spec.format <= format && (format >= 4 || !SINCE_4.iter().any(|name| spec.name.starts_with(name)))
 }
 
 /// `COMMAND LIST`, all or filtered.
@@ -31,8 +44,16 @@ pub fn count(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError>
 /// # Errors
 /// If the filter is none.
 pub fn list(args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
+    list_in(u8::MAX, args, reply)
+}
+
+/// `COMMAND LIST` as the release of a format answered it.
+///
+/// # Errors
+/// If the filter is none.
+pub fn list_in(format: u8, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     let filter = Filter::parse(args)?;
-    let chosen = || rows().filter(|spec| filter.admits(spec));
+    let chosen = || rows().filter(|spec| is_in(format, spec) && filter.admits(spec));
     reply.array(chosen().count());
     for spec in chosen() {
         reply.bulk(shown_name(spec).as_bytes());

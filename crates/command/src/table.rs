@@ -307,6 +307,8 @@ commands!(
         HoldSlots = 436 => internal::HOLD_SLOTS,
         RestorePiece = 488 => internal::RESTORE_PIECE,
         Throttle = 489 => internal::THROTTLE,
+        Check = 490 => internal::CHECK,
+        Verdict = 491 => internal::VERDICT,
 
         // Transactions and blocking: what proxies send to shards.
         ExecuteAll = 380 => transactions::EXECUTE_ALL,

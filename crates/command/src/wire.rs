@@ -6,11 +6,13 @@
 
 mod call;
 pub mod deferred;
+mod once;
 
 use std::fmt;
 
 use bytes::Bytes;
 pub use call::Call;
+pub use once::{Once, fingerprint};
 use smallvec::SmallVec;
 
 use crate::{Args, EngineCommand, Protocol, Route};
@@ -102,10 +104,7 @@ pub fn encode<'a>(buffer: &mut Vec<u8>, head: Head, args: impl ExactSizeIterator
 /// Puts the record that ends `buffer` and begins at `start` under an idempotency key: it is executed once within so many
 /// milliseconds.
 pub fn put_under_key(buffer: &mut Vec<u8>, start: usize, key: &[u8], keep_ms: u64) {
-    let record = buffer.split_off(start);
-    let Some(Ok(call)) = Records::new(&record).next() else { return };
-    let head = Head { command: EngineCommand::ExecuteOnce, ..call.head };
-    encode(buffer, head, [key, &keep_ms.to_le_bytes(), &record].into_iter());
+    Once { key, keep_ms, whole: None }.put(buffer, start);
 }
 
 /// The record that [`put_under_key`] has put under a key; otherwise the record itself.

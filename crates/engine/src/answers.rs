@@ -8,6 +8,8 @@
 //! oldest go before, but none within [`SURE_MS`]: then it gets no further keys. Before format 5 the databases of a shard shared
 //! these limits.
 
+mod key_results;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
@@ -17,6 +19,8 @@ use bytes::Bytes;
 use meridian_command::Protocol;
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
+
+pub(crate) use key_results::KeyResults;
 
 /// So many are kept at most.
 const COUNT_MAX: usize = 200_000;
@@ -146,6 +150,25 @@ impl Answers {
         self.order.insert(self.next, name.clone());
         self.known.insert(name, (self.next, answer));
         self.next += 1;
+    }
+
+    /// Keeps an answer that comes from another shard. Both shards may have executed shares of the same command.
+    pub(crate) fn merge(&mut self, name: Name, mut answer: Answer, now_ms: u64) {
+        let results = |answer: &Answer| KeyResults::decode(answer.reply.as_ref()?);
+        if let Some(own) = self.get(&name, now_ms) {
+            if answer.until_ms <= now_ms {
+                return;
+            }
+            if own.fingerprint == answer.fingerprint {
+                answer.until_ms = answer.until_ms.max(own.until_ms);
+                match (results(own), results(&answer)) {
+                    (Some(own), Some(other)) => answer.reply = own.join(other).encode(),
+                    _ if own.reply.is_none() => answer.reply = None,
+                    _ => {}
+                }
+            }
+        }
+        self.keep(name, answer);
     }
 
     fn remove(&mut self, name: &Name) {

@@ -4,9 +4,11 @@
 //! every key that changes, comes or goes, and costs nothing while nobody watches or waits.
 
 mod names;
+mod rank;
 mod waiters;
 mod watched;
 
+pub(crate) use rank::Rank;
 pub(crate) use waiters::{Awaits, Block, Empty, Origin, Waiter, Waiters, parked_reply};
 pub(crate) use watched::Watched;
 

@@ -299,7 +299,7 @@ impl Meter {
     #[inline]
     pub(crate) fn note_growth(&self, bytes: usize) {
         self.grown.set(self.grown.get().saturating_add(bytes));
-        self.note(bytes as u64 / 16);
+        self.note(bytes as u64 / 8);
     }
 
     /// Runs something that matches patterns, and counts its steps.

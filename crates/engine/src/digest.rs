@@ -4,81 +4,219 @@
 //! Covers time, settings, keys with their expiry, form and value, where databases are, who watches and waits, answers under
 //! idempotency keys, and sessions with what they have executed. Does not cover how records and tables lie in memory, when keys
 //! were last used (each replica has its own measure of that), nor the bytes of remembered replies (one may tell the former).
+//! Adds up a hash of every part, so that no order matters.
 
-use siphasher::sip128::SipHasher13;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::Hasher,
+};
 
-use crate::{answers, keyspace::Store, session::Sessions, snapshot::encode_record};
+use meridian_topology::{DatabaseId, Slot, slot_of};
+use siphasher::sip128::{Hasher128, SipHasher13};
 
-/// Adds up a hash of every part, so that no order matters.
+use crate::{
+    answers,
+    engine::Copied,
+    keyspace::Store,
+    session::Sessions,
+    snapshot::{
+        CorruptSnapshot, Input, LargeRecord, RunHead, decode_record, encode_record, encode_record_head,
+    },
+};
+
+/// A digest has one sum for every so many slots of a database.
+pub const RUN_SLOTS: u16 = 64;
+/// A digest has the sums of no more single keys: those that come first.
+const KEYS_MAX: usize = 100_000;
+/// Of a longer key only so many bytes name its sum.
+const KEY_BYTES_MAX: usize = 256;
+
+/// A part of the state with a sum of its own.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DigestPart {
+    /// State besides keys, by its name.
+    Other(String),
+    /// The keys of a database in [`RUN_SLOTS`] slots.
+    Slots {
+        /// The database.
+        database: DatabaseId,
+        /// The first of the slots.
+        first: u16,
+    },
+    /// One key. It counts in its slots too.
+    Key {
+        /// The database.
+        database: DatabaseId,
+        /// 0 to 15.
+        numbered: u8,
+        /// Its first bytes.
+        key: Vec<u8>,
+    },
+}
+
+/// The sums of a state as of one entry. See [`Engine::begin_digest`](crate::Engine::begin_digest).
+#[derive(Debug, Default)]
+pub struct Digest {
+    /// Parts that are empty are missing.
+    pub sums: BTreeMap<DigestPart, u128>,
+    /// Keys behind the last one in `sums` were left out.
+    pub is_cut: bool,
+    /// The runs of slots whose keys get sums of their own, by database and first slot.
+    detail: BTreeSet<(DatabaseId, u16)>,
+    keys: usize,
+    /// The large record that is being hashed, with the place of its next piece.
+    large: Option<(LargeRecord, u64, SipHasher13)>,
+}
+
+fn hasher() -> SipHasher13 {
+    SipHasher13::new_with_keys(0x6d65_7269_6469_616e, 0x6469_6765_7374)
+}
+
+/// Takes the bytes of a record next.
+fn record_hasher(database: u32, numbered: u8) -> SipHasher13 {
+    let mut hasher = hasher();
+    hasher.write(b"k");
+    hasher.write(&database.to_le_bytes());
+    hasher.write(&[numbered]);
+    hasher
+}
+
+impl Digest {
+    /// Has the sums of all but keys.
+    pub(crate) fn begin(
+        store: &Store,
+        sessions: &Sessions,
+        time_ms: u64,
+        detail: BTreeSet<(DatabaseId, u16)>,
+    ) -> Digest {
+        let mut sums: BTreeMap<&str, u128> = BTreeMap::new();
+        other_parts(store, sessions, time_ms, |name, bytes| {
+            let sum = sums.entry(name).or_default();
+            *sum = sum.wrapping_add(hasher().hash(bytes).as_u128());
+        });
+        let sums = sums.into_iter().map(|(name, sum)| (DigestPart::Other(name.to_owned()), sum)).collect();
+        Digest { sums, detail, ..Digest::default() }
+    }
+
+    /// The sum of the whole state.
+    pub fn total(&self) -> u128 {
+        let parts = self.sums.iter().filter(|(part, _)| !matches!(part, DigestPart::Key { .. }));
+        parts.fold(0, |total, (_, sum)| total.wrapping_add(*sum))
+    }
+
+    /// Adds the next piece of a part of the walk, and returns its bytes; `None` after the last. Needs no access to the engine.
+    ///
+    /// # Errors
+    /// If a record in memory is so damaged that it cannot be read back.
+    pub fn add_next(&mut self, copied: &mut Copied) -> Result<Option<usize>, CorruptSnapshot> {
+        let chunk = copied.take_chunk();
+        if !chunk.is_empty() {
+            return self.add_chunk(&chunk).map(|()| Some(chunk.len()));
+        }
+        let mut piece = Vec::new();
+        let (record, cursor, mut hasher) = match self.large.take() {
+            Some(begun) => begun,
+            None => {
+                let Some(record) = copied.next_large() else { return Ok(None) };
+                encode_record_head(&mut piece, record.value.kind, &record.key, record.expiry);
+                let hasher = record_hasher(record.database(), record.numbered());
+                (record, 0, hasher)
+            }
+        };
+        let next = record.value.encode(cursor, &mut piece);
+        hasher.write(&piece);
+        match next {
+            Some(next) => self.large = Some((record, next, hasher)),
+            None => {
+                self.add((record.database(), record.numbered(), slot_of(&record.key)), &record.key, &hasher)
+            }
+        }
+        Ok(Some(piece.len()))
+    }
+
+    fn add_chunk(&mut self, chunk: &[u8]) -> Result<(), CorruptSnapshot> {
+        let mut input = Input::new(chunk);
+        while !input.is_empty() {
+            let Some(run) = RunHead::next(&mut input)? else { break };
+            for _ in 0..run.count {
+                let start = chunk.len() - input.len();
+                let record = decode_record(&mut input)?;
+                let mut hasher = record_hasher(run.database, run.numbered);
+                hasher.write(&chunk[start..chunk.len() - input.len()]);
+                self.add((run.database, run.numbered, run.slot), record.key(), &hasher);
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, (database, numbered, slot): (u32, u8, Slot), key: &[u8], hasher: &SipHasher13) {
+        let (database, first) = (DatabaseId(database), slot.number() / RUN_SLOTS * RUN_SLOTS);
+        let hash = hasher.finish128().as_u128();
+        let sum = self.sums.entry(DigestPart::Slots { database, first }).or_default();
+        *sum = sum.wrapping_add(hash);
+        if !self.detail.contains(&(database, first)) {
+            return;
+        }
+        let part = DigestPart::Key { database, numbered, key: key[..key.len().min(KEY_BYTES_MAX)].to_vec() };
+        self.keys += usize::from(!self.sums.contains_key(&part));
+        let sum = self.sums.entry(part).or_default();
+        *sum = sum.wrapping_add(hash);
+        if self.keys > KEYS_MAX {
+            self.sums.pop_last();
+            (self.keys, self.is_cut) = (KEYS_MAX, true);
+        }
+    }
+}
+
+/// The [total](Digest::total) in one go.
 pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
-    let hasher = SipHasher13::new_with_keys(0x6d65_7269_6469_616e, 0x6469_6765_7374);
-    let mut sum = hasher.hash(&time_ms.to_le_bytes()).as_u128();
-    let mut part = Vec::new();
+    let (mut sum, mut bytes) = (0_u128, Vec::new());
+    other_parts(store, sessions, time_ms, |_, bytes| sum = sum.wrapping_add(hasher().hash(bytes).as_u128()));
     for (database, numbered, keyspace) in store.keyspaces() {
         for (_, record) in keyspace.tables().flat_map(|(_, table)| table.iter()) {
-            part.clear();
-            part.push(b'k');
-            part.extend_from_slice(&database.to_le_bytes());
-            part.push(numbered);
-            encode_record(&mut part, record);
-            sum = sum.wrapping_add(hasher.hash(&part).as_u128());
+            bytes.clear();
+            encode_record(&mut bytes, record);
+            let mut hasher = record_hasher(database, numbered);
+            hasher.write(&bytes);
+            sum = sum.wrapping_add(hasher.finish128().as_u128());
         }
-    }
-    part.clear();
-    part.push(b'c');
-    store.shared.settings.encode(&mut part);
-    sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    if !store.shared.attention.is_empty() {
-        part.clear();
-        part.push(b'a');
-        store.shared.attention.encode(&mut part);
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    }
-    if store.shared.attention.waiters.has_looks() {
-        part.clear();
-        part.push(b'w');
-        store.shared.attention.waiters.encode_looks(&mut part);
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    }
-    if !store.shared.scripts.is_empty() {
-        part.clear();
-        part.push(b'l');
-        store.shared.scripts.encode(&mut part);
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    }
-    part.clear();
-    Store::encode_own_settings(&store.databases, &mut part);
-    if !part.is_empty() {
-        part.push(b'o');
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    }
-    part.clear();
-    Store::encode_homes(&store.databases, &mut part);
-    if !part.is_empty() {
-        part.push(b'm');
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    }
-    if !store.shared.throttle.is_empty() {
-        part.clear();
-        part.push(b't');
-        store.shared.throttle.encode(&mut part);
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    }
-    for (name, answer) in store.shared.answers.iter() {
-        part.clear();
-        part.push(b'i');
-        answers::encode(&mut part, name, answer);
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
-    }
-    for (id, session) in sessions.iter() {
-        part.clear();
-        part.push(b's');
-        for number in
-            [id, session.last, session.used_ms, session.blocks.front().map_or(0, |block| block.first)]
-        {
-            part.extend_from_slice(&number.to_le_bytes());
-        }
-        sum = sum.wrapping_add(hasher.hash(&part).as_u128());
     }
     sum
+}
+
+/// Calls `each` with the name and the bytes of all state besides keys. Parts that are empty are left out.
+fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl FnMut(&'static str, &[u8])) {
+    let (shared, mut bytes) = (&store.shared, Vec::new());
+    let mut part = |name: &'static str, encode: &dyn Fn(&mut Vec<u8>)| {
+        bytes.clear();
+        encode(&mut bytes);
+        if !bytes.is_empty() {
+            bytes.extend_from_slice(name.as_bytes());
+            each(name, &bytes);
+        }
+    };
+    part("time", &|out| out.extend(time_ms.to_le_bytes()));
+    part("settings", &|out| shared.settings.encode(out));
+    part("settings of databases", &|out| Store::encode_own_settings(&store.databases, out));
+    part("moves", &|out| Store::encode_homes(&store.databases, out));
+    if !shared.attention.is_empty() {
+        part("watches and blocked clients", &|out| shared.attention.encode(out));
+    }
+    if shared.attention.waiters.has_looks() {
+        part("timers of blocked clients", &|out| shared.attention.waiters.encode_looks(out));
+    }
+    if !shared.scripts.is_empty() {
+        part("scripts", &|out| shared.scripts.encode(out));
+    }
+    if !shared.throttle.is_empty() {
+        part("deferrals", &|out| shared.throttle.encode(out));
+    }
+    for (name, answer) in shared.answers.iter() {
+        part("idempotency records", &|out| answers::encode(out, name, answer));
+    }
+    for (id, session) in sessions.iter() {
+        let numbers =
+            [id, session.last, session.used_ms, session.blocks.front().map_or(0, |block| block.first)];
+        part("sessions", &|out| out.extend(numbers.into_iter().flat_map(u64::to_le_bytes)));
+    }
 }

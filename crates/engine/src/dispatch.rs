@@ -8,10 +8,14 @@ use crate::{
         stream, string, transactions, zset,
     },
     keyspace::{Reader, Writer},
+    local,
 };
 
 /// A command that only reads: may be answered outside the log.
 type Read = fn(&Reader<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Outcome;
+
+/// A command that reads facts of this replica.
+type ReadLocal = fn(local::Local, &Reader<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Outcome;
 
 /// A command that may write: only inside an entry.
 type Write = fn(&mut Writer<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Outcome;
@@ -19,23 +23,47 @@ type Write = fn(&mut Writer<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Outcome;
 /// How a command is executed. The number of its arguments has been checked against its row.
 pub(crate) enum Handler {
     Read(Read),
+    /// Its reply differs between replicas: nothing replicated may follow from it.
+    Local(ReadLocal),
     Write(Write),
     /// Reads outside the log unless it is to block (XREAD BLOCK), to learn (EVAL_RO) or to keep what it found
     /// out (PFCOUNT), which only the second may.
     ReadOrBlock(Read, Write),
 }
 
+/// Whether the replies to a command differ between replicas.
+pub(crate) fn is_local(command: EngineCommand) -> bool {
+    matches!(handler(command), Handler::Local(_))
+}
+
+/// Answers a [`Handler::Local`].
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the reply is not charged, hashed, kept or shown to a script that writes"
+)]
+pub(crate) fn answer_locally(
+    read: ReadLocal,
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
+    read(local::Local::unobservable(), reader, args, reply)
+}
+
 /// The handler of a command.
 #[expect(clippy::too_many_lines, reason = "one line per command")]
+#[inline]
 pub(crate) fn handler(command: EngineCommand) -> Handler {
     use EngineCommand as C;
-    use Handler::{Read, ReadOrBlock, Write};
+    use Handler::{Local, Read, ReadOrBlock, Write};
     match command {
         // Scripts and functions.
         // From leaders.
         C::Evict => Write(internal::evict),
         C::MemoryFull => Write(internal::memory_full),
         C::Throttle => Write(internal::throttle),
+        C::Check => Write(internal::check),
+        C::Verdict => Write(internal::verdict),
         C::MoveSlots => Write(moves::order),
         C::WhereSlots => Read(moves::whereabouts),
         C::HoldSlots => Write(moves::hold),
@@ -47,7 +75,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::ScriptLoad => Write(scripting::script::load),
         C::ScriptExists => Read(scripting::script::exists),
         C::ScriptFlush => Write(scripting::script::flush),
-        C::ScriptKill => Read(scripting::script::kill),
+        C::ScriptKill => Local(scripting::script::kill),
         C::ScriptText => Read(scripting::script::text),
         C::ScriptLearn => Write(scripting::script::learn),
         C::Fcall => Write(scripting::run::fcall),
@@ -58,8 +86,8 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::FunctionFlush => Write(scripting::function::flush),
         C::FunctionDump => Read(scripting::function::dump),
         C::FunctionRestore => Write(scripting::function::restore),
-        C::FunctionStats => Read(scripting::function::stats),
-        C::FunctionKill => Read(scripting::function::kill),
+        C::FunctionStats => Local(scripting::function::stats),
+        C::FunctionKill => Local(scripting::function::kill),
 
         C::Get => Read(string::read::get),
         C::Set => Write(string::set::set),
@@ -105,11 +133,11 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Scan => Read(generic::scan::scan),
         C::Keys => Read(generic::database::keys),
         C::Randomkey => Read(generic::key::randomkey),
-        C::MemoryUsage => Read(generic::memory::usage),
+        C::MemoryUsage => Local(generic::memory::usage),
         C::ObjectEncoding => Read(generic::object::encoding),
         C::ObjectRefcount => Read(generic::object::refcount),
-        C::ObjectIdletime => Read(generic::object::idletime),
-        C::ObjectFreq => Read(generic::object::freq),
+        C::ObjectIdletime => Local(generic::object::idletime),
+        C::ObjectFreq => Local(generic::object::freq),
         C::Dbsize => Read(generic::database::dbsize),
         C::ClusterCountkeysinslot => Read(generic::slot::count),
         C::ClusterGetkeysinslot => Read(generic::slot::keys),
@@ -196,7 +224,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::JsonArrlen => Read(json::length::arrlen),
         C::JsonArrpop => Write(json::array::arrpop),
         C::JsonArrtrim => Write(json::array::arrtrim),
-        C::JsonDebugMemory => Read(json::length::memory),
+        C::JsonDebugMemory => Local(json::length::memory),
 
         C::Arset => Write(array::change::arset),
         C::Armset => Write(array::change::armset),

@@ -23,19 +23,20 @@ use meridian_topology::{DatabaseId, Whereabouts};
 use crate::{
     attention::Origin,
     budget::{Limits, Meter},
+    chain::Chain,
     digest::digest,
     effect::Effect,
-    entry::{CorruptEntry, Entry, FORMAT_OF_BUDGETS},
+    entry::{CorruptEntry, Entry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY},
     eviction::{Evictor, MemoryLimit, Victim},
     family::scripting::place::any_text,
     garbage::Garbage,
     keyspace::{Database, ExpiryIndex, Keyspace, Size, Store, look_ahead},
     observer::Observer,
-    random::Random,
     running::RunningScripts,
     session::Sessions,
     snapshot::{WHOLE, Walk},
     stats::{Stats, stats},
+    verdict::Verdict,
 };
 use section::Run;
 
@@ -73,6 +74,8 @@ pub struct Applied {
     pub garbage: Garbage,
     /// A database has overrun its budget. Its heavy commands are deferred until an entry admits them again.
     pub overrun: bool,
+    /// The id of the consistency check whose digest is to be of the state after this entry.
+    pub check: Option<u64>,
 }
 
 /// The reply to a command that had to wait.
@@ -146,6 +149,7 @@ impl Engine {
         self.store.shared.full = false;
         self.store.forget_full();
         self.store.shared.format = entry.format;
+        let had_hash = self.store.shared.chain.get().is_some();
         self.sessions.sweep(last_ms, self.time_ms, entry.format);
         self.store.shared.attention.sweep(last_ms, self.time_ms);
         self.store.shared.throttle.retain_sessions(|session| self.sessions.last(session).is_some());
@@ -154,8 +158,7 @@ impl Engine {
         self.store.reclaim(self.time_ms, reclaim_budget(self.time_ms - last_ms));
         self.look_ahead_in(&entry);
         let _scripts = meridian_script::Batch::begin();
-        let mut run =
-            Run::new(entry.format, Random::new(entry.header.seed), Meter::new(Limits::NONE, self.on_long));
+        let mut run = Run::new(entry.format, entry.header.seed, Meter::new(Limits::NONE, self.on_long));
         let mut applied = Applied::default();
         self.store.shared.attention.waiters.look_again(self.time_ms);
         serve::all(&mut self.store, &run, self.time_ms, &mut applied.late);
@@ -167,6 +170,17 @@ impl Engine {
         for database in run.overruns() {
             self.store.shared.throttle.note_overrun(database, index);
             applied.overrun = true;
+        }
+        applied.check = self.store.shared.check.take();
+        let shared = &mut self.store.shared;
+        if had_hash || entry.format >= FORMAT_OF_CONSISTENCY {
+            shared.verdict.inherited |= !had_hash && last_ms != 0;
+            if applied.check.is_some() {
+                shared.chain = Chain::default();
+            }
+            shared.chain.end_entry(index);
+        } else {
+            shared.chain = Chain::default();
         }
         self.store.settle();
         applied.effects = self.store.shared.effects.take();
@@ -328,6 +342,16 @@ impl Engine {
     /// The digest of the whole logical state. Walks all keys.
     pub fn digest(&self) -> u128 {
         digest(&self.store, &self.sessions, self.time_ms)
+    }
+
+    /// The rolling hash over the outcomes of the entries so far. `None` before the first entry of format 5.
+    pub fn rolling_hash(&self) -> Option<u64> {
+        self.store.shared.chain.get()
+    }
+
+    /// The result of the shard's consistency checks.
+    pub fn verdict(&self) -> &Verdict {
+        &self.store.shared.verdict
     }
 
     /// Numbers for `INFO` and metrics. Walks all tables, but no keys.

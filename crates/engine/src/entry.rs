@@ -31,6 +31,9 @@ pub(crate) const FORMAT_OF_OWNERSHIP: u8 = FORMAT_OF_BUDGETS;
 /// From this format on, moves and ranges by name do not depend on how a replica has laid out its memory.
 pub(crate) const FORMAT_OF_CONTENTS: u8 = FORMAT_OF_BUDGETS;
 
+/// From this format on there is a rolling hash, and every command has random numbers of its own.
+pub(crate) const FORMAT_OF_CONSISTENCY: u8 = Format::CONSISTENCY.0 as u8;
+
 /// Bytes of format, time and seed: the same in every format.
 const HEADER_BYTES: usize = 17;
 

@@ -16,6 +16,7 @@ use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, have_slot, slot_of};
 
 use crate::{
     keyspace::{Due, KEYS, Keyspace, OwnSettings, Record, Store},
+    local::Local,
     random::Random,
 };
 
@@ -172,7 +173,7 @@ impl Evictor {
             let mut found = table.iter_equal(due.place.hash).filter(expires).map(|record| {
                 (
                     Name { database: due.database, numbered: due.numbered, key: record.key().into() },
-                    size_of_key(record),
+                    size_of_key(store, record),
                 )
             });
             found.find(|(name, _)| !self.under_way.contains(name))
@@ -221,7 +222,7 @@ impl Evictor {
         let record = table.at(table.locate(place.hash, key).ok()?);
         let as_it_was =
             may_go(record, policy) && score(store, policy, (*database, record), now_ms) >= candidate.score;
-        as_it_was.then(|| size_of_key(record))
+        as_it_was.then(|| size_of_key(store, record))
     }
 
     /// Whether keys of a database may go for whom room is made.
@@ -363,16 +364,16 @@ fn may_go(record: &Record, policy: Policy) -> bool {
 fn score(store: &Store, policy: Policy, (database, record): (u32, &Record), now_ms: u64) -> u64 {
     let access = store.access_of(database);
     match policy.order {
-        Order::Lru => u64::from(access.idle_s(record, now_ms).unwrap_or(0)),
-        Order::Lfu => u64::from(u8::MAX - access.frequency(record, now_ms).unwrap_or(0)),
+        Order::Lru => u64::from(access.idle_s(Local::of(store), record, now_ms).unwrap_or(0)),
+        Order::Lfu => u64::from(u8::MAX - access.frequency(Local::of(store), record, now_ms).unwrap_or(0)),
         Order::Random => 0,
         Order::Ttl => u64::MAX - record.expiry().unwrap_or(u64::MAX),
     }
 }
 
 /// Bytes that are free without a key.
-fn size_of_key(record: &Record) -> usize {
-    record.heap_size() + PLACE_BYTES
+fn size_of_key(store: &Store, record: &Record) -> usize {
+    record.heap_size().bytes(Local::of(store)) + PLACE_BYTES
 }
 
 /// Shows keys from a place on, round the keyspace, until `each` says no or so many were shown; returns where it stopped.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     keyspace::{ExpiryEntry, Keyspace, Record},
+    local::Local,
     value::Frozen,
 };
 
@@ -37,9 +38,21 @@ impl Garbage {
 
     /// Takes a record: one that is small is freed at once.
     pub(crate) fn add(&mut self, record: Record) {
-        if record.is_large() {
+        if record.is_large(Garbage::local()) {
             self.records.push(record);
         }
+    }
+
+    /// Takes the value out of a record that is about to be overwritten, if it is large.
+    pub(crate) fn add_value_of(&mut self, record: &mut Record) {
+        if record.is_large(Garbage::local()) {
+            self.records.push(record.take_large());
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "it decides only which thread frees a value")]
+    fn local() -> Local {
+        Local::unobservable()
     }
 
     pub(crate) fn add_frozen(&mut self, value: Frozen) {

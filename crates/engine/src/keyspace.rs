@@ -13,6 +13,7 @@ mod place;
 mod reader;
 mod reclaim;
 mod record;
+#[expect(clippy::disallowed_methods, reason = "a segment measures and trims its own buffer")]
 mod segment;
 mod size;
 mod storage;
@@ -48,12 +49,15 @@ use crate::{
     answers::Answers,
     attention::Attention,
     budget::{Limits, throttle::Throttle},
+    chain::Chain,
     effect::Effects,
     garbage::Garbage,
+    local::Footprint,
     moves::Home,
     scripts::Scripts,
     settings::Settings,
     snapshot::Walks,
+    verdict::Verdict,
 };
 
 /// How many numbered databases `SELECT` knows.
@@ -92,6 +96,10 @@ pub(crate) struct Shared {
     pub(crate) answers: Answers,
     /// The databases and sessions whose commands are deferred.
     pub(crate) throttle: Throttle,
+    pub(crate) chain: Chain,
+    pub(crate) verdict: Verdict,
+    /// The consistency check that the entry under way begins.
+    pub(crate) check: Option<u64>,
     /// Memory is full for the rest of the entry, as its leader says: what needs more is refused.
     pub(crate) full: bool,
     /// The same for some databases only.
@@ -165,6 +173,9 @@ impl Store {
             scripts: Scripts::default(),
             answers: Answers::default(),
             throttle: Throttle::default(),
+            chain: Chain::default(),
+            verdict: Verdict::default(),
+            check: None,
             full: false,
             full_databases: Vec::new(),
             format: 0,
@@ -263,9 +274,9 @@ impl Database {
         self.id
     }
 
-    /// The numbered database, if it ever held a key.
+    /// The numbered database, if it holds a key. A replica that began with a snapshot lacks those that were emptied before.
     pub(crate) fn keyspace(&self, numbered: u8) -> Option<&Keyspace> {
-        self.numbered.get(usize::from(numbered))?.as_deref()
+        self.numbered.get(usize::from(numbered))?.as_deref().filter(|keyspace| keyspace.keys > 0)
     }
 
     fn keyspace_mut(&mut self, numbered: u8) -> Option<&mut Keyspace> {
@@ -298,7 +309,7 @@ pub(crate) struct Keyspace {
     expiry_sum_ms: u128,
     /// Keys of whose values parts expire.
     expiring_parts: usize,
-    record_bytes: usize,
+    record_bytes: Footprint,
     /// Bytes of leaves and their tables.
     leaf_bytes: usize,
 }
@@ -312,6 +323,7 @@ struct Leaf {
     tables: Vec<Table>,
 }
 
+#[expect(clippy::disallowed_methods, reason = "a leaf measures and trims its own buffer")]
 impl Leaf {
     /// Where the table of a slot stands, or belongs.
     #[inline]
@@ -369,7 +381,7 @@ impl Default for Keyspace {
             expiring: 0,
             expiry_sum_ms: 0,
             expiring_parts: 0,
-            record_bytes: 0,
+            record_bytes: Footprint::default(),
             leaf_bytes: 0,
         }
     }
@@ -398,7 +410,7 @@ impl Keyspace {
     }
 
     /// Bytes of all records.
-    pub(crate) fn record_bytes(&self) -> usize {
+    pub(crate) fn record_bytes(&self) -> Footprint {
         self.record_bytes
     }
 
@@ -465,8 +477,8 @@ impl Keyspace {
     }
 
     /// Bytes of tables and leaves.
-    pub(crate) fn table_bytes(&self) -> usize {
-        size_of::<Keyspace>() + self.leaves.capacity() * size_of::<usize>() + self.leaf_bytes
+    pub(crate) fn table_bytes(&self) -> Footprint {
+        Footprint::of(size_of::<Keyspace>() + self.leaves.len() * size_of::<usize>() + self.leaf_bytes)
     }
 
     fn table_mut(&mut self, slot: Slot) -> Option<&mut Table> {

@@ -7,6 +7,7 @@
 mod answers;
 mod attention;
 mod budget;
+mod chain;
 mod digest;
 mod dispatch;
 mod effect;
@@ -16,6 +17,7 @@ mod eviction;
 mod family;
 mod garbage;
 mod keyspace;
+mod local;
 mod moves;
 mod observer;
 mod random;
@@ -27,9 +29,12 @@ mod session;
 mod settings;
 mod snapshot;
 mod stats;
+#[expect(clippy::disallowed_methods, reason = "values measure and trim their own buffers")]
 mod value;
+mod verdict;
 
 pub use budget::Allowance;
+pub use digest::{Digest, DigestPart, RUN_SLOTS};
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
     Applied, Arrival, Copied, CopyLost, Copying, Effort, Engine, LateReply, Looked, Moment, MoveStep,
@@ -46,6 +51,7 @@ pub use rdb::{RdbError, RdbFile, RdbItem, resigned};
 pub use running::RunningScripts;
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
+pub use verdict::Verdict;
 
 /// The bits of `notify-keyspace-events`.
 pub use meridian_command::settings::events;

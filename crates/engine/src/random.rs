@@ -13,6 +13,16 @@ impl Random {
         Random { state: Cell::new(seed) }
     }
 
+    /// Begins the numbers of the command at a position of an entry: they do not depend on what others have drawn.
+    pub(crate) fn begin(&self, seed: u64, position: u64) {
+        self.state.set(seed ^ position.wrapping_mul(0xd134_2543_de82_ef95));
+    }
+
+    /// Differs for different numbers of draws.
+    pub(crate) fn state(&self) -> u64 {
+        self.state.get()
+    }
+
     pub(crate) fn next(&self) -> u64 {
         let state = self.state.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.state.set(state);

@@ -316,6 +316,20 @@ impl Scripts {
         Ok(())
     }
 
+    /// Adds the scripts that [`Scripts::encode_of`] wrote to those that the database knows here.
+    pub(crate) fn merge_of(&mut self, database: u32, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
+        if input.is_empty() {
+            return Ok(());
+        }
+        let mut other = Known::default();
+        other.decode(input)?;
+        let mut scripts: Vec<Script> = other.scripts.into_values().collect();
+        scripts.sort_by_key(|script| script.run);
+        let known = self.of_mut(database);
+        scripts.iter().for_each(|script| known.learn(&script.program, script.loaded));
+        Ok(())
+    }
+
     /// Forgets what a database knows.
     pub(crate) fn forget(&mut self, database: u32) {
         self.databases.remove(&database);

@@ -10,7 +10,7 @@ mod restore;
 mod walk;
 mod walks;
 
-pub(crate) use codec::{Input, decode_record, encode_record, put_bytes, put_varint};
+pub(crate) use codec::{Input, decode_record, encode_record, encode_record_head, put_bytes, put_varint};
 pub(crate) use restore::RunHead;
 pub use restore::{CorruptSnapshot, Restorer};
 pub(crate) use walk::{LargeRecord, Walk};
@@ -45,3 +45,6 @@ const HOMES: u8 = 24;
 const THROTTLE: u8 = 32;
 /// A piece of an item with one large record: `is last u8 | bytes`. Other items may stand between pieces. Since format 5.
 const PIECE: u8 = 33;
+
+/// The rolling hash (u64) and the verdict of the consistency checks; left out before the hash begins. Since format 5.
+const CONSISTENCY: u8 = 34;

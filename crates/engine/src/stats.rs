@@ -10,6 +10,7 @@ use meridian_topology::DatabaseId;
 
 use crate::{
     keyspace::{Counts, Size, Store},
+    local::Local,
     session::Sessions,
 };
 
@@ -165,7 +166,7 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions) -> Stats {
                 expiring: keyspace.expiring().min(keys),
                 average_expiry_ms: keyspace.average_expiry_ms(),
                 expiring_parts: keyspace.expiring_parts(),
-                table_bytes: keyspace.table_bytes(),
+                table_bytes: keyspace.table_bytes().bytes(Local::of(store)),
                 expiry_bytes: expiries.sum(),
             });
         }

@@ -29,6 +29,7 @@ pub(crate) use zset::SortedSet;
 use std::{borrow::Cow, fmt::Debug, ops::Deref};
 
 use crate::{
+    local::Footprint,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input},
 };
@@ -54,7 +55,7 @@ pub(crate) trait Collection: Variant + Clone + Debug {
     fn is_empty(&self) -> bool;
 
     /// Bytes on the heap.
-    fn heap_size(&self) -> usize;
+    fn heap_size(&self) -> Footprint;
 
     /// Its logical size, without a walk. Types that need a walk for their bytes leave them out.
     fn amount(&self) -> Amount;
@@ -190,9 +191,9 @@ macro_rules! collections {
             }
 
             /// Bytes on the heap.
-            pub(crate) fn heap_size(&self) -> usize {
+            pub(crate) fn heap_size(&self) -> Footprint {
                 match self {
-                    Value::Str(string) => string.heap_size(),
+                    Value::Str(string) => Footprint::of(string.heap_size()),
                     $(Value::$variant(collection) => collection.heap_size()),+
                 }
             }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 
 use crate::{
-    administrators, audit, backup, cert, complaint,
+    administrators, audit, backup, cert, check, complaint,
     config::{self, Config, Settings},
     db, dev, drill,
     failure::Failure,
@@ -33,6 +33,8 @@ enum Verb {
     Init(init::Arguments),
     /// Show nodes, shards, leaders and how far replicas are behind
     Status(status::Arguments),
+    /// Compare the replicas of shards, and repair those that differ
+    Check(check::Arguments),
     /// Create databases for applications, limit them, and give out credentials
     Db(db::Arguments),
     /// List nodes, drain them, or remove them from the cluster
@@ -106,6 +108,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         }
         Verb::Init(arguments) => init::run(&arguments),
         Verb::Status(arguments) => status::run(&arguments),
+        Verb::Check(arguments) => check::run(&arguments),
         Verb::Db(arguments) => db::run(&arguments),
         Verb::Node(arguments) => node::run(&arguments),
         Verb::Drill(arguments) => drill::run(&arguments),

@@ -10,6 +10,7 @@ mod administrators;
 mod audit;
 mod backup;
 mod cert;
+mod check;
 mod cli;
 mod complaint;
 mod config;

@@ -9,10 +9,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use meridian_proto::admin::{
-    BreakRequest, StatusRequest, StatusResponse, admin_service_client::AdminServiceClient,
+use meridian_proto::{
+    admin::{BreakRequest, StatusRequest, StatusResponse, admin_service_client::AdminServiceClient},
+    convert::bytes_of_u128,
 };
-use meridian_proto::convert::bytes_of_u128;
 use meridian_rt::net::Dialer;
 use meridian_topology::ClusterMap;
 
@@ -90,10 +90,11 @@ async fn after_failover(addresses: &[String], dialer: &Dialer, mut view: View) -
     view
 }
 
-/// A cluster that does not serve everything is a failure, whatever was shown.
+/// A cluster that does not serve everything, or whose replicas differ, is a failure, whatever was shown.
 fn judge(view: &View) -> Result<(), Failure> {
     match view.down().as_slice() {
-        [] => Ok(()),
+        [] if view.diverged().is_empty() => Ok(()),
+        [] => Err(Failure::running(format!("replicas differ: shard {}", view.diverged().join(", ")))),
         [shard] => Err(Failure::running(format!("shard {shard} is down"))),
         shards => Err(Failure::running(format!("shards {} are down", shards.join(", ")))),
     }

@@ -138,6 +138,11 @@ impl Control {
         self.shared.machine.map()
     }
 
+    /// The state of this replica as a snapshot has it, and the index of its last entry. `None` right after a restore.
+    pub fn encoded(&self) -> Option<(u64, Vec<u8>)> {
+        self.shared.machine.encoded()
+    }
+
     /// Executes a command.
     ///
     /// # Errors
@@ -245,6 +250,10 @@ impl Control {
     /// The same.
     pub async fn move_slots(&self, name: &str, to: ShardId, runs: &[SlotRange]) -> Result<Applied, Error> {
         let database = self.movable(name)?;
+        let map = Arc::clone(&self.shared.machine.map().borrow());
+        if map.format < Format::CONSISTENCY {
+            return Err(Error::OlderNodes(self.shared.presence.lock().older(&map, Format::CONSISTENCY)));
+        }
         // The map says whose they are.
         let runs = convert::runs_of(runs, ShardId::META);
         self.propose(Kind::BeginMove(BeginMove { database, to: to.0, runs })).await

@@ -183,6 +183,10 @@ impl Driver<'_> {
     /// Goes on with what is wished of databases: makes their shards, and moves slots there once those have their replicas: what they
     /// take over is acknowledged from then on.
     async fn move_databases(&self, view: &View<'_>) -> Result<(), Error> {
+        // Replicas of earlier formats may decide differently about the end of a move.
+        if view.map.format < Format::CONSISTENCY {
+            return Ok(());
+        }
         for id in view.map.databases.keys() {
             let kind = match plan::next_slots(view.map, *id) {
                 Some(SlotStep::Move { to, runs }) if plan::is_complete(view, to) => {
@@ -214,7 +218,7 @@ impl Driver<'_> {
     async fn relieve_shards(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, Error> {
         let Some(after) = self.shared.rebalance_after else { return Ok(None) };
         let is_moving = |database: &Database| database.moving.is_some() || database.next.is_some();
-        if view.map.format < Format::REGIONS
+        if view.map.format < Format::CONSISTENCY
             || view.map.databases.values().any(|database| is_moving(database))
         {
             // The map changes when that is over.
@@ -316,7 +320,9 @@ impl Driver<'_> {
     /// Lets everybody write what everybody reads by now.
     async fn raise_format(&self, map: &ClusterMap) -> Result<(), Error> {
         let common = self.shared.presence.lock().common_format(map);
-        if common <= map.format || map.epoch == Epoch(0) {
+        // The two shards of a move number its changes by one format.
+        let is_moving = map.databases.values().any(|database| database.moving.is_some());
+        if common <= map.format || map.epoch == Epoch(0) || is_moving {
             return Ok(());
         }
         tracing::info!(from = %map.format, to = %common, "all nodes read a newer format");

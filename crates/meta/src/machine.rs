@@ -1,6 +1,12 @@
 //! The meta group's state machine: applies commands to the [`State`] and publishes the map.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use meridian_proto::meta::Command;
@@ -22,6 +28,8 @@ const SNAPSHOT_BYTES: usize = 256 << 20;
 #[derive(Debug)]
 pub struct Machine {
     state: Mutex<State>,
+    /// The last entry that was applied; 0 after a restore. Written under the lock of the state.
+    index: AtomicU64,
     map: watch::Sender<Arc<ClusterMap>>,
 }
 
@@ -29,7 +37,7 @@ impl Default for Machine {
     fn default() -> Self {
         let state = State::default();
         let map = watch::Sender::new(Arc::new(state.map().clone()));
-        Machine { state: Mutex::new(state), map }
+        Machine { state: Mutex::new(state), index: AtomicU64::new(0), map }
     }
 }
 
@@ -37,6 +45,13 @@ impl Machine {
     /// The map as this replica knows it, as it changes. Starts at epoch 0 and passes through what is replayed.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.subscribe()
+    }
+
+    /// The encoded state and the index of its last entry, unless none was applied since a restore.
+    pub(crate) fn encoded(&self) -> Option<(u64, Vec<u8>)> {
+        let state = self.state.lock();
+        let index = self.index.load(Ordering::Relaxed);
+        (index > 0).then(|| (index, state.encode()))
     }
 
     /// Looks at what the users of databases have used.
@@ -64,12 +79,18 @@ impl StateMachine for Machine {
         };
         let mut state = self.state.lock();
         let answer = state.apply(command);
+        self.index.store(index, Ordering::Relaxed);
         match &answer {
             Ok(applied) if applied.changed => self.publish(&state),
             Ok(_) => {}
             Err(refused) => tracing::info!(index, %refused, "command refused"),
         }
         Box::new(answer)
+    }
+
+    fn applied_other(&self, index: u64) {
+        let _state = self.state.lock();
+        self.index.store(index, Ordering::Relaxed);
     }
 
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {
@@ -91,6 +112,7 @@ impl StateMachine for Machine {
             State::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         let mut state = self.state.lock();
         *state = restored;
+        self.index.store(0, Ordering::Relaxed);
         self.publish(&state);
         Ok(())
     }

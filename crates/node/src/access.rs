@@ -81,7 +81,8 @@ fn needed(path: &str) -> Rank {
             "Init" | "ChangeUsers" | "SetNodeState" | "ChangeDatabase" | "MoveDatabase" | "GoOnAlone",
         )
         | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore")
-        | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
+        | ("Consistency", "Check")
+ | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
         _ => return Rank::Node,
     })
 }

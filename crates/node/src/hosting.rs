@@ -4,7 +4,12 @@
 //! removed only when a later map no longer places it here; the driver takes a replica out of the map after its group has
 //! voted it out.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt, stream};
 use meridian_meta::{Control, Leaders, Machine};
@@ -49,6 +54,8 @@ pub(crate) struct Hosting {
     /// waits when a replica was opened.
     pub(crate) opened: watch::Sender<Epoch>,
     pub(crate) revivals: Arc<Revivals>,
+    /// Replicas that have to be built anew from the others, as one with a damaged snapshot. They are reported as forgetful.
+    pub(crate) unfit: Mutex<BTreeSet<ShardId>>,
     /// For how long a node may be silent before others take over what it holds, where this one leads meta; `None`: for ever.
     pub(crate) replace_after: Option<Duration>,
     /// For how long a shard may have too much to do before one of its databases moves away; `None`: for ever.
@@ -143,6 +150,12 @@ impl Hosting {
             !opened.is_empty()
         });
         for (shard, error) in opened.into_iter().filter_map(Result::err) {
+            if matches!(error, Error::Open(OpenError::Damaged(_))) && has_other_voters(map, shard, self.node)
+            {
+                tracing::error!(%shard, %error, "a replica cannot be opened: it is built anew from the others");
+                self.unfit.lock().insert(shard);
+                continue;
+            }
             done = false;
             if !matches!(error, Error::Open(OpenError::ShuttingDown)) {
                 tracing::error!(%shard, %error, "a replica cannot be opened");
@@ -150,7 +163,8 @@ impl Hosting {
         }
         self.tell_homes(map);
         if map.epoch > Epoch(0) {
-            let held: Vec<ShardId> = self.groups.read().keys().copied().collect();
+            let mut held: BTreeSet<ShardId> = self.groups.read().keys().copied().collect();
+            held.extend(self.unfit.lock().iter());
             for shard in held.into_iter().filter(|shard| !self.placed(map, *shard)) {
                 self.close(shard).await;
             }
@@ -163,7 +177,8 @@ impl Hosting {
     /// Each has a thread of its own: to replay its log takes a processor for as long as it lasts. Those with the least to
     /// replay come first, the meta group mostly among them, and serve while the others are still at it.
     async fn open_missing(self: &Arc<Self>, map: &Arc<ClusterMap>) -> Vec<Result<(), (ShardId, Error)>> {
-        let open = |shard: &ShardId| self.groups.read().contains_key(shard);
+        let open =
+            |shard: &ShardId| self.groups.read().contains_key(shard) || self.unfit.lock().contains(shard);
         let missing = map.shards.keys().copied().filter(|shard| self.placed(map, *shard) && !open(shard));
         let mut missing: Vec<(u64, ShardId)> =
             missing.map(|shard| (self.bytes_to_replay(shard), shard)).collect();
@@ -296,6 +311,7 @@ impl Hosting {
     async fn close(&self, shard: ShardId) {
         tracing::info!(%shard, "the replica is no longer placed here: removing it");
         self.leave(shard);
+        self.unfit.lock().remove(&shard);
         if let Err(error) = self.host.close(shard, true).await {
             tracing::error!(%shard, %error, "the replica's data could not be removed");
         }
@@ -336,4 +352,9 @@ impl Hosting {
     pub(crate) fn group(&self, shard: ShardId) -> Option<Group> {
         self.groups.read().get(&shard).cloned()
     }
+}
+
+/// Whether other nodes than this one have the acknowledged writes of a shard.
+pub(crate) fn has_other_voters(map: &ClusterMap, shard: ShardId, node: NodeId) -> bool {
+    map.shards.get(&shard).is_some_and(|info| info.voters().any(|voter| voter != node))
 }

@@ -9,6 +9,7 @@ mod admin;
 mod cache;
 mod clock;
 mod conditions;
+mod consistency;
 mod copies;
 mod dismissal;
 mod drills;
@@ -41,6 +42,7 @@ mod tasks;
 
 pub use access::Secrets;
 pub use clock::{NodeClock, Standing};
+pub use consistency::Checker;
 pub use drills::{Breakable, StopOrder};
 pub use follower::Follower;
 pub use member::{ClientListeners, Member};

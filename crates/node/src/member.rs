@@ -27,10 +27,11 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     cache::MapCache,
     conditions::Conditions,
+    consistency::Checker,
     dismissal,
     follow::follow,
     format,
-    hosting::Hosting,
+    hosting::{Hosting, has_other_voters},
     known::{Addresses, Known, MAP_WITHIN},
     losses, moves,
     newest::{self, Asker},
@@ -58,6 +59,8 @@ pub struct Member {
     pub cluster: ClusterId,
     /// Its replicas of data shards.
     pub shards: Arc<Shards>,
+    /// Compares the replicas of the shards that it leads.
+    pub checker: Arc<Checker>,
     pub(crate) known: Arc<Known>,
     pub(crate) hosting: Arc<Hosting>,
     pub(crate) peers: Arc<Peers>,
@@ -103,17 +106,8 @@ impl Member {
         let generation = begin_generation(options, id, &mut map);
         let known = Arc::new(Known::new(map));
         let peers = Arc::new(Peers::new(Arc::clone(&known), options.dialer.clone()));
-        let (log, snapshots) = open_storage(options).await?;
-        let addresses = Arc::new(Addresses(Arc::clone(&known)));
-        let raft = Host::new(HostOptions {
-            timing: options.timing,
-            dialer: options.dialer.clone(),
-            snapshot_log_bytes: options.limits.snapshot_log_bytes,
-            skipped: options.skipped.clone(),
-            applying: open_marks(options),
-            surplus_delay: options.surplus_delay,
-            ..HostOptions::new(cluster, id, log.clone(), snapshots.clone(), addresses)
-        });
+        let (log, snapshots) = open_storage(options, &saved, id).await?;
+        let raft = start_raft(options, (cluster, id), &known, (&log, &snapshots));
         let messenger = Arc::new(Messenger::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::default());
         let format = shards.format().clone();
@@ -131,6 +125,7 @@ impl Member {
             groups: RwLock::default(),
             opened: watch::Sender::new(Epoch(0)),
             revivals: Arc::default(),
+            unfit: Mutex::default(),
             replace_after: options.replace_after,
             rebalance_after: options.rebalance_after,
             turn: tokio::sync::Mutex::default(),
@@ -144,6 +139,7 @@ impl Member {
         let member = Arc::new(Member {
             id,
             cluster,
+            checker: Checker::of_member(options, cluster, &hosting, &peers),
             shards,
             known,
             hosting,
@@ -187,6 +183,7 @@ impl Member {
         self.tasks.spawn("clock", wrong_clock::watch(Arc::clone(self)));
         self.tasks.spawn("announcer", announce::run(Arc::clone(self), options.join.clone()));
         self.tasks.spawn("moves", moves::run(Arc::downgrade(self)));
+        self.tasks.spawn("consistency", Arc::clone(&self.checker).run());
         let member = Arc::clone(self);
         self.tasks.spawn("dismissal", async move {
             let reason = dismissal::watch(Arc::clone(&member)).await;
@@ -308,13 +305,40 @@ fn begin_generation(options: &NodeOptions, id: NodeId, map: &mut ClusterMap) -> 
     generation
 }
 
-async fn open_storage(options: &NodeOptions) -> Result<(Log, Snapshots), StartError> {
+fn start_raft(
+    options: &NodeOptions,
+    (cluster, id): (ClusterId, NodeId),
+    known: &Arc<Known>,
+    (log, snapshots): (&Log, &Snapshots),
+) -> Arc<Host> {
+    let addresses = Arc::new(Addresses(Arc::clone(known)));
+    Host::new(HostOptions {
+        timing: options.timing,
+        dialer: options.dialer.clone(),
+        snapshot_log_bytes: options.limits.snapshot_log_bytes,
+        skipped: options.skipped.clone(),
+        applying: open_marks(options),
+        surplus_delay: options.surplus_delay,
+        ..HostOptions::new(cluster, id, log.clone(), snapshots.clone(), addresses)
+    })
+}
+
+/// Opens the log and the snapshots. Damage is refused where the saved map knows of no other copy.
+async fn open_storage(
+    options: &NodeOptions,
+    map: &ClusterMap,
+    id: NodeId,
+) -> Result<(Log, Snapshots), StartError> {
     let (disk, data) = (Arc::clone(&options.disk), options.data.clone());
-    let log_options = log_options(options.limits);
+    // Earlier versions, to which a node may go back until format 5, do not write down which segments there are.
+    let is_only_copy =
+        map.format >= Format::CONSISTENCY && map.shards.values().any(|info| info.voters().eq([id]));
+    let log_options = LogOptions { is_only_copy, ..log_options(options.limits) };
+    let map = map.clone();
     let opened = blocking::offload(move || {
         let log = Log::open(Arc::clone(&disk), &data.join(LOG), log_options)?;
-        let snapshots = Snapshots::open(disk, &data.join(SNAPSHOTS))?;
-        Ok((log, snapshots))
+        let has_copies = |group| has_other_voters(&map, ShardId(group), id);
+        Ok((log, Snapshots::open_with(disk, &data.join(SNAPSHOTS), has_copies)?))
     });
     opened.await.map_err(StartError::Storage)
 }
@@ -376,6 +400,7 @@ fn log_options(limits: LogLimits) -> LogOptions {
         segment_bytes: limits.segment_bytes,
         cache_bytes: limits.cache_bytes,
         runner: Some(Arc::new(runner)),
+        ..LogOptions::default()
     }
 }
 

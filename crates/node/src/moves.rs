@@ -20,9 +20,9 @@ use meridian_engine::{Arrival, MoveOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, Move, ShardId, slot_count};
+use meridian_topology::{DatabaseId, Format, Move, ShardId, slot_count};
 use tokio::task::JoinSet;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     member::Member,
@@ -153,7 +153,12 @@ impl Taking {
         let (runs, joins) = (runs.clone(), self.joins);
         match self.shard.arrival(self.database, version) {
             Arrival::Unknown if !given_up && !self.shard.is_memory_full() => {
-                self.order(MoveOrder::Expect { version, from, runs, joins }).await.map(drop)
+                let expected = self.order(MoveOrder::Expect { version, from, runs, joins }).await;
+                // Stray keys may be in the way. They are removed in a format that does not come while this move lasts.
+                let is_refused =
+                    expected.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
+                self.under_way.given_up |= is_refused && self.member.format.get() < Format::CONSISTENCY;
+                expected.map(drop)
             }
             Arrival::Coming { position, have, is_whole } if !given_up => {
                 self.copy(position, have, is_whole).await

@@ -423,6 +423,7 @@ impl Process {
             .add_service(exec::service(Arc::clone(&member.shards)))
             .add_service(pubsub::service(member.shards.hub()))
             .add_service(moves::service::service(&member))
+            .add_service(member.checker.service())
             .add_service(copies::service(&member, self.options.audit.clone()));
         self.door.open(rest, EXEC_PREFIX, cluster);
         self.member.send_replace(Some(Arc::clone(&member)));

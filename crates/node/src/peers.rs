@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_proto::{admin::admin_service_client::AdminServiceClient, slots::slots_client::SlotsClient};
+use meridian_proto::{
+    admin::admin_service_client::AdminServiceClient, consistency::consistency_client::ConsistencyClient,
+    slots::slots_client::SlotsClient,
+};
 use meridian_router::limits::MESSAGE_BYTES as LARGE_MESSAGE_BYTES;
 use meridian_rt::net::{Channel, Dialer};
 use meridian_topology::NodeId;
@@ -55,6 +58,13 @@ impl Peers {
         Ok(SlotsClient::new(self.channel(&address)?)
             .max_decoding_message_size(LARGE_MESSAGE_BYTES)
             .max_encoding_message_size(LARGE_MESSAGE_BYTES))
+    }
+
+    /// The service by which the leaders of shards compare replicas.
+    pub(crate) fn consistency(&self, node: NodeId) -> Result<ConsistencyClient<Channel>, Status> {
+        let address =
+            self.address(node).ok_or_else(|| Status::not_found(format!("node {node} is not known here")))?;
+        Ok(ConsistencyClient::new(self.channel(&address)?).max_decoding_message_size(MESSAGE_BYTES))
     }
 
     /// The admin service at `host:port`.

@@ -157,10 +157,17 @@ impl Reporter {
         let leading = self.hosting.leading.borrow().clone();
         let groups = leading.keys().filter_map(|shard| Some((*shard, self.hosting.group(*shard)?)));
         // What has stopped is not counted on.
-        let (mut open, mut forgetful) = (Vec::new(), Vec::new());
+        let (mut open, unfit) = (Vec::new(), self.hosting.unfit.lock().clone());
+        let mut forgetful: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
         for (shard, group) in &*self.hosting.groups.read() {
             let status = group.status();
-            if status.forgetful {
+            if unfit.contains(shard) {
+                continue;
+            }
+            // The control plane takes such a replica out of its group, and places a new one.
+            if status.forgetful
+                || self.hosting.shards.get(*shard).is_some_and(|shard| shard.is_to_be_rebuilt())
+            {
                 forgetful.push(shard.0);
             } else if status.failure.is_none() {
                 open.push(shard.0);

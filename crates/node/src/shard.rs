@@ -8,11 +8,14 @@
 
 mod aside;
 mod clock;
+pub(crate) mod consistency;
 pub(crate) mod copies;
+mod corruption;
 pub(crate) mod databases;
 mod evictions;
 mod fairness;
 mod freeing;
+pub(crate) mod hashes;
 pub(crate) mod load;
 mod memory;
 pub(crate) mod moves;
@@ -35,7 +38,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{EngineCommand, Flags, Route, wire};
-use meridian_engine::{ReadError, Stats};
+use meridian_engine::{Moment, ReadError, Stats};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
 use meridian_router::{
@@ -113,6 +116,9 @@ impl Shard {
             needs_tick: Arc::default(),
             format,
         });
+        // Before anybody reads it.
+        shard.obey_verdict();
+        tokio::spawn(consistency::obey_verdicts(Arc::downgrade(&shard)));
         tokio::spawn(tracking::while_leading(Arc::downgrade(&shard)));
         tokio::spawn(waiting::look_after(Arc::downgrade(&shard)));
         tokio::spawn(scripts::end_in_vain(Arc::downgrade(&shard)));
@@ -223,24 +229,25 @@ impl Replica for Shard {
             return ReadAnswer::Queue;
         }
         let start = replies.len();
-        let answer = match self.state.read((database, slot_version), clock.now_ms(), commands, replies) {
-            // A paused process may wake up here: what was read counts only if the lease still holds.
-            Read::Answered(Ok(looked)) if self.group.can_read() => {
-                notify::publish(&self.hub, &looked.effects);
-                ReadAnswer::Done
-            }
-            Read::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => ReadAnswer::Malformed,
-            // Where else the database is served, the log tells in the order in which commands came.
-            Read::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Elsewhere))
-            | Read::Busy
-            | Read::Learns => ReadAnswer::Queue,
-            Read::Long | Read::Answered(Err(ReadError::Long))
-                if self.needs_tick.swap(false, Ordering::Relaxed) =>
-            {
-                ReadAnswer::Queue
-            }
-            Read::Long | Read::Answered(Err(ReadError::Long)) => ReadAnswer::Aside,
-        };
+        let answer =
+            match self.state.read((database, slot_version), Moment::Now(clock.now_ms()), commands, replies) {
+                // A paused process may wake up here: what was read counts only if the lease still holds.
+                Read::Answered(Ok(looked)) if self.group.can_read() => {
+                    notify::publish(&self.hub, &looked.effects);
+                    ReadAnswer::Done
+                }
+                Read::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => ReadAnswer::Malformed,
+                // Where else the database is served, the log tells in the order in which commands came.
+                Read::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Elsewhere))
+                | Read::Busy
+                | Read::Learns => ReadAnswer::Queue,
+                Read::Long | Read::Answered(Err(ReadError::Long))
+                    if self.needs_tick.swap(false, Ordering::Relaxed) =>
+                {
+                    ReadAnswer::Queue
+                }
+                Read::Long | Read::Answered(Err(ReadError::Long)) => ReadAnswer::Aside,
+            };
         if answer != ReadAnswer::Done {
             replies.truncate(start);
         }

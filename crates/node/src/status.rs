@@ -63,6 +63,7 @@ pub(crate) fn of(process: &Process) -> StatusResponse {
             micros: u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
         };
         status.round_trips = times.map(time).collect();
+        status.salvage = member.checker.salvage_files();
         status.map = Some(meta::ClusterMap::from(&*member.known.map()));
         let groups = member.hosting.groups.read().clone();
         status.replicas = groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
@@ -90,6 +91,7 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         memory_bytes: stats.as_ref().map_or(0, |stats| stats.memory_bytes as u64),
         forgetful: status.forgetful,
         failure: status.failure.unwrap_or_default(),
+        consistency: member.checker.status(shard),
     }
 }
 

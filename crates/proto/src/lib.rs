@@ -53,6 +53,15 @@ pub mod pubsub {
     tonic::include_proto!("meridian.pubsub.v1");
 }
 
+/// Comparisons of replicas.
+pub mod consistency {
+    pub use v1::*;
+
+    pub mod v1 {
+        tonic::include_proto!("meridian.consistency.v1");
+    }
+}
+
 /// Copies of databases.
 pub mod copies {
     pub use v1::*;

@@ -36,6 +36,8 @@ pub(crate) fn key(text: &[u8], place: u32) -> Result<Key, ReplyError> {
 pub(crate) struct Once {
     key: Key,
     keep_ms: u64,
+    /// See [`wire::Once::whole`].
+    pub(crate) whole: Option<u128>,
 }
 
 impl Once {
@@ -47,12 +49,12 @@ impl Once {
         if shared.router.map().format < KNOWN {
             return Err(ReplyError::KEY_TOO_EARLY);
         }
-        Ok(Once { key, keep_ms: shared.config.load().idempotency_seconds.saturating_mul(1000) })
+        Ok(Once { key, keep_ms: shared.config.load().idempotency_seconds.saturating_mul(1000), whole: None })
     }
 
     /// Puts the last record, which begins at `start`, under the key.
     pub(crate) fn put(&self, records: &mut Vec<u8>, start: usize) {
-        wire::put_under_key(records, start, &self.key, self.keep_ms);
+        wire::Once { key: &self.key, keep_ms: self.keep_ms, whole: self.whole }.put(records, start);
     }
 }
 

@@ -83,6 +83,11 @@ impl Demand {
         !self.newest
     }
 
+    /// Whether any state will do, however old.
+    pub(crate) fn is_eventual(&self) -> bool {
+        *self == Demand::default()
+    }
+
     /// How new a replica of the shard has to be. `None`: the leader has to answer.
     pub(crate) fn of(&self, shard: ShardId, slot_version: u64, seen: &Seen) -> Option<Wanted> {
         let index = if self.session { seen.lock().of(shard)? } else { 0 };

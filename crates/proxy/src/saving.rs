@@ -1,7 +1,5 @@
 //! Snapshot files: SAVE and BGSAVE write them, SYNC sends them to whoever keeps them elsewhere.
 
-mod file;
-
 use std::{
     io::{self, Write},
     path::Path,
@@ -10,12 +8,10 @@ use std::{
 
 use bytes::Bytes;
 use meridian_command::REDIS_VERSION;
-use meridian_router::{CopyError, DatabaseCopy, Router};
+use meridian_router::{CopyError, DatabaseCopy, RdbWriter, Router};
 use meridian_rt::clock::{Instant, wall_micros};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
-
-use file::RdbWriter;
 
 /// The name of the file, as in Redis.
 pub(crate) const FILE: &str = "dump.rdb";
@@ -111,7 +107,7 @@ impl Snapshot {
     /// If a shard has no leader for some seconds.
     pub async fn begin(router: &Router, database: DatabaseId) -> Result<Snapshot, CopyError> {
         let copy = router.copy_database(database).await?;
-        Ok(Snapshot { copy, writer: Some(RdbWriter::new()), begun: false, without_keys: false, keys: 0 })
+        Ok(Snapshot { copy, writer: Some(RdbWriter::default()), begun: false, without_keys: false, keys: 0 })
     }
 
     /// Only libraries of functions are wanted.

@@ -18,7 +18,7 @@ use meridian_proto::raft as pb;
 use meridian_rt::clock::{Instant, Moment};
 use parking_lot::Mutex;
 
-use crate::host::Groups;
+use crate::{host::Groups, replica::Replica};
 
 /// Questions are so far apart at least.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
@@ -63,6 +63,15 @@ impl Age {
             ahead.pop_back();
         }
         ahead.push_back((index, asked_at));
+    }
+
+    /// A leader has no one to ask. It notes how far it is, so that it knows its age once it is cut off.
+    pub(crate) fn note_own(replica: &Replica) {
+        // In this order, as in `reached`.
+        let (now, index) = (Moment::now(), replica.progress.shown());
+        if replica.can_read() {
+            replica.age.hear(index, now);
+        }
     }
 
     /// How old a state is at most that the log was applied to up to `applied`. `None`: that was never found out since the

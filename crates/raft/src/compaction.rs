@@ -32,11 +32,10 @@ impl Limit {
 }
 
 impl Group {
-    /// Writes a snapshot now and cuts off all log that it holds: for want of room on the disk. Replicas that are behind need
+    /// Writes a snapshot now and cuts off all log that it holds. Replicas that are behind need
     /// the snapshot then.
     pub fn shorten_log(&self) {
-        self.0.progress.without_tail.store(true, Ordering::Relaxed);
-        self.0.progress.log_is_long.notify_one();
+        self.0.progress.shorten_log();
     }
 }
 

@@ -27,6 +27,9 @@ pub enum OpenError {
     /// Its log or snapshot could not be read or applied.
     #[error("the replica's state cannot be restored: {0}")]
     Restore(String),
+    /// Its snapshot is damaged or missing: only other replicas can bring its state back.
+    #[error("the replica's snapshot is damaged: {0}")]
+    Damaged(String),
     /// The disk failed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -76,6 +79,9 @@ pub enum TransferError {
     /// The target restores its state from a snapshot, and could answer nobody.
     #[error("the target restores its state")]
     Restoring,
+    /// The target differs from the other replicas.
+    #[error("the target is fenced: its data differs")]
+    Fenced,
     /// Nobody came to lead in time.
     #[error("the target did not come to lead in time")]
     TimedOut,

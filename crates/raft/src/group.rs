@@ -11,7 +11,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use meridian_rt::clock::Moment;
 use meridian_topology::{NodeId, ShardId};
 use openraft::{
-    ChangeMembers, EmptyNode, ServerState,
+    ChangeMembers, EmptyNode, EntryPayload, ServerState,
     errors::{ChangeMembershipError, ClientWriteError, ForwardReason, InitializeError, RaftError},
     raft::{ClientWriteResult, Precondition},
 };
@@ -22,6 +22,7 @@ use crate::{
     machine::Reply,
     replica::{Replica, send_now},
     types::{Completion, Metrics, Proposal, Types},
+    wire,
 };
 
 /// A leadership is handed over only to a voter that has all but so many entries: what may be on its way to one that
@@ -179,7 +180,7 @@ impl Group {
         }
         let now = Moment::now();
         self.0.age.note_read(&now);
-        self.0.age.at(applied, &now).filter(|_| self.0.takes_part())
+        self.0.age.at(applied, &now).filter(|_| self.0.takes_part() && !self.is_fenced())
     }
 
     /// The same for whoever only wants to know, and reads nothing. `None` also if nobody has read here lately.
@@ -322,6 +323,9 @@ impl Group {
             if to == replica.node || !voters.iter().all(|voters| voters.contains(&to.0)) {
                 return Err(TransferError::NotAVoter);
             }
+            if replica.progress.is_fenced(to) {
+                return Err(TransferError::Fenced);
+            }
             let has = matched(metrics).find(|(node, _)| *node == to.0).map_or(0, |(_, index)| index);
             let behind = metrics.last_log_index.unwrap_or(0).saturating_sub(has);
             if behind > TRANSFER_LAG_MAX {
@@ -355,6 +359,35 @@ impl Group {
         let mut candidates: Vec<(u64, u64)> = self.0.with_metrics(|metrics| matched(metrics).collect());
         candidates.sort_unstable_by_key(|(node, index)| (std::cmp::Reverse(*index), *node));
         candidates.into_iter().map(|(node, _)| NodeId(node)).find(|node| self.check_transfer(*node).is_ok())
+    }
+
+    /// The state of these replicas differs from that of the group. They vote and keep the log, but answer no reads as followers,
+    /// send no snapshots, are given no leadership, and stand for election last.
+    pub fn set_fenced(&self, nodes: BTreeSet<NodeId>) {
+        self.0.progress.set_fenced(nodes);
+    }
+
+    /// Whether this replica is [fenced](Group::set_fenced).
+    pub fn is_fenced(&self) -> bool {
+        self.0.progress.is_fenced(self.0.node)
+    }
+
+    /// Whether this replica had no entries when it was opened.
+    pub fn was_empty(&self) -> bool {
+        self.0.was_empty
+    }
+
+    /// The term of the entry at an index, with its proposal if it has one. `None` if the log does not hold it any more.
+    ///
+    /// # Errors
+    /// If the log cannot be read.
+    pub fn entry(&self, index: u64) -> std::io::Result<Option<(u64, Option<Bytes>)>> {
+        let Some(logged) = self.0.log().entries(index..index + 1, 0)?.pop() else { return Ok(None) };
+        let term = logged.term;
+        Ok(Some(match wire::entry_from_log(logged)?.payload {
+            EntryPayload::Normal(proposal) => (term, Some(proposal.0)),
+            _ => (term, None),
+        }))
     }
 
     /// These voters are where the leader is to be: they stand for election before the others.

@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -12,7 +15,7 @@ use futures_util::{
 };
 use meridian_proto::raft::raft_service_server::RaftServiceServer;
 use meridian_rt::{clock::Instant, net::Dialer};
-use meridian_storage::{Log, Snapshots};
+use meridian_storage::{GroupLog, Log, Snapshots};
 use meridian_topology::{ClusterId, NodeId, ShardId};
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use parking_lot::{Mutex, RwLock};
@@ -246,6 +249,9 @@ impl Host {
             tombstone::bury(&self.log, &snapshots, shard.0).await.map_err(failed)?;
             (vote, record) = VoteRecord::load(&log).map_err(failed)?;
         }
+        if let Some(why) = self.snapshots.damage(shard.0) {
+            return Err(OpenError::Damaged(why));
+        }
         let record = Arc::new(record);
         let progress = Arc::new(Progress::new(log.clone(), self.limit.bytes));
         let lease = Arc::new(Lease::default());
@@ -255,6 +261,7 @@ impl Host {
             links: Arc::clone(&self.links),
             lease: Arc::clone(&lease),
             pace: Arc::clone(&pace),
+            progress: Arc::clone(&progress),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
         };
         let store = LogStore::new(log.clone(), Arc::clone(&machine), Arc::clone(&record), Arc::clone(&pace));
@@ -262,13 +269,9 @@ impl Host {
         let (last, mark) = (log.state().last.map_or(0, |last| last.index), self.applying.mark(shard));
         let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
         let applier = Applier::new(machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
-        let opened = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier);
-        let raft = opened.await.map_err(|fatal| OpenError::Restore(fatal.to_string()))?;
-        if let Err(why) = progress.restored().await {
-            // It has applied nothing, and its own error says no more.
-            drop(raft.shutdown().await);
-            return Err(OpenError::Restore(why));
-        }
+        let opened = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier).await;
+        let raft = restored(opened.map_err(|fatal| fatal.to_string()), &progress).await;
+        let raft = raft.map_err(|why| not_restored(why, &progress, &log, &snapshots))?;
         let replica = Arc::new(Replica {
             shard,
             node: self.node,
@@ -287,6 +290,7 @@ impl Host {
             held_back: AtomicU64::new(0),
             handed_over_in: 0.into(),
             reopened: vote.is_some(),
+            was_empty: last == 0,
             record,
             witness: Arc::clone(&self.witness),
             failure: watch::Sender::new(None),
@@ -401,6 +405,29 @@ impl Drop for Host {
     fn drop(&mut self) {
         self.stop.cancel();
         self.groups.replicas.write().clear();
+    }
+}
+
+/// Waits until a replica that was opened has its state.
+async fn restored(opened: Result<Raft, String>, progress: &Progress) -> Result<Raft, String> {
+    let raft = opened?;
+    if let Err(why) = progress.restored().await {
+        // It has applied nothing, and its own error says no more.
+        drop(raft.shutdown().await);
+        return Err(why);
+    }
+    Ok(raft)
+}
+
+/// Tells a snapshot that is damaged or missing from failures that another attempt may not have.
+fn not_restored(why: String, progress: &Progress, log: &GroupLog, snapshots: &Shelf) -> OpenError {
+    let is_missing = log.state().purged.is_some() && snapshots.latest().is_ok_and(|latest| latest.is_none());
+    if is_missing {
+        OpenError::Damaged("its file is missing".to_owned())
+    } else if progress.is_damaged.load(Ordering::Acquire) {
+        OpenError::Damaged(why)
+    } else {
+        OpenError::Restore(why)
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     collections::BTreeSet,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -198,7 +198,10 @@ impl RaftStateMachine<Types> for Applier {
                 catch_unwind(restore).unwrap_or_else(|panic| Err(io::Error::other(text_of(&*panic))))
             });
             match (restored.await, last) {
-                (Err(error), _) => return progress.restoring(Restoring::Failed(error.to_string())),
+                (Err(error), _) => {
+                    progress.is_damaged.store(error.kind() == io::ErrorKind::InvalidData, Ordering::Release);
+                    return progress.restoring(Restoring::Failed(error.to_string()));
+                }
                 (Ok(()), Some(last)) => progress.applied(&last),
                 (Ok(()), None) => {}
             }

@@ -23,6 +23,7 @@ use crate::{
     lease::Lease,
     link::{self, Links, Peer, session::Session},
     pace::Pace,
+    progress::Progress,
     snapshot,
     types::{AppendRequest, AppendResult, RpcError, Snapshot, Types, Vote, VoteRequest, VoteResponse},
     wire,
@@ -46,6 +47,7 @@ pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     pub(crate) lease: Arc<Lease>,
     pub(crate) pace: Arc<Pace>,
+    pub(crate) progress: Arc<Progress>,
     pub(crate) snapshot_bytes_per_second: u64,
 }
 
@@ -58,6 +60,7 @@ impl Network {
             links: Arc::clone(&self.links),
             lease: Arc::clone(&self.lease),
             pace: Arc::clone(&self.pace),
+            progress: Arc::clone(&self.progress),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
         }
     }
@@ -83,6 +86,7 @@ pub(crate) struct Connection {
     links: Arc<Links>,
     lease: Arc<Lease>,
     pace: Arc<Pace>,
+    progress: Arc<Progress>,
     snapshot_bytes_per_second: u64,
 }
 
@@ -184,10 +188,13 @@ impl RaftNetworkV2<Types> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        if self.progress.is_fenced(self.links.node) {
+            return Err(unreachable("a fenced replica sends no snapshots").into());
+        }
         let send = snapshot::send(
             &self.links,
             self.peer.node,
-            self.shard,
+            &self.progress,
             &vote,
             snapshot,
             self.snapshot_bytes_per_second,

@@ -1,8 +1,13 @@
 //! How far a replica has applied its log, shared between the apply path and those who watch it.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+};
 
 use meridian_storage::GroupLog;
+use meridian_topology::NodeId;
+use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
 use crate::{log_store::id_of, types::LogId, wire};
@@ -29,6 +34,10 @@ pub(crate) struct Progress {
     snapshot_at: AtomicU64,
     /// An entry was applied only in part.
     broken: AtomicBool,
+    /// A restore has failed because of the bytes of the snapshot.
+    pub(crate) is_damaged: AtomicBool,
+    /// The replicas whose state differs from that of the group.
+    fenced: RwLock<BTreeSet<NodeId>>,
     restoring: watch::Sender<Restoring>,
     /// The next snapshot is to take the place of all log, with no tail left.
     pub(crate) without_tail: AtomicBool,
@@ -47,6 +56,8 @@ impl Progress {
             begun: AtomicU64::new(0),
             snapshot_at: AtomicU64::new(snapshot_at),
             broken: AtomicBool::new(false),
+            is_damaged: AtomicBool::new(false),
+            fenced: RwLock::default(),
             restoring: watch::Sender::new(Restoring::Done),
             without_tail: AtomicBool::new(false),
             new_term: Notify::new(),
@@ -83,6 +94,20 @@ impl Progress {
 
     pub(crate) fn is_broken(&self) -> bool {
         self.broken.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_fenced(&self, nodes: BTreeSet<NodeId>) {
+        *self.fenced.write() = nodes;
+    }
+
+    pub(crate) fn is_fenced(&self, node: NodeId) -> bool {
+        self.fenced.read().contains(&node)
+    }
+
+    /// Asks for a snapshot that takes the place of all log.
+    pub(crate) fn shorten_log(&self) {
+        self.without_tail.store(true, Ordering::Relaxed);
+        self.log_is_long.notify_one();
     }
 
     pub(crate) fn restoring(&self, now: Restoring) {

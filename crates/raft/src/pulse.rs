@@ -19,11 +19,13 @@ use openraft::ServerState;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::{candidacy, host::Groups, link::Links, replica::Replica, timing::Timing};
+use crate::{age::Age, candidacy, host::Groups, link::Links, replica::Replica, timing::Timing};
 
 /// A voter's lease starts when it has dealt with a message, a little after we see it.
 const LEASE_SLACK: Duration = Duration::from_millis(5);
 
+/// A fenced replica lets so many election timeouts pass before it stands: all others have tried by then.
+const FENCED_TIMEOUTS: u32 = 4;
 /// How long messages take is looked at once in so many beats.
 const BEATS_PER_MEASURE: u32 = 10;
 
@@ -75,6 +77,7 @@ pub(crate) async fn run(groups: Arc<Groups>, links: Arc<Links>, stop: Cancellati
             }
             if beats && leads(replica) {
                 replica.keep_pace(&round_trips);
+                Age::note_own(replica);
                 replica.heartbeat();
             }
             let attempts = attempts.entry(replica.shard.0).or_default();
@@ -114,7 +117,13 @@ fn stand(replica: &Arc<Replica>, attempts: &mut Attempts, now: Instant) -> Optio
     }
     let rank = rank(&voters, &replica.at_home.read(), last_leader, replica.node.0, replica.shard.0);
     let alone = voters.len() == 1;
-    let first = if alone { heard } else { heard + timing.election_max + LEASE_SLACK + timing.stagger * rank };
+    let fence = if replica.progress.is_fenced(replica.node) {
+        timing.election_max * FENCED_TIMEOUTS
+    } else {
+        Duration::ZERO
+    };
+    let first =
+        if alone { heard } else { heard + timing.election_max + LEASE_SLACK + timing.stagger * rank + fence };
     let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.heard.quiet_until());
     if now < due {
         return Some(due);

@@ -55,6 +55,8 @@ pub(crate) struct Replica {
     pub(crate) handed_over_in: AtomicU64,
     /// Had a log when it was opened: may have granted a leader a lease since it last wrote that down.
     pub(crate) reopened: bool,
+    /// Had no entries when it was opened.
+    pub(crate) was_empty: bool,
     /// See [`crate::GroupStatus::held_back`].
     pub(crate) held_back: AtomicU64,
     pub(crate) record: Arc<VoteRecord>,

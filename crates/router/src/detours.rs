@@ -18,7 +18,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use meridian_command::ReplyError;
+use meridian_command::{ReplyError, wire};
 use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId, Whereabouts};
 use parking_lot::Mutex;
@@ -32,8 +32,9 @@ use crate::{
 use again::{Again, Counted, Gather};
 use ask::Known;
 
-/// A place among all that waits: a part that comes back takes its own again.
-pub(crate) type Place = (u64, u64);
+/// A place among all that waits: a part that comes back takes its own again. The pieces of a part have its place, and
+/// one number more.
+pub(crate) type Place = Vec<u64>;
 
 /// By database.
 #[derive(Debug, Default)]
@@ -103,9 +104,15 @@ impl Detour {
     /// Takes out what may be sent now, planned anew: client by client in its order.
     fn take_ready(&mut self, table: &Table, database: DatabaseId) -> Vec<(Place, Part, Planned)> {
         let (mut ready, mut held_up) = (Vec::new(), BTreeSet::new());
-        for (place, part) in std::mem::take(&mut self.waiting) {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        while let Some((place, part)) = waiting.pop_first() {
             let may_go = !held_up.contains(&part.client);
             let planned = may_go.then(|| replan(&part.commands, table, database));
+            let steps = planned.iter().flatten().flat_map(Replanned::steps).collect::<Vec<_>>();
+            if steps.len() > 1 {
+                waiting.extend(split(&place, &part, &steps));
+                continue;
+            }
             let to = planned.as_ref().and_then(|planned| planned.as_ref().ok()?.only_link());
             let to = to.map(|link| table.link(link).shard());
             let planned = planned.filter(|planned| match planned {
@@ -127,6 +134,21 @@ impl Detour {
         }
         ready
     }
+}
+
+/// Cuts a part into parts with so many commands, which keep their order like all parts of a client.
+fn split(place: &Place, part: &Part, counts: &[u32]) -> Vec<(Place, Part)> {
+    let gather = Gather::new(part.waiter.clone(), Replanned::in_sequence(counts), counts.len());
+    let mut rest = part.commands.clone();
+    let steps = counts.iter().enumerate().map(|(at, count)| {
+        let commands = rest.split_to(wire::bytes_of_first(&rest, *count));
+        (within(place, at), Part { count: *count, commands, waiter: gather.waiter(at), ..part.clone() })
+    });
+    steps.collect()
+}
+
+fn within(place: &Place, at: usize) -> Place {
+    place.iter().copied().chain([at as u64]).collect()
 }
 
 type Planned = Result<Replanned, ReplyError>;
@@ -215,7 +237,7 @@ impl Router {
             }
             None => {
                 part.waiter = Counted::wrap(part.waiter, from, part.commands.len());
-                (detour.next(), 0)
+                vec![detour.next()]
             }
         };
         detour.waiting.insert(place, part);
@@ -242,17 +264,11 @@ impl Router {
     }
 
     /// Sends what was one part to several shards.
-    fn send_pieces(self: &Arc<Router>, table: &Table, place: Place, part: &Part, mut planned: Replanned) {
+    fn send_pieces(self: &Arc<Router>, table: &Table, place: &Place, part: &Part, mut planned: Replanned) {
         let (pieces, for_all) = planned.take_parts();
         let count = pieces.len() + for_all.len();
-        // Pieces have no order among themselves, so each gets a place of its own.
-        let places: Vec<Place> = {
-            let mut all = self.detours.databases.lock();
-            let detour = all.entry(part.database).or_default();
-            (0..count).map(|_| (place.0, detour.next())).collect()
-        };
         let gather = Gather::new(part.waiter.clone(), planned, count);
-        let waiters = (0..count).map(|at| Again::wrap(self, part, places[at], gather.waiter(at)));
+        let waiters = (0..count).map(|at| Again::wrap(self, part, within(place, at), gather.waiter(at)));
         let mut waiters = waiters.collect::<Vec<_>>().into_iter();
         for (piece, waiter) in pieces.into_iter().zip(&mut waiters) {
             let (count, commands) = (piece.count, piece.commands.into());
@@ -291,12 +307,14 @@ async fn send_on(router: Weak<Router>, database: DatabaseId) {
         for (place, part, planned) in ready {
             match planned {
                 Err(error) => part.waiter.target.part_done(part.waiter.part, Err(error)),
-                Ok(planned) => match planned.only_link() {
+                Ok(mut planned) => match planned.only_link() {
                     Some(link) => {
                         let waiter = Again::wrap(&held, &part, place, part.waiter.clone());
-                        held.send_part(&table, link, Part { waiter, ..part });
+                        // Scans and scripts have been told the slots of their new shard.
+                        let commands = planned.pieces.swap_remove(0).commands.into();
+                        held.send_part(&table, link, Part { commands, waiter, ..part });
                     }
-                    None => held.send_pieces(&table, place, &part, planned),
+                    None => held.send_pieces(&table, &place, &part, planned),
                 },
             }
         }

@@ -120,7 +120,7 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
     }
 
     /// Of a part that a shard has sent away before because slots had moved: its place among all of those, and who waits.
-    fn detour(&self) -> Option<((u64, u64), Waiter)> {
+    fn detour(&self) -> Option<(Vec<u64>, Waiter)> {
         None
     }
 }

@@ -4,7 +4,7 @@
 //! ([`crate::merge`]).
 
 use meridian_command::{CURSOR_HASH_BITS, CommandSpec, ReplyError, Route};
-use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, slot_of};
+use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, hash_tag, slot_of};
 use smallvec::SmallVec;
 
 use crate::Table;
@@ -128,13 +128,6 @@ fn patterns(
         }
     }
     Ok(())
-}
-
-/// What stands in the first braces of a key, if it is something.
-pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let open = key.iter().position(|byte| *byte == b'{')? + 1;
-    let length = key[open..].iter().position(|byte| *byte == b'}')?;
-    (length > 0).then(|| &key[open..open + length])
 }
 
 fn script(

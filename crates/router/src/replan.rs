@@ -7,7 +7,7 @@ use meridian_command::{
     EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
     wire::{self, Head, Record, Records},
 };
-use meridian_topology::{DatabaseId, slot_of};
+use meridian_topology::{DatabaseId, Format, slot_of};
 use smallvec::SmallVec;
 
 use crate::{
@@ -103,6 +103,21 @@ fn where_to(record: &Record<'_>, table: &Table, database: DatabaseId) -> Result<
 }
 
 impl Replanned {
+    /// For the replies of parts with so many commands, one behind the other.
+    pub(crate) fn in_sequence(counts: &[u32]) -> Replanned {
+        let replies =
+            counts.iter().enumerate().flat_map(|(part, count)| (0..*count).map(move |_| Reply::Next(part)));
+        Replanned { replies: replies.collect(), taken: counts.len(), ..Replanned::default() }
+    }
+
+    /// How many commands each of the steps has that must be executed one after the other. A command for all shards is a step of
+    /// its own: it takes another way than the commands around it.
+    pub(crate) fn steps(&self) -> Vec<u32> {
+        let is_alone = |reply: &Reply| matches!(reply, Reply::ForAll(_));
+        let steps = self.replies.chunk_by(|one, next| !is_alone(one) && !is_alone(next));
+        steps.map(|step| step.len() as u32).collect()
+    }
+
     /// How many parts it is.
     pub(crate) fn parts(&self) -> usize {
         self.pieces.len() + self.for_all.len()
@@ -114,7 +129,7 @@ impl Replanned {
         (std::mem::take(&mut self.pieces), std::mem::take(&mut self.for_all))
     }
 
-    /// The link that gets all commands as they are, if one does.
+    /// The link that gets all commands, and whose replies are those that are awaited, if there is one.
     pub(crate) fn only_link(&self) -> Option<usize> {
         let is_next = |reply: &Reply| matches!(reply, Reply::Next(_));
         match &self.pieces[..] {
@@ -132,17 +147,23 @@ impl Replanned {
         let args = inner.args();
         let added = args.as_slice().first().copied().unwrap_or_default();
         let behind = || args.from(inner.added()).iter();
+        let once = wire::Once::of(record);
         match plan {
+            // It may be one share of several, planned when there were more shards.
+            Plan::One(link) if inner.is_about_all() && !command.spec().is_write() => {
+                let piece = self.put(link, |out| out.extend_from_slice(record.bytes));
+                merged([piece].into_iter().collect(), ByKey::new(), true)
+            }
             Plan::One(link) => Reply::Next(self.put(link, |out| out.extend_from_slice(record.bytes))),
             Plan::Cursor { link, last_slot } => {
                 let last_slot = last_slot.number().to_string();
                 let args: Vec<&[u8]> = std::iter::once(last_slot.as_bytes()).chain(behind()).collect();
-                Reply::Next(self.put(link, |out| encode(out, record, &args)))
+                Reply::Next(self.put(link, |out| encode(out, record, once, &args)))
             }
             Plan::Within { link, slots } => {
                 let slots = with_slots(added, &slots);
                 let args: Vec<&[u8]> = std::iter::once(&slots[..]).chain(behind()).collect();
-                Reply::Next(self.put(link, |out| encode(out, record, &args)))
+                Reply::Next(self.put(link, |out| encode(out, record, once, &args)))
             }
             Plan::All if command.spec().is_write() => {
                 self.for_all.push((inner.head, record.bytes.to_vec()));
@@ -156,9 +177,14 @@ impl Replanned {
             Plan::Split(split) => {
                 let Split { shares, by_key } = *split;
                 let (call, _) = inner.call();
+                let whole = || {
+                    (table.format() >= Format::CONSISTENCY)
+                        .then(|| wire::fingerprint(inner.head, args.as_slice()))
+                };
+                let once = once.map(|once| wire::Once { whole: once.whole.or_else(whole), ..once });
                 let pieces = shares.iter().map(|share| {
                     let args: Vec<&[u8]> = share.arguments.iter().map(|at| call[*at]).collect();
-                    self.put(share.link, |out| encode(out, record, &args))
+                    self.put(share.link, |out| encode(out, record, once, &args))
                 });
                 merged(pieces.collect(), by_key, false)
             }
@@ -225,15 +251,12 @@ impl Merged {
 }
 
 /// Encodes a command with other arguments, under the idempotency key that it had.
-fn encode(out: &mut Vec<u8>, record: &Record<'_>, args: &[&[u8]]) {
+fn encode(out: &mut Vec<u8>, record: &Record<'_>, once: Option<wire::Once<'_>>, args: &[&[u8]]) {
     let (start, inner) = (out.len(), wire::without_key(record.clone()));
     wire::encode(out, inner.head, args.iter().copied());
     inner.manner.note(&mut out[start..]);
-    if record.head.command == EngineCommand::ExecuteOnce
-        && let [key, keep_ms, _] = record.args().as_slice()
-        && let Ok(keep_ms) = (*keep_ms).try_into().map(u64::from_le_bytes)
-    {
-        wire::put_under_key(out, start, key, keep_ms);
+    if let Some(once) = once {
+        once.put(out, start);
     }
 }
 

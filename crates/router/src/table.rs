@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use meridian_topology::{ClusterMap, Database, DatabaseId, Epoch, ShardId, Slot, SlotMap};
+use meridian_topology::{ClusterMap, Database, DatabaseId, Epoch, Format, ShardId, Slot, SlotMap};
 
 use crate::{Link, told::Told};
 
@@ -10,6 +10,7 @@ use crate::{Link, told::Told};
 #[derive(Debug, Default)]
 pub struct Table {
     epoch: Epoch,
+    format: Format,
     links: Vec<Arc<Link>>,
     databases: BTreeMap<DatabaseId, Arc<Owners>>,
 }
@@ -87,7 +88,7 @@ impl Table {
             let owners = known.cloned().or_else(|| Owners::new(&database, &index).map(Arc::new));
             Some((*id, owners?))
         });
-        Table { epoch: map.epoch, databases: databases.collect(), links }
+        Table { epoch: map.epoch, format: map.format, databases: databases.collect(), links }
     }
 
     /// Whether whoever has the table `before` may go on with it: all that it knows goes where it did, or is gone.
@@ -145,7 +146,12 @@ impl Table {
             let part = Some(owners.all.iter().copied().filter(is_seen).collect());
             (database, Arc::new(Owners { part, ..(**owners).clone() }))
         });
-        Table { epoch: self.epoch, links: self.links.clone(), databases: owners.into_iter().collect() }
+        Table {
+            epoch: self.epoch,
+            format: self.format,
+            links: self.links.clone(),
+            databases: owners.into_iter().collect(),
+        }
     }
 
     /// Where a scan goes on that has come to the beginning of a slot. A run that it has begun it finishes; of the next ones it
@@ -177,6 +183,11 @@ impl Table {
             }
         }
         text
+    }
+
+    /// The format of the cluster.
+    pub fn format(&self) -> Format {
+        self.format
     }
 
     /// The last slot of the run of equal owners that a slot stands in.

@@ -20,13 +20,14 @@ const TITLE: &str = "meridian data directory, format ";
 const IDENTITY_BYTES: usize = 512;
 
 /// What a process may have in its data directory, and a file system at its root.
-const OWN_ENTRIES: [&str; 12] = [
+const OWN_ENTRIES: [&str; 13] = [
     "applying",
     "lock",
     "identity",
     "identity.tmp",
     "log",
     "snapshots",
+    "salvage",
     "map",
     "map.next",
     "token",

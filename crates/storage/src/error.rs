@@ -34,6 +34,12 @@ pub enum OpenError {
         /// The file.
         path: PathBuf,
     },
+    /// The first or last segment is gone.
+    #[error("{}: missing, and no other node has a copy of its data", path.display())]
+    Lost {
+        /// The file.
+        path: PathBuf,
+    },
     /// A later version of meridian wrote it.
     #[error("{}: has format {found}, but this version reads at most format {known}", path.display())]
     NewerFormat {

@@ -9,6 +9,7 @@
 mod batch;
 mod cache;
 mod group;
+mod head;
 mod read;
 mod record;
 mod recover;
@@ -102,11 +103,13 @@ pub struct LogOptions {
     pub cache_bytes: u64,
     /// Where completions run; `None`: on the log's own thread, which suits those that only wake someone.
     pub runner: Option<Runner>,
+    /// No other node could tell that this log has lost its first or last segment, or the end of one: opening refuses it then.
+    pub is_only_copy: bool,
 }
 
 impl Default for LogOptions {
     fn default() -> LogOptions {
-        LogOptions { segment_bytes: 64 << 20, cache_bytes: 64 << 20, runner: None }
+        LogOptions { segment_bytes: 64 << 20, cache_bytes: 64 << 20, runner: None, is_only_copy: false }
     }
 }
 
@@ -142,6 +145,9 @@ impl Log {
         let total = disk.space(directory).map_err(OpenError::io(directory))?.total;
         options.segment_bytes = options.segment_bytes.min((total / SEGMENT_PARTS).max(SEGMENT_BYTES_MIN));
         let recovered = recover::recover(&*disk, directory)?;
+        if options.is_only_copy {
+            head::check(&*disk, directory, &recovered)?;
+        }
         let Recovered { groups, segments, mut usage, spares, newest } = recovered;
         let failed = || OpenError::io(directory);
         let spares =

@@ -54,6 +54,8 @@ enum Origin {
 #[derive(Default)]
 struct State {
     latest: BTreeMap<u32, Numbered>,
+    /// Newest snapshots that cannot be opened, each with its file and the reason.
+    damaged: BTreeMap<u32, (PathBuf, String)>,
     /// Partial files that someone writes to.
     receiving: BTreeSet<PathBuf>,
 }
@@ -69,6 +71,18 @@ impl Snapshots {
     /// # Errors
     /// If the disk fails, or a group's newest snapshot is not whole; the error names the file.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path) -> Result<Snapshots, OpenError> {
+        Snapshots::open_with(disk, directory, |_| false)
+    }
+
+    /// The same, but a damaged snapshot of a group that `has_other_copies` is only [noted](Snapshots::damage).
+    ///
+    /// # Errors
+    /// As [`Snapshots::open`].
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        has_other_copies: impl Fn(u32) -> bool,
+    ) -> Result<Snapshots, OpenError> {
         disk.create_dir_all(directory).map_err(OpenError::io(directory))?;
         let mut newest: BTreeMap<u32, u64> = BTreeMap::new();
         let mut obsolete = Vec::new();
@@ -91,8 +105,14 @@ impl Snapshots {
         let mut state = State::default();
         for (group, number) in newest {
             let path = whole_path(directory, group, number);
-            let file = open_whole(&disk, path, group)?;
-            state.latest.insert(group, Numbered { number, file });
+            match open_whole(&disk, path.clone(), group) {
+                Err(error @ OpenError::Corrupt { .. }) if has_other_copies(group) => {
+                    state.damaged.insert(group, (path, error.to_string()));
+                }
+                file => {
+                    state.latest.insert(group, Numbered { number, file: file? });
+                }
+            }
         }
         let directory = directory.to_owned();
         let temporaries = AtomicU64::new(0);
@@ -106,7 +126,20 @@ impl Snapshots {
 
     /// The groups that have a snapshot, in order.
     pub fn groups(&self) -> Vec<u32> {
-        self.0.state.lock().latest.keys().copied().collect()
+        let state = self.0.state.lock();
+        state
+            .latest
+            .keys()
+            .chain(state.damaged.keys())
+            .copied()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
+    }
+
+    /// Why the newest snapshot of a group could not be opened, if it could not.
+    pub fn damage(&self, group: u32) -> Option<String> {
+        self.0.state.lock().damaged.get(&group).map(|(_, why)| why.clone())
     }
 
     /// Begins a snapshot of a group; `meta` is whatever its reader needs to know first, `newest` the id of the group's newest
@@ -144,6 +177,10 @@ impl Snapshots {
         let mut state = self.0.state.lock();
         if let Some(numbered) = state.latest.remove(&group) {
             numbered.file.supersede();
+        }
+        if let Some((path, _)) = state.damaged.get(&group) {
+            self.0.disk.remove(path)?;
+            state.damaged.remove(&group);
         }
         self.0.remove_partials(&state, group)?;
         drop(state);

@@ -31,6 +31,6 @@ pub use moves::{Move, MoveError, Whereabouts, all_slots};
 pub use placement::{Placement, PlacementError, Survive};
 pub use reads::{NoReadLevel, READ_LEVELS, ReadLevel};
 pub use runs::{Runs, are_all_slots, are_runs, have_slot, other_slots, slot_count};
-pub use slot::{SLOT_COUNT, Slot, slot_of};
+pub use slot::{SLOT_COUNT, Slot, hash_tag, slot_of};
 pub use slot_map::{SlotMap, SlotRange};
 pub use users::{ChangeUsersError, DEFAULT_USER, Token, User, UserChange};

@@ -45,15 +45,14 @@ pub fn slot_of(key: &[u8]) -> Slot {
 }
 
 fn hashed_part(key: &[u8]) -> &[u8] {
-    if !may_have_tag(key) {
-        return key;
-    }
-    let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
-    let rest = &key[open + 1..];
-    match rest.iter().position(|byte| *byte == b'}') {
-        None | Some(0) => key,
-        Some(length) => &rest[..length],
-    }
+    if may_have_tag(key) { hash_tag(key).unwrap_or(key) } else { key }
+}
+
+/// The bytes between the first `{` of a key and the next `}`, unless there are none.
+pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let open = key.iter().position(|byte| *byte == b'{')? + 1;
+    let length = key[open..].iter().position(|byte| *byte == b'}')?;
+    (length > 0).then(|| &key[open..open + length])
 }
 
 /// Whether there is a `{` at all. Most keys have none, and looking at every byte in turn would cost more than the

@@ -1,4 +1,4 @@
-//! Clients: commands through a router, their replies as values, their outcomes as facts.
+//! Clients: commands through the proxy of their host, their replies as values, their outcomes as facts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,10 +10,12 @@ use meridian_router::{
     local::{NearAnswer, Shown, Wanted},
 };
 use meridian_topology::{DatabaseId, ShardId, slot_of};
+use tokio::sync::Mutex;
 
 use crate::{
     draw::Draw,
     invariants::Violation,
+    proxy::{self, Call, Connection, call},
     workload,
     world::{AtWork, World, now},
 };
@@ -27,18 +29,21 @@ pub(crate) enum NoReply {
     Unknown,
 }
 
-/// One client of a router.
+/// One client of a proxy.
 pub(crate) struct Client {
     pub(crate) world: Arc<World>,
     pub(crate) number: u32,
     pub(crate) draw: Draw,
     host: String,
     router: Arc<Router>,
+    /// Opened by the first command.
+    connection: Mutex<Option<Connection>>,
     _at_work: AtWork,
 }
 
-/// Starts the clients of a host.
-pub(crate) fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) {
+/// Starts the proxy and the clients of a host.
+pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) {
+    proxy::start(router).await;
     let client = || Client::new(world, host, router);
     tokio::spawn(workload::registers(client()));
     tokio::spawn(workload::registers(client()));
@@ -49,11 +54,10 @@ pub(crate) fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) {
     if world.scenario.defers() {
         tokio::spawn(client().tighten_budget());
     }
-    // Other runs stand for what they always did.
-    if world.scenario.moves {
-        tokio::spawn(workload::whole::spaces(client()));
-        tokio::spawn(workload::whole::groups(client()));
-    }
+    tokio::spawn(workload::pipelines::run(client()));
+    tokio::spawn(workload::queues::idempotent(client()));
+    tokio::spawn(workload::queues::blocking(client()));
+    tokio::spawn(workload::queues::groups(client()));
 }
 
 impl Client {
@@ -65,6 +69,7 @@ impl Client {
             draw: Draw::new(world.scenario.seed, 1000 + number),
             host: host.to_owned(),
             router: Arc::clone(router),
+            connection: Mutex::default(),
             _at_work: world.at_work(),
         }
     }
@@ -79,11 +84,6 @@ impl Client {
         u8::try_from(at * 2 + 1).ok()
     }
 
-    /// Its number for the links, if shards are to defer its commands.
-    fn lane(&self) -> u64 {
-        if self.world.scenario.defers() { u64::from(self.number) + 1 } else { 0 }
-    }
-
     /// Leaves every database one command in each entry, so that shards defer the others.
     async fn tighten_budget(self) {
         let commands = wire::record(EngineCommand::Setting, &[b"batch-max-work", b"1"]);
@@ -92,94 +92,11 @@ impl Client {
         self.world.note(format!("{} tightens the budget: {result:?}", self.host));
     }
 
-    /// Sends a command; its first argument is the key that says where to.
+    /// Sends a command; its first argument is a key.
     pub(crate) async fn call(&self, command: EngineCommand, args: &[&[u8]]) -> Result<Value, NoReply> {
-        self.send(0, args[0], command, args).await
-    }
-
-    /// The same in a numbered database.
-    pub(crate) async fn call_in(
-        &self,
-        numbered: u8,
-        command: EngineCommand,
-        args: &[&[u8]],
-    ) -> Result<Value, NoReply> {
-        self.send(numbered, args[0], command, args).await
-    }
-
-    /// Sends a command where a key is.
-    pub(crate) async fn call_keyed(
-        &self,
-        key: &[u8],
-        command: EngineCommand,
-        args: &[&[u8]],
-    ) -> Result<Value, NoReply> {
-        self.send(0, key, command, args).await
-    }
-
-    /// Calls a function with a key.
-    pub(crate) async fn call_function(&self, name: &str, key: &[u8]) -> Result<Value, NoReply> {
-        let (table, database) = (self.router.table(), self.world.scenario.database());
-        let owner = table.owner(database, slot_of(key)).expect("the map has the database");
-        let slots = table.slots_text(database, owner);
-        self.send(0, key, EngineCommand::Fcall, &[slots.as_bytes(), name.as_bytes(), b"1", key]).await
-    }
-
-    /// Sends a command that all shards execute.
-    pub(crate) async fn call_all(
-        &self,
-        numbered: u8,
-        command: EngineCommand,
-        args: &[&[u8]],
-    ) -> Result<(), NoReply> {
-        let mut record = Vec::new();
-        let head = wire::Head { command, protocol: Protocol::Resp3, numbered };
-        wire::encode(&mut record, head, args.iter().copied());
-        let database = self.world.scenario.database();
-        let call = ForAll { database, everywhere: false, client: 0, count: 1, commands: record.into() };
-        let result = Arc::clone(&self.router).call_all(call).await;
-        self.world.note(format!("{} client {} {command:?}: {result:?}", self.host, self.number));
-        match result {
-            Ok(answers) => {
-                for answer in answers {
-                    self.judge(command, Ok(answer))?;
-                }
-                Ok(())
-            }
-            Err(error) if error.is_not_applied() => Err(NoReply::NotApplied),
-            Err(_) => Err(NoReply::Unknown),
-        }
-    }
-
-    async fn send(
-        &self,
-        numbered: u8,
-        key: &[u8],
-        command: EngineCommand,
-        args: &[&[u8]],
-    ) -> Result<Value, NoReply> {
-        let called = now();
-        let table = self.router.table();
-        let database = self.world.scenario.database();
-        let owner = table.owner(database, slot_of(key)).expect("the map has the database");
-        let link = table.link(owner);
-        let head = wire::Head { command, protocol: Protocol::Resp3, numbered };
-        let mut record = Vec::new();
-        wire::encode(&mut record, head, args.iter().copied());
-        let logged = !matches!(command, EngineCommand::Get | EngineCommand::Mget);
-        let way = (&**link, table.version_on(database, link.shard()));
-        let result = self.router.call_for(self.lane(), way, database, logged, 1, record.into()).await;
-        self.world.note(format!(
-            "{} client {} {command:?} {} -> {}",
-            self.host,
-            self.number,
-            key.escape_ascii(),
-            match &result {
-                Ok(reply) => reply.escape_ascii().to_string(),
-                Err(error) => error.code().to_owned(),
-            }
-        ));
-        let outcome = self.judge(command, result);
+        let (called, mut words) = (now(), call(command.spec().name.split('|')));
+        words.extend(args.iter().map(|arg| Bytes::copy_from_slice(arg)));
+        let outcome = self.pipeline(&[words]).await.remove(0);
         if outcome.is_ok() {
             let mut progress = self.world.progress.lock();
             if self.world.scenario.moves {
@@ -187,10 +104,37 @@ impl Client {
                 let shards = self.world.scenario.shards.iter();
                 shards.for_each(|shard| progress.made(&self.host, *shard, called));
             } else {
-                progress.made(&self.host, link.shard(), called);
+                progress.made(&self.host, self.position(args[0]).0, called);
             }
         }
         outcome
+    }
+
+    /// Sends commands at once, and returns the outcome of each.
+    pub(crate) async fn pipeline(&self, calls: &[Call]) -> Vec<Result<Value, NoReply>> {
+        let mut connection = self.connection.lock().await;
+        let exchange = async {
+            let connection = match &mut *connection {
+                Some(connection) => connection,
+                closed => closed.insert(Connection::open(&self.world).await?),
+            };
+            connection.send(calls).await?;
+            let mut outcomes = Vec::new();
+            for call in calls {
+                outcomes.push(self.judge(call, connection.receive().await?));
+            }
+            std::io::Result::Ok(outcomes)
+        };
+        exchange.await.unwrap_or_else(|error| {
+            let what = format!("{} client {}: {error}", self.host, self.number);
+            self.world.demand(Err(Violation::new("connections stay open", what)));
+            vec![Err(NoReply::Unknown); calls.len()]
+        })
+    }
+
+    /// One more client on this host.
+    pub(crate) fn another(&self) -> Client {
+        Client::new(&self.world, &self.host, &self.router)
     }
 
     /// Reads a counter near this host, as new as is wanted; from the leader if no replica can tell.
@@ -234,28 +178,14 @@ impl Client {
         (link.shard(), link.index())
     }
 
-    fn judge(&self, command: EngineCommand, result: Result<Bytes, ReplyError>) -> Result<Value, NoReply> {
-        let strange = |what: String| {
-            let what = format!("{} client {}: {command:?}: {what}", self.host, self.number);
-            self.world.demand(Err(Violation::new("errors are honest", what)));
-        };
-        let error = match result.map(single) {
-            Ok(Some(Value::Error(text))) => {
-                // What was split because slots had moved has its errors as replies.
-                ReplyError::from_text(text)
-            }
-            Ok(Some(value)) => return Ok(value),
-            Ok(None) => {
-                strange("the reply is no reply".to_owned());
-                return Err(NoReply::Unknown);
-            }
-            Err(error) => error,
-        };
-        if error == ReplyError::NOT_APPLIED_NO_LEADER {
-            return Err(NoReply::NotApplied);
-        }
-        if error != ReplyError::OUTCOME_UNKNOWN {
-            strange(error.text().into_owned());
+    fn judge(&self, call: &Call, reply: Value) -> Result<Value, NoReply> {
+        let what = format!("{} client {} {call:?} -> {reply:?}", self.host, self.number);
+        self.world.note(&what);
+        let Value::Error(text) = reply else { return Ok(reply) };
+        match ReplyError::from_text(text).code() {
+            "CLUSTERDOWN" => return Err(NoReply::NotApplied),
+            "TIMEOUT" => {}
+            _ => self.world.demand(Err(Violation::new("errors are honest", what))),
         }
         Err(NoReply::Unknown)
     }

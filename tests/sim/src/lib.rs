@@ -1,7 +1,7 @@
 //! Whole clusters in simulated time.
 //!
 //! [`Scenario`] draws from a seed what happens: how many nodes, how far apart, and which faults when. [`run`] lets it
-//! happen to real replicas, routers and logs over turmoil's sockets and `rt`'s disk, while clients keep a history; then
+//! happen to real replicas, proxies and logs over turmoil's sockets and `rt`'s disk, while clients keep a history; then
 //! all faults end and the cluster must come to work again. [`invariants`] are what must hold, one file each.
 //!
 //! Everything runs on one thread, and everything random comes from the seed: the same seed gives the same [`Trace`].
@@ -21,6 +21,7 @@ mod draw;
 mod history;
 pub mod invariants;
 mod node;
+mod proxy;
 mod run;
 mod scenario;
 mod trace;

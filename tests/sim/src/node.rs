@@ -34,6 +34,8 @@ pub(crate) enum Order {
     GiveUpMove,
     /// The database is to live elsewhere.
     Place(Placement),
+    /// The replicas of a shard that it leads are compared.
+    Check(ShardId),
     ShutDown,
 }
 

@@ -17,7 +17,7 @@ use meridian_topology::{NodeId, ShardId};
 use crate::{
     blows::{Planned, Watch},
     draw::Draw,
-    invariants::{Violation, acknowledged_stays, linearizable, progress},
+    invariants::{Violation, acknowledged_stays, linearizable, no_divergence, progress},
     node::{self, Order},
     scenario::{Fault, Scenario, Stop, client_name, node_name, parts},
     trace::Trace,
@@ -38,6 +38,8 @@ const FINISH: Duration = Duration::from_secs(20);
 /// How long replicas may take to become equal once nobody writes. A process that died during a command for all shards keeps slots
 /// where they are for a while.
 const CONVERGE: Duration = Duration::from_secs(30);
+/// The last check is asked for again after this time.
+const CHECK_RETRY: Duration = Duration::from_secs(2);
 
 /// A run in which everything held.
 #[derive(Debug)]
@@ -201,7 +203,30 @@ impl Driver {
                 return Err(Violation::new("progress without faults", "clients do not finish"));
             }
         }
-        self.converge()
+        self.converge()?;
+        self.check()
+    }
+
+    /// Has the leaders compare their replicas, as `meridian check` does.
+    fn check(&mut self) -> Result<(), Violation> {
+        let (world, deadline) = (Arc::clone(&self.world), self.sim.elapsed() + CONVERGE);
+        for shard in world.scenario.groups() {
+            let mut retry_at = Duration::ZERO;
+            while !world.checked.lock().contains(&shard) {
+                if self.sim.elapsed() > deadline {
+                    return Err(Violation::new(
+                        no_divergence::INVARIANT,
+                        format!("shard {shard} is not compared"),
+                    ));
+                }
+                if self.sim.elapsed() >= retry_at {
+                    self.order_all(&Order::Check(shard));
+                    retry_at = self.sim.elapsed() + CHECK_RETRY;
+                }
+                self.step()?;
+            }
+        }
+        Ok(())
     }
 
     fn note(&self, what: impl AsRef<str>) {

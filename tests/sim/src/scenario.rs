@@ -114,7 +114,7 @@ pub struct Scenario {
     pub managed: bool,
     /// Voters that the control plane gives each shard.
     pub replication: u32,
-    /// Hosts that run only a router and clients.
+    /// Hosts that run only a proxy and clients.
     pub clients: u64,
     pub shards: Vec<ShardId>,
     /// Who votes at the beginning, where nobody else decides that.
@@ -200,6 +200,11 @@ impl Scenario {
     /// The database that clients use.
     pub(crate) fn database(&self) -> DatabaseId {
         if self.moves { DatabaseId(1) } else { DatabaseId::DEFAULT }
+    }
+
+    /// The shards, and the meta group if there is one.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = ShardId> {
+        self.shards.iter().copied().chain(self.managed.then_some(ShardId::META))
     }
 
     /// Where the database is to live from when on, in half of the runs that can have it move.

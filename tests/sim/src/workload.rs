@@ -1,6 +1,7 @@
 //! What clients do: few keys, unique values, and a record of everything.
 
-pub(crate) mod whole;
+pub(crate) mod pipelines;
+pub(crate) mod queues;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
@@ -14,8 +15,10 @@ use meridian_testkit::{Operation, Recorded};
 
 use crate::{
     client::{self, Client, NoReply},
+    draw::Draw,
     history::{Fate, Ticket},
     invariants::{atomic_pairs, expiry::Expiring, near_reads::Session},
+    proxy::missing_some,
     scenario::client_name,
     world::{World, address, now},
 };
@@ -39,7 +42,7 @@ pub(crate) async fn client_host(world: Arc<World>, number: u64) -> turmoil::Resu
         let seeds = world.scenario.node_ids().map(address).collect();
         let started = Follower::start(disk, Path::new("/data"), seeds, Dialer::direct()).await?;
         started.ready().await;
-        follower.insert(started).map()
+        missing_some(follower.insert(started).map(), Draw::new(world.scenario.seed, 100 + number))
     } else {
         world.map()
     };
@@ -52,7 +55,7 @@ pub(crate) async fn client_host(world: Arc<World>, number: u64) -> turmoil::Resu
     let database = world.scenario.database();
     // The follower, or the world, keeps the sender.
     drop(router.map_changes().wait_for(|map| map.databases.contains_key(&database)).await);
-    client::start(&world, &host, &router);
+    client::start(&world, &host, &router).await;
     drop(at_work);
     world.all_finished().await;
     if number == 1 {

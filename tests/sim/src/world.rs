@@ -98,6 +98,8 @@ pub(crate) struct World {
     pub(crate) acknowledged: Mutex<Acknowledged>,
     /// One that a client has left for the next.
     pub(crate) session: Mutex<Session>,
+    /// The shards that have passed the consistency check at the end.
+    pub(crate) checked: Mutex<BTreeSet<ShardId>>,
     violations: Mutex<Vec<Violation>>,
     /// How often hosts with a node have started.
     lives: Mutex<BTreeMap<String, u32>>,
@@ -125,6 +127,7 @@ impl World {
             progress: Mutex::default(),
             acknowledged: Mutex::default(),
             session: Mutex::default(),
+            checked: Mutex::default(),
             violations: Mutex::default(),
             lives: Mutex::default(),
             disks: SimDisks::new(Draw::new(scenario.seed, 2).next_u64()),

@@ -87,6 +87,14 @@ impl ReplyError {
         ))
     }
 
+    /// A script in a database on several shards calls a command that would see only the keys of one.
+    pub fn script_one_shard(name: &str) -> ReplyError {
+        ReplyError::from_text(format!(
+            "ERR {name} in a script would see only one of the shards of this database: call it outside the script, or \
+             use a pattern that begins with the hash tag of the script's keys"
+        ))
+    }
+
     /// A script that Lua does not understand.
     pub fn script_syntax(problem: &[u8]) -> ReplyError {
         ReplyError::from_bytes([b"ERR Error compiling script (new function): ", problem].concat())

@@ -26,6 +26,12 @@ pub(super) const MEMORY_FULL: Row = Row::internal("MEMORY-FULL", AtLeast(1));
 /// Defers the heavy commands of the database for the rest of the entry: one of its long reads holds the leader. From leaders.
 pub(super) const THROTTLE: Row = Row::internal("THROTTLE", Exactly(1)).since_format(5);
 
+/// Marks the entry as of which replicas compute a digest, and resets their rolling hash: `id`, a u64 (little endian). From leaders.
+pub(super) const CHECK: Row = Row::internal("CHECK", Exactly(2)).since_format(5);
+
+/// Records the result of consistency checks: `verdict`, see `Verdict` of the engine. From leaders.
+pub(super) const VERDICT: Row = Row::internal("VERDICT", Exactly(2)).since_format(5);
+
 /// A step of slots on their way to another shard: `order`, see `Order` of the engine. From leaders.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use meridian_command::{Protocol, ReplyWriter};
 
-use super::names::Names;
+use super::{Rank, names::Names};
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// A late reply that nobody has asked for is forgotten after this.
@@ -126,6 +126,12 @@ pub(crate) struct Waiter {
     pub(crate) look_ms: Option<u64>,
 }
 
+impl Waiter {
+    fn rank(&self, number: u64) -> Rank {
+        Rank::of(&self.record).unwrap_or(Rank { since_ms: self.since_ms, number })
+    }
+}
+
 /// A late reply and when it was made.
 type Late = (Bytes, u64);
 
@@ -134,7 +140,7 @@ type Late = (Bytes, u64);
 pub(crate) struct Waiters {
     next: u64,
     known: BTreeMap<u64, Waiter>,
-    by_key: Names<BTreeSet<u64>>,
+    by_key: Names<BTreeSet<(Rank, u64)>>,
     by_origin: BTreeMap<Origin, u64>,
     /// Who has a time to look again: by that time.
     looks: BTreeSet<(u64, u64)>,
@@ -143,6 +149,8 @@ pub(crate) struct Waiters {
     ready: Vec<(u32, u8, Box<[u8]>)>,
     /// The command under way may block, and which it is. None between commands.
     pub(crate) may_park: Option<Origin>,
+    /// The rank that the command under way has brought along.
+    pub(crate) rank: Option<Rank>,
     /// What the command under way waits for. None between commands.
     pub(crate) parking: Option<Parking>,
 }
@@ -187,7 +195,12 @@ impl Waiters {
         self.ready.extend(keys);
     }
 
-    /// Enters a waiter, behind all others.
+    /// The rank of the command under way, if it blocks now.
+    pub(crate) fn next_rank(&self, now_ms: u64) -> Rank {
+        self.rank.unwrap_or(Rank { since_ms: now_ms, number: self.next + 1 })
+    }
+
+    /// Enters a waiter.
     pub(crate) fn park(&mut self, waiter: Waiter) {
         self.next += 1;
         let number = self.next;
@@ -197,7 +210,7 @@ impl Waiters {
     fn insert(&mut self, number: u64, waiter: Waiter) {
         for key in &waiter.keys {
             let waiting = self.by_key.get_or_insert(waiter.database, waiter.numbered, key, BTreeSet::new);
-            waiting.insert(number);
+            waiting.insert((waiter.rank(number), number));
         }
         self.by_origin.insert(waiter.origin, number);
         self.looks.extend(waiter.look_ms.map(|look_ms| (look_ms, number)));
@@ -242,7 +255,7 @@ impl Waiters {
     pub(crate) fn of_key(&self, database: u32, numbered: u8, key: &[u8]) -> Vec<u64> {
         self.by_key
             .get(database, numbered, key)
-            .map_or_else(Vec::new, |waiting| waiting.iter().copied().collect())
+            .map_or_else(Vec::new, |waiting| waiting.iter().map(|(_, number)| *number).collect())
     }
 
     /// A waiter that is still there.
@@ -264,7 +277,7 @@ impl Waiters {
         }
         for key in &waiter.keys {
             if let Some(waiting) = self.by_key.get_mut(waiter.database, waiter.numbered, key) {
-                waiting.remove(&number);
+                waiting.remove(&(waiter.rank(number), number));
                 if waiting.is_empty() {
                     self.by_key.remove(waiter.database, waiter.numbered, key);
                 }

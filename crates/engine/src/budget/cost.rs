@@ -11,6 +11,7 @@ use meridian_command::{
 
 use super::{Meter, REPLY_BYTES_MAX};
 use crate::{
+    dispatch::is_local,
     keyspace::{Keyspace, Reader, Record},
     value::{Amount, ValueRef, stream::StreamId},
 };
@@ -27,6 +28,10 @@ pub(crate) const ELEMENT_BYTES: usize = 32;
 const PACKED_MAX: usize = 512;
 /// Bytes of a stream's node that a look-up passes in a unit of work.
 const NODE_BYTES_PER_UNIT: usize = 8;
+/// To read and to write a decimal number exactly.
+const FLOAT: usize = 200;
+/// A HyperLogLog of up to this many bytes is sparse, and is searched from its beginning for each element.
+const SPARSE_BYTES_MAX: usize = 3000;
 /// Larger regular expressions do not compile.
 const REGEX_STATES_MAX: usize = 50_000;
 /// Room for the reply of a read once replies have used up the budget.
@@ -49,7 +54,8 @@ pub(crate) fn of_arguments(command: EngineCommand, args: Args<'_>) -> usize {
         Group::HyperLogLog => 100,
         _ => ELEMENT / 2,
     };
-    COMMAND + args.len() * each + bytes_of(args) / 64
+    let floats = if spec.flags.contains(Flags::BLOCKING) || command == C::Zincrby { FLOAT } else { 0 };
+    COMMAND + floats + args.len() * each + bytes_of(args) / 64
 }
 
 #[inline]
@@ -115,6 +121,7 @@ pub(crate) fn admit<'r>(
 fn may_walk(command: EngineCommand, args: Args<'_>) -> bool {
     match command {
         C::Spop | C::Zpopmin | C::Zpopmax | C::Lpop | C::Rpop => args.len() > 1,
+        C::Pfadd => true,
         C::Set => args.len() > 3 && compares_digest(args.from(2)),
         C::Xadd => args.iter().take(3).any(looks_at_groups),
         C::Digest | C::Delex | C::Xdel | C::Xdelex | C::Xackdel | C::Xclaim | C::Xautoclaim | C::Xsetid => {
@@ -185,6 +192,10 @@ fn of_data(meter: &Meter, reader: &Reader<'_>, command: C, args: Args<'_>) -> Re
             meter.grow(longest)?;
             longest.saturating_mul(args.len()) / 32
         }
+        C::Pfadd => match first().bytes {
+            dense if dense > 4 * SPARSE_BYTES_MAX => 0,
+            sparse => (sparse + 2 * args.len()).min(SPARSE_BYTES_MAX) / 8 * args.len(),
+        },
         C::Pfcount if args.len() == 1 => 1000,
         C::Pfcount | C::Pfmerge | C::Pfdebug => args.len() * 5000,
         C::Pfselftest => 20_000_000,
@@ -399,15 +410,7 @@ pub(crate) fn room(meter: &Meter, command: C) -> usize {
 #[inline]
 pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
     // The inner commands have paid. The others answer differently on each replica.
-    if matches!(
-        command,
-        C::ExecuteAll
-            | C::ExecuteOnce
-            | C::ObjectIdletime
-            | C::ObjectFreq
-            | C::JsonDebugMemory
-            | C::MemoryUsage
-    ) {
+    if matches!(command, C::ExecuteAll | C::ExecuteOnce) || is_local(command) {
         return;
     }
     let is_copy = reply.first() == Some(&b'$') && command.spec().group != Group::Json || command == C::Mget;
@@ -418,7 +421,7 @@ pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
             / if is_copy {
                 32
             } else if has_floats {
-                2
+                1
             } else {
                 4
             }) as u64,

@@ -7,9 +7,9 @@ use meridian_topology::Format;
 
 use super::serve;
 use crate::{
-    attention::Origin,
+    attention::{Origin, Rank},
     budget::{BATCH_REPLY_BYTES, Meter, cost},
-    dispatch::{Handler, handler},
+    dispatch::{Handler, answer_locally, handler},
     keyspace::{NUMBERED_COUNT, Reader, Writer},
 };
 
@@ -38,12 +38,19 @@ pub(super) fn execute(
     origin: Option<Origin>,
     replies: &mut Vec<u8>,
 ) {
-    writer.attention().waiters.may_park = origin;
+    let ranked = Rank::unwrap(call);
+    let call = match &ranked {
+        Some((_, inner)) => inner,
+        None => call,
+    };
+    let waiters = &mut writer.attention().waiters;
+    (waiters.may_park, waiters.rank) = (origin, ranked.as_ref().map(|(rank, _)| *rank));
     let start = replies.len();
     // Clients that wait are woken together, like the commands of a transaction.
     let is_nested = writer.meter().work() > 0;
     framed(writer.meter(), call, replies, |reply| handle(writer, call, is_nested, reply));
     tell(&writer.take_script_report(), start, replies);
+    writer.chain().add_reply(&replies[start + 4..]);
     writer.attention().waiters.may_park = None;
 }
 
@@ -86,6 +93,10 @@ fn handle(
     cost::admit(writer.meter(), command, args, is_nested, || writer.reader())?;
     let answered = match handler(command) {
         Handler::Read(read) => writer.reading(|reader| read(reader, args, reply)),
+        Handler::Local(read) => {
+            writer.chain().skip_reply();
+            writer.reading(|reader| answer_locally(read, reader, args, reply))
+        }
         Handler::Write(write) | Handler::ReadOrBlock(_, write) => write(writer, args, reply),
     };
     writer.count_change();
@@ -102,15 +113,20 @@ pub(crate) fn answer_read(
     is_nested: bool,
     replies: &mut Vec<u8>,
 ) -> bool {
-    let (Handler::Read(read) | Handler::ReadOrBlock(read, _)) = handler(call.head.command) else {
+    let handler = handler(call.head.command);
+    if matches!(handler, Handler::Write(_)) {
         return false;
-    };
+    }
     reader.select(call.head.numbered);
     reader.leave_untouched(untouched(call));
     framed(reader.meter(), call, replies, |reply| {
         reply.set_lenient(call.manner.lenient);
         cost::admit(reader.meter(), call.head.command, call.args(), is_nested, || reader.again())?;
-        read(reader, call.args(), reply)
+        match handler {
+            Handler::Read(read) | Handler::ReadOrBlock(read, _) => read(reader, call.args(), reply),
+            Handler::Local(read) => answer_locally(read, reader, call.args(), reply),
+            Handler::Write(_) => Err(ReplyError::INTERNAL_MALFORMED),
+        }
     });
     true
 }

@@ -6,6 +6,7 @@ use meridian_topology::{DatabaseId, Slot, slot_of};
 
 use super::Engine;
 use crate::{
+    digest::Digest,
     entry::FORMAT_OF_OWNERSHIP,
     rdb,
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
@@ -38,6 +39,14 @@ pub struct Copied {
 pub struct CopyLost;
 
 impl Copied {
+    pub(crate) fn take_chunk(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.chunk)
+    }
+
+    pub(crate) fn next_large(&mut self) -> Option<LargeRecord> {
+        self.large.pop_front()
+    }
+
     /// The next bytes of a snapshot file with the keys of these slots, and how many keys begin in them; `None` after the
     /// last. A large key comes in several pieces. Needs no access to the engine.
     ///
@@ -91,6 +100,25 @@ impl Engine {
         is_begun.then_some(Copying { number, time_ms: self.time_ms, libraries })
     }
 
+    /// Begins to copy the keys of a database as they are now, also those of slots that are not served here. `number` is as for
+    /// [`Engine::begin_copy`]; `None` if it is taken.
+    pub fn begin_export(&mut self, database: DatabaseId, number: u64) -> Option<Copying> {
+        let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
+        is_begun.then_some(Copying { number, time_ms: self.time_ms, libraries: Vec::new() })
+    }
+
+    /// Begins a digest of the state as it is now, with a sum for each key in the runs of slots of `detail`. It is complete once
+    /// all parts of the copy are [added](Digest::add_next). `number` is as for [`Engine::begin_copy`]; `None` if it is taken.
+    pub fn begin_digest(
+        &mut self,
+        number: u64,
+        detail: BTreeSet<(DatabaseId, u16)>,
+    ) -> Option<(Copying, Digest)> {
+        let copying = Copying { number, time_ms: self.time_ms, libraries: Vec::new() };
+        let is_begun = self.store.shared.walks.begin(number, Walk::of_keys());
+        is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))
+    }
+
     /// The next part of a copy, of about `budget` bytes; `None` after the last. Entries may be applied between parts, until the
     /// copy [ends](Engine::end_copy).
     ///
@@ -108,7 +136,7 @@ impl Engine {
     }
 
     /// Gives a copy up.
-    pub fn end_copy(&mut self, copying: &Copying) {
-        self.store.shared.walks.end(copying.number);
+    pub fn end_copy(&mut self, number: u64) {
+        self.store.shared.walks.end(number);
     }
 }

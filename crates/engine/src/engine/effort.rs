@@ -15,6 +15,7 @@ use crate::{
     budget::Meter,
     entry::Entry,
     keyspace::{Reader, Record},
+    local::Local,
     moves::empties,
     random::Random,
 };
@@ -55,22 +56,22 @@ impl Engine {
         let database = (database.0, self.store.databases.get(&database.0));
         let mut reader =
             Reader::new(database, &self.store.shared, &random, &meter, self.time_ms, self.time_ms);
-        most(&mut reader, commands)
+        most(Local::of(&self.store), &mut reader, commands)
     }
 }
 
-fn most(reader: &mut Reader<'_>, commands: &[u8]) -> Effort {
+fn most(local: Local, reader: &mut Reader<'_>, commands: &[u8]) -> Effort {
     let calls = Records::new(commands).flatten().filter(|call| grows(call.head.command));
-    calls.map(|call| effort(reader, &call)).max().unwrap_or(Effort::Short)
+    calls.map(|call| effort(local, reader, &call)).max().unwrap_or(Effort::Short)
 }
 
-fn effort(reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
+fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
     let spec = call.head.command.spec();
     reader.select(call.head.numbered);
     let is_long = match call.head.command {
-        EngineCommand::ExecuteAll => return most(reader, &call.args()[1]),
+        EngineCommand::ExecuteAll => return most(local, reader, &call.args()[1]),
         EngineCommand::ExecuteOnce => {
-            return call.args().get(2).map_or(Effort::Short, |one| most(reader, one));
+            return call.args().get(2).map_or(Effort::Short, |one| most(local, reader, one));
         }
         // Grows with the product of two lengths.
         EngineCommand::Lcs => true,
@@ -88,7 +89,7 @@ fn effort(reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
             .args()
             .iter()
             .filter_map(|arg| reader.peek(arg))
-            .any(|record| Record::heap_size(record) > LONG_BYTES),
+            .any(|record| Record::heap_size(record).bytes(local) > LONG_BYTES),
     };
     if is_long { Effort::Long } else { Effort::Short }
 }

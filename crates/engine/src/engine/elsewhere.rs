@@ -15,7 +15,7 @@ pub(super) fn is_bound(database: u32, home: &Home, commands: &[u8]) -> bool {
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
     let of_shard = |command: EngineCommand| match command {
         C::CancelWaiter | C::RenewWaiters | C::EndWaiters => true,
-        C::MoveSlots | C::WhereSlots | C::HoldSlots | C::Throttle => true,
+        C::MoveSlots | C::WhereSlots | C::HoldSlots | C::Throttle | C::Check | C::Verdict => true,
         C::Setting | C::Settings => has_settings,
         _ => false,
     };

@@ -5,6 +5,7 @@ use meridian_topology::{DatabaseId, Slot, SlotRange, Whereabouts};
 use super::{Engine, elsewhere};
 use crate::{
     entry::FORMAT_OF_OWNERSHIP,
+    keyspace::NUMBERED_COUNT,
     moves::{Lent, NoSuchMove, Standing},
 };
 
@@ -99,6 +100,16 @@ impl Engine {
         let freeing =
             databases.filter(|(_, database)| matches!(database.home.standing, Standing::Freeing(_)));
         freeing.map(|(id, _)| DatabaseId(*id))
+    }
+
+    /// The databases with stray keys, each with the slots that other shards have. Before format 5, a proxy with an old map could
+    /// write to such slots.
+    pub fn strays(&self) -> impl Iterator<Item = (DatabaseId, Vec<SlotRange>)> {
+        self.store.databases.iter().filter_map(|(id, database)| {
+            let away = Some(database.home.settled_away()).filter(|away| !away.is_empty())?;
+            let mut keyspaces = (0..NUMBERED_COUNT).filter_map(|numbered| database.keyspace(numbered));
+            keyspaces.any(|keyspace| keyspace.keys_in(&away) > 0).then_some((DatabaseId(*id), away))
+        })
     }
 
     /// Why these commands have to go through the log: the shard does not serve all of their slots, or has not since the version

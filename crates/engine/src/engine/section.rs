@@ -15,7 +15,7 @@ use super::{
 use crate::{
     attention::Origin,
     budget::{Limits, Meter, Spent, throttle::passes},
-    entry::{CorruptEntry, FORMAT_OF_BUDGETS, SectionHead},
+    entry::{CorruptEntry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, SectionHead},
     keyspace::{Database, Shared, Writer},
     random::Random,
     session::{Admission, Block},
@@ -27,6 +27,9 @@ const REPLY_BYTES_GUESS: usize = 16;
 /// The state of one entry while it is applied.
 pub(super) struct Run {
     format: u8,
+    seed: u64,
+    /// How many commands were executed.
+    position: u64,
     pub(super) random: Random,
     pub(super) meter: Meter,
     databases: SmallVec<[Account; 4]>,
@@ -42,8 +45,16 @@ struct Account {
 }
 
 impl Run {
-    pub(super) fn new(format: u8, random: Random, meter: Meter) -> Run {
-        Run { format, random, meter, databases: SmallVec::new(), work: 0 }
+    pub(super) fn new(format: u8, seed: u64, meter: Meter) -> Run {
+        Run {
+            format,
+            seed,
+            position: 0,
+            random: Random::new(seed),
+            meter,
+            databases: SmallVec::new(),
+            work: 0,
+        }
     }
 
     /// Puts the limits of a database into force.
@@ -127,10 +138,7 @@ impl Engine {
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));
         let mut count = 0_u32;
         for call in Records::new(commands) {
-            let call = call.map_err(|error| match error {
-                Unreadable::Malformed => CorruptEntry::Malformed,
-                Unreadable::Command(command) => CorruptEntry::Command { format, command },
-            })?;
+            let call = call.map_err(|error| corrupt(format, error))?;
             count += 1;
             if count <= remembered {
                 continue;
@@ -152,6 +160,10 @@ impl Engine {
                 framed(&run.meter, &call, replies, |_| Err(ReplyError::OUT_OF_MEMORY));
             } else {
                 let start = replies.len() + 4;
+                if format >= FORMAT_OF_CONSISTENCY {
+                    run.random.begin(run.seed, run.position);
+                    run.position += 1;
+                }
                 execute(&mut writer, &call, Some(origin).filter(|_| head.session != 0), replies);
                 observed.iter_mut().for_each(|observed| observed.executed(&call, &replies[start..]));
             }
@@ -161,9 +173,12 @@ impl Engine {
             if serve::ready(&mut writer, late) {
                 spent.add(run.meter.take());
             }
+            writer.chain().add_number(spent.work ^ run.random.state());
             account.spent.add(spent);
             run.work = run.work.saturating_add(spent.work);
         }
+        let progress = writer.home().progress();
+        writer.chain().add_number(progress << 2 | u64::from(defers) << 1 | u64::from(elsewhere.is_some()));
         if count != head.count {
             return Err(CorruptEntry::Malformed);
         }
@@ -175,5 +190,12 @@ impl Engine {
             self.store.shared.throttle.note_section(head, defers, reply_bytes);
         }
         Ok(())
+    }
+}
+
+fn corrupt(format: u8, error: Unreadable) -> CorruptEntry {
+    match error {
+        Unreadable::Malformed => CorruptEntry::Malformed,
+        Unreadable::Command(command) => CorruptEntry::Command { format, command },
     }
 }

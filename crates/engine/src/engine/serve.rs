@@ -13,12 +13,13 @@ use meridian_command::{
 use super::{LateReply, call::execute, section::Run};
 use crate::{
     attention::{Waiter, parked_reply},
+    entry::FORMAT_OF_CONSISTENCY,
     keyspace::{Database, Store, Writer},
 };
 
 /// If the command under way would block, enters its client among those who wait and says so instead of a reply.
 pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) {
-    let (database, now_ms) = (writer.database(), writer.time_ms());
+    let (database, now_ms, format) = (writer.database(), writer.time_ms(), writer.format());
     let waiters = &mut writer.attention().waiters;
     let (Some(parking), Some(origin)) = (waiters.parking.take(), waiters.may_park) else { return };
     let look_ms = parking.look_after_ms.map(|after_ms| now_ms.saturating_add(after_ms));
@@ -32,6 +33,10 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
             Bytes::from(record)
         }
         None => Bytes::copy_from_slice(call.bytes),
+    };
+    let record = match format >= FORMAT_OF_CONSISTENCY {
+        true => Bytes::from(waiters.next_rank(now_ms).wrap(call.head, &record)),
+        false => record,
     };
     let waiter = Waiter {
         database,

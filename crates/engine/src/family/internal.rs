@@ -1,4 +1,4 @@
-//! Commands that the cluster sends itself: SETTING, SETTINGS, EVICT, MEMORY-FULL, THROTTLE.
+//! Commands that the cluster sends itself: SETTING, SETTINGS, EVICT, MEMORY-FULL, THROTTLE, CHECK, VERDICT.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
@@ -9,6 +9,8 @@ use super::Outcome;
 use crate::{
     entry::{FORMAT_OF_ARRAYS, FORMAT_OF_BUDGETS},
     keyspace::{Fill, Reader, Writer},
+    snapshot::Input,
+    verdict::Verdict,
 };
 
 pub(crate) fn setting(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -65,6 +67,20 @@ pub(crate) fn memory_full(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
 
 pub(crate) fn throttle(writer: &mut Writer<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     writer.throttle();
+    reply.ok();
+    Ok(())
+}
+
+pub(crate) fn check(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let id = args[0].try_into().map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
+    writer.begin_check(u64::from_le_bytes(id));
+    reply.ok();
+    Ok(())
+}
+
+pub(crate) fn verdict(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let verdict = Verdict::decode(&mut Input::new(&args[0])).map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
+    writer.set_verdict(verdict);
     reply.ok();
     Ok(())
 }

@@ -113,7 +113,7 @@ fn locations(writer: &mut Writer<'_>, key: Key<'_>, path: &Path) -> Result<Vec<L
 
 /// Charges a walk over each of these values. Finding the price takes that walk too, so it stops at the first refusal.
 fn pay_walks<'j>(meter: &Meter, mut values: impl Iterator<Item = &'j Json>) -> Outcome {
-    if meter.is_enforced() { values.try_for_each(|value| meter.spend(value.weight())) } else { Ok(()) }
+    if meter.is_enforced() { values.try_for_each(|value| meter.spend(2 * value.weight())) } else { Ok(()) }
 }
 
 /// Charges the copies of a value that are put into a document.

@@ -50,6 +50,10 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         Order::Close { version, have } => return close(writer, (version, have), reply),
         Order::Reopen { version } => reopen(writer, version)?,
         Order::Drop { version, keeps } => drop_slots(writer, version, keeps)?,
+        Order::Sweep { runs } if !runs.is_empty() && runs == writer.home().settled_away() => {
+            writer.home().standing = Standing::Freeing(runs);
+        }
+        Order::Sweep { .. } => return Err(CHANGED),
         Order::Free => {
             let left = writer.free_hidden(KEYS_FREED);
             if left > 0 {

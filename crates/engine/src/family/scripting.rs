@@ -11,4 +11,5 @@ mod payload;
 pub(crate) mod place;
 pub(crate) mod run;
 pub(crate) mod script;
+mod slots;
 mod work;

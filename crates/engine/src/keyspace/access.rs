@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use meridian_command::settings::{Settings, eviction::Order};
 
 use super::Record;
+use crate::local::Local;
 
 /// A new key counts as used so often, so that it is not the first to go.
 const NEW_KEY_USES: u8 = 5;
@@ -66,12 +67,12 @@ impl Access {
     }
 
     /// How long a key was not used; `None` where uses are counted.
-    pub(crate) fn idle_s(&self, record: &Record, now_ms: u64) -> Option<u32> {
+    pub(crate) fn idle_s(&self, _: Local, record: &Record, now_ms: u64) -> Option<u32> {
         (!self.counts).then(|| seconds(now_ms).wrapping_sub(record.used()) & MASK)
     }
 
     /// How often a key was used, on the scale of the count; `None` where uses are timed.
-    pub(crate) fn frequency(&self, record: &Record, now_ms: u64) -> Option<u8> {
+    pub(crate) fn frequency(&self, _: Local, record: &Record, now_ms: u64) -> Option<u8> {
         self.counts.then(|| self.decayed(record.used(), now_ms))
     }
 
@@ -131,6 +132,10 @@ mod tests {
     use meridian_command::settings::find;
 
     use super::*;
+
+    fn local() -> Local {
+        Local::of(&crate::keyspace::Store::new(0))
+    }
     use crate::value::StringForm;
 
     const MINUTE_MS: u64 = 60_000;
@@ -154,29 +159,32 @@ mod tests {
         let (access, record) = (Access::new(1), record());
         let wrap_ms = (1_u64 << 24) * 1000;
         access.put_in(&record, wrap_ms - 5000);
-        assert_eq!(access.idle_s(&record, wrap_ms + 4000), Some(9));
+        assert_eq!(access.idle_s(local(), &record, wrap_ms + 4000), Some(9));
         access.touch(&record, wrap_ms + 4000);
-        assert_eq!((access.idle_s(&record, wrap_ms + 4000), access.frequency(&record, 0)), (Some(0), None));
+        assert_eq!(
+            (access.idle_s(local(), &record, wrap_ms + 4000), access.frequency(local(), &record, 0)),
+            (Some(0), None)
+        );
         access.set_idle(&record, 100, wrap_ms + 5000);
-        assert_eq!(access.idle_s(&record, wrap_ms + 5000), Some(100));
+        assert_eq!(access.idle_s(local(), &record, wrap_ms + 5000), Some(100));
     }
 
     #[test]
     fn a_count_grows_with_the_logarithm_of_the_uses() {
         let (access, record) = (counting(&[]), record());
         access.put_in(&record, 7 * MINUTE_MS);
-        assert_eq!(access.frequency(&record, 7 * MINUTE_MS), Some(NEW_KEY_USES));
+        assert_eq!(access.frequency(local(), &record, 7 * MINUTE_MS), Some(NEW_KEY_USES));
         let mut last = NEW_KEY_USES;
         // What Redis documents for a factor of 10: about 10 after 100 uses, 18 after 1000, 142 after 100 000.
         for (uses, least, most) in [(100, 7, 15), (1000, 14, 25), (100_000, 125, 160)] {
             for _ in 0..uses {
                 access.touch(&record, 7 * MINUTE_MS);
             }
-            let count = access.frequency(&record, 7 * MINUTE_MS).unwrap();
+            let count = access.frequency(local(), &record, 7 * MINUTE_MS).unwrap();
             assert!((least..=most).contains(&count) && count >= last, "{count} after {uses}");
             last = count;
         }
-        assert_eq!(access.idle_s(&record, 0), None);
+        assert_eq!(access.idle_s(local(), &record, 0), None);
     }
 
     #[test]
@@ -188,12 +196,12 @@ mod tests {
         let then = (65_536 * 3 - 5) * MINUTE_MS;
         minutely.set_frequency(&record, 100, then);
         for (minutes, expected) in [(0, 100), (1, 99), (30, 70), (100, 0), (5000, 0)] {
-            assert_eq!(minutely.frequency(&record, then + minutes * MINUTE_MS), Some(expected));
+            assert_eq!(minutely.frequency(local(), &record, then + minutes * MINUTE_MS), Some(expected));
         }
-        assert_eq!(slow.frequency(&record, then + 35 * MINUTE_MS), Some(97));
-        assert_eq!(never.frequency(&record, then + 5000 * MINUTE_MS), Some(100));
+        assert_eq!(slow.frequency(local(), &record, then + 35 * MINUTE_MS), Some(97));
+        assert_eq!(never.frequency(local(), &record, then + 5000 * MINUTE_MS), Some(100));
         minutely.set_idle(&record, 4, then);
-        assert_eq!(minutely.frequency(&record, then), Some(100));
+        assert_eq!(minutely.frequency(local(), &record, then), Some(100));
     }
 
     #[test]
@@ -203,6 +211,6 @@ mod tests {
         for _ in 0..300 {
             access.touch(&record, 0);
         }
-        assert_eq!(access.frequency(&record, 0), Some(255));
+        assert_eq!(access.frequency(local(), &record, 0), Some(255));
     }
 }

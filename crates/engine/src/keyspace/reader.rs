@@ -18,6 +18,7 @@ use super::{Access, Database, Keyspace, OwnSettings, Place, Position, Record, Sh
 use crate::{
     budget::Meter,
     effect::{Effect, EventClass, KeyAt, is_wanted},
+    local::Local,
     moves::Home,
     random::Random,
     running::RunningScripts,
@@ -157,7 +158,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The scripts that run outside the log, and the database that is read.
-    pub(crate) fn running(&self) -> (&'a RunningScripts, u32) {
+    pub(crate) fn running(&self, _: Local) -> (&'a RunningScripts, u32) {
         (&self.shared.scripts.running, self.id)
     }
 
@@ -186,7 +187,7 @@ impl<'a> Reader<'a> {
         self.entry_ms
     }
 
-    /// The keys, if there ever were any.
+    /// The keys, if there are any.
     pub(crate) fn keyspace(&self) -> Option<&'a Keyspace> {
         self.database?.keyspace(self.numbered)
     }
@@ -371,8 +372,7 @@ impl<'a> Reader<'a> {
 
     /// A random key. Where it falls depends on the keys and the draw alone.
     pub(crate) fn random_key(&self) -> Option<&'a [u8]> {
-        // Of one without keys a replica that was restored knows nothing: neither may draw.
-        let keyspace = self.keyspace().filter(|keyspace| keyspace.keys() > 0)?;
+        let keyspace = self.keyspace()?;
         for _ in 0..RANDOM_TRIES {
             let rank = self.random.below(keyspace.keys() as u64) as usize;
             let (slot, rank) = keyspace.slot_of_rank(rank)?;

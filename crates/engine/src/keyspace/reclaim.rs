@@ -82,6 +82,7 @@ fn take_due(
         return 0;
     };
     home.note(|| Change::of(numbered, place));
+    shared.chain.add_change(numbered, place);
     if !shared.walks.is_empty() {
         shared.walks.before_write(due.database, numbered, place, keyspace.table(place.slot));
     }

@@ -7,7 +7,10 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::value::{Collection, Seen, StringForm, StringValue, Value, ValueRef};
+use crate::{
+    local::{Footprint, Local},
+    value::{Collection, Seen, StringForm, StringValue, Value, ValueRef},
+};
 
 /// A key with its value, as it stands in a table.
 #[derive(Debug)]
@@ -298,7 +301,7 @@ impl Record {
 
     /// 24 bits about the uses of the key; 0 if nothing was noted. Known to this replica only, no part of the replicated
     /// state.
-    pub(crate) fn used(&self) -> u32 {
+    pub(super) fn used(&self) -> u32 {
         self.meta.load(Ordering::Relaxed) >> USED_SHIFT
     }
 
@@ -395,16 +398,18 @@ impl Record {
     }
 
     /// Bytes on the heap, as far as they are known here; the allocator's rounding is not.
-    pub(crate) fn heap_size(&self) -> usize {
+    pub(crate) fn heap_size(&self) -> Footprint {
         match &self.body {
-            Body::Blob(blob) => blob.len(),
-            Body::Object(object) => size_of::<Object>() + object.key.len() + object.value.heap_size(),
+            Body::Blob(blob) => Footprint::of(blob.len()),
+            Body::Object(object) => {
+                Footprint::of(size_of::<Object>() + object.key.len()) + object.value.heap_size()
+            }
         }
     }
 
     /// Whether freeing it takes a while.
-    pub(crate) fn is_large(&self) -> bool {
-        matches!(&self.body, Body::Object(object) if object.value.heap_size() >= LARGE_BYTES)
+    pub(crate) fn is_large(&self, local: Local) -> bool {
+        matches!(&self.body, Body::Object(object) if object.value.heap_size().bytes(local) >= LARGE_BYTES)
     }
 
     /// A copy for the same place of a table, with its hash and its last use.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::DatabaseId;
 
 use super::{Database, Fill, NUMBERED_COUNT, Shared, Store};
-use crate::scripts::Known;
+use crate::{local::Local, scripts::Known};
 
 /// What a database holds, or several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Size {
 }
 
 impl Size {
-    fn of(database: &Database, shared: &Shared) -> Size {
+    fn of(database: &Database, shared: &Shared, local: Local) -> Size {
         let (mut size, expiries) = (Size::default(), &shared.expiries);
         // The first database has no limit of its own, and `maxmemory` is about keys.
         if database.id != DatabaseId::DEFAULT.0 {
@@ -29,7 +29,8 @@ impl Size {
         for numbered in 0..NUMBERED_COUNT {
             let Some(keyspace) = database.keyspace(numbered) else { continue };
             let indexes = expiries.iter().map(|index| index.bytes_of(database.id, numbered));
-            size.bytes += keyspace.record_bytes() + keyspace.table_bytes() + indexes.sum::<usize>();
+            size.bytes +=
+                (keyspace.record_bytes() + keyspace.table_bytes()).bytes(local) + indexes.sum::<usize>();
             size.keys += keyspace.keys();
             size.expiring += keyspace.expiring();
         }
@@ -57,7 +58,7 @@ impl Store {
     pub(crate) fn settle(&mut self) {
         for id in std::mem::take(&mut self.shared.written) {
             let Some(database) = self.databases.get(&id) else { continue };
-            let size = Size::of(database, &self.shared);
+            let size = Size::of(database, &self.shared, Local::of(self));
             let old = self.sizes.databases.insert(id, size).unwrap_or_default();
             self.sizes.total.replace(old, size);
             let limit = database.own_settings().map_or(0, |own| own.maxmemory);

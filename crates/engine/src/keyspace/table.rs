@@ -75,7 +75,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
     }
 
     /// Bytes on the heap but for what the records point to.
-    pub(crate) fn heap_size(&self) -> usize {
+    pub(super) fn heap_size(&self) -> usize {
         match self {
             Table::Single(_) => 0,
             Table::One(segment) => segment.heap_size(),

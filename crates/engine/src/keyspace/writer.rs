@@ -19,13 +19,16 @@ use super::{
 use crate::{
     answers::Answers,
     budget::Meter,
+    chain::Chain,
     effect::{Effect, EventClass, KeyAt},
     entry::{FORMAT_OF_BUDGETS, FORMAT_OF_CONTENTS},
+    local::Footprint,
     moves::Change,
     random::Random,
     scripts::Known,
     settings::Settings,
     value::{Collection, StringForm, ValueRef},
+    verdict::Verdict,
 };
 
 /// A key together with its place, which is computed once per command.
@@ -391,9 +394,7 @@ impl<'a> Writer<'a> {
                     access.touch(record, now_ms);
                 }
                 let (size, old) = (record.heap_size(), dues(record));
-                if record.is_large() {
-                    self.shared.garbage.add(record.take_large());
-                }
+                self.shared.garbage.add_value_of(record);
                 record.set_string(value, form, expiry);
                 let grown = record.heap_size();
                 keyspace.resized(size, grown);
@@ -544,6 +545,21 @@ impl<'a> Writer<'a> {
         self.shared.throttle.note_long_read(self.database.id);
     }
 
+    /// The rolling hash of the outcomes.
+    pub(crate) fn chain(&mut self) -> &mut Chain {
+        &mut self.shared.chain
+    }
+
+    /// Has the replicas compute a digest once this entry is applied.
+    pub(crate) fn begin_check(&mut self, id: u64) {
+        self.shared.check = Some(id);
+    }
+
+    /// Records the result of consistency checks.
+    pub(crate) fn set_verdict(&mut self, verdict: Verdict) {
+        self.shared.verdict = verdict;
+    }
+
     /// Takes a key out and frees it; false if it is absent.
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.take(key) else { return false };
@@ -577,6 +593,7 @@ impl<'a> Writer<'a> {
         if keyspace.keys() > 0 || self.shared.format < FORMAT_OF_CONTENTS {
             self.shared.changed = true;
             self.database.home.note(|| Change::Space { numbered });
+            self.shared.chain.add_number(keyspace.keys() as u64);
         }
         self.shared.touch_contents(id, numbered, &[&keyspace]);
         self.shared.forget_expiries(id, numbered, &keyspace);
@@ -620,6 +637,7 @@ impl<'a> Writer<'a> {
     fn before_write(&mut self, key: Key<'_>) {
         let numbered = self.numbered;
         self.database.home.note(|| Change::of(numbered, key.place));
+        self.shared.chain.add_change(numbered, key.place);
         if !self.shared.walks.is_empty() {
             let keyspace = self.database.keyspace(self.numbered);
             let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));
@@ -681,7 +699,7 @@ impl Shared {
 }
 
 impl Keyspace {
-    pub(super) fn resized(&mut self, old: usize, new: usize) {
+    pub(super) fn resized(&mut self, old: Footprint, new: Footprint) {
         self.record_bytes = self.record_bytes - old + new;
     }
 

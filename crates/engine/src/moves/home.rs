@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use meridian_command::wire::Records;
+use meridian_command::{
+    CURSOR_HASH_BITS, EngineCommand,
+    wire::{Record, Records},
+};
 use meridian_topology::{
-    Runs, ShardId, Slot, SlotRange, Whereabouts, all_slots, are_all_slots, have_slot, other_slots, slot_of,
+    Runs, SLOT_COUNT, ShardId, Slot, SlotRange, Whereabouts, all_slots, are_all_slots, have_slot,
+    other_slots, slot_of,
 };
 
 use super::{
@@ -163,7 +167,14 @@ impl Home {
         }
         // A proxy may be wrong about the slots although it has the right version.
         let owner = |key: &[u8]| self.whereabouts_of(slot_of(key), checks_away);
-        Records::new(commands).flatten().find_map(|call| call.find_map_key(owner))
+        let refusal = |call: Record<'_>| match call.head.command {
+            EngineCommand::Scan if format >= FORMAT_OF_OWNERSHIP => {
+                let scanned = scanned(&call)?;
+                self.absent().iter().find(|(run, _)| run.overlaps(&scanned)).map(|(_, to)| *to)
+            }
+            _ => call.find_map_key(owner),
+        };
+        Records::new(commands).flatten().find_map(refusal)
     }
 
     /// Who serves a slot that is hidden here, or with `checks_away` one that is not here at all.
@@ -195,6 +206,25 @@ impl Home {
             Standing::Here | Standing::Lent(_) | Standing::Freeing(_) => {}
         }
         absent
+    }
+
+    /// The slots that other shards have, while no move is under way.
+    pub(crate) fn settled_away(&self) -> Vec<SlotRange> {
+        let away = self.away.iter().filter(|_| matches!(self.standing, Standing::Here));
+        away.map(|(run, _)| run).collect()
+    }
+
+    /// A number for the rolling hash that changes with every step of a move.
+    pub(crate) fn progress(&self) -> u64 {
+        let (standing, changes) = match &self.standing {
+            Standing::Here => (HERE, 0),
+            Standing::Lent(lend) => (LENT, lend.next()),
+            Standing::Closed(lend) => (CLOSED, lend.next()),
+            Standing::Coming(coming) => (COMING, coming.position.changes),
+            Standing::Gone(_) => (GONE, 0),
+            Standing::Freeing(_) => (FREEING, 0),
+        };
+        changes << 3 | u64::from(standing)
     }
 
     /// Notes a change for the shard that copies slots of the database, if one does.
@@ -313,6 +343,14 @@ impl Home {
         };
         Ok(home)
     }
+}
+
+/// The slots that a SCAN may look at: `last cursor …`.
+fn scanned(call: &Record<'_>) -> Option<SlotRange> {
+    let number = |at: usize| str::from_utf8(call.args().get(at)?).ok()?.parse::<u64>().ok();
+    let slot = |number: u64| u16::try_from(number).ok().filter(|slot| *slot < SLOT_COUNT).and_then(Slot::new);
+    let (first, last) = (slot(number(1)? >> CURSOR_HASH_BITS)?, slot(number(0)?)?);
+    (first <= last).then_some(SlotRange { first, last })
 }
 
 fn put_whereabouts(out: &mut Vec<u8>, to: Whereabouts) {

@@ -76,6 +76,11 @@ impl Lend {
         self.next += 1;
     }
 
+    /// The number of the next change.
+    pub(super) fn next(&self) -> u64 {
+        self.next
+    }
+
     /// The changes from a number on.
     pub(crate) fn since(&self, number: u64) -> impl Iterator<Item = (u64, &Change)> {
         self.by_number.range(number..).map(|(number, change)| (*number, change))

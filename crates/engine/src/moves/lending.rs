@@ -6,6 +6,7 @@ use meridian_topology::{Slot, SlotRange, have_slot};
 use super::{Change, Lend, Position, Standing, items};
 use crate::{
     keyspace::{Database, Keyspace, Place, Record, Store},
+    local::{Footprint, Local},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
@@ -120,17 +121,21 @@ pub(crate) fn bytes_left(
 }
 
 /// The measure of entries before format 5: the memory of those changes, which may differ between replicas.
+#[expect(clippy::disallowed_methods, reason = "entries of released formats keep their meaning")]
 pub(crate) fn memory_left(database: &Database, lend: &Lend, have: u64) -> usize {
-    let size = |record: &Record| record.key().len() + record.heap_size();
+    let size = |record: &Record| Footprint::of(record.key().len()) + record.heap_size();
     let sizes = lend.since(have).map(|(_, change)| match change {
         Change::Place { numbered, slot, hash } => {
-            at(database, *numbered, *slot, *hash).map(|(_, record)| size(record)).sum::<usize>() + 16
+            at(database, *numbered, *slot, *hash).map(|(_, record)| size(record)).sum::<Footprint>()
+                + Footprint::of(16)
         }
-        Change::Space { numbered } => database.keyspace(*numbered).map_or(0, Keyspace::record_bytes),
+        Change::Space { numbered } => {
+            database.keyspace(*numbered).map(Keyspace::record_bytes).unwrap_or_default()
+        }
         // One is no longer than a reply that is kept.
-        Change::Answer { .. } => 1024,
+        Change::Answer { .. } => Footprint::of(1024),
     });
-    sizes.sum()
+    sizes.sum::<Footprint>().bytes(Local::unobservable())
 }
 
 /// The records of a place.

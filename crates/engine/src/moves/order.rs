@@ -76,6 +76,11 @@ pub enum Order<'a> {
     },
     /// Frees some keys of slots that the shard has no more. Answered with how many are left.
     Free,
+    /// Has stray keys freed: those that were written to slots after the shard had handed them over. Since format 5.
+    Sweep {
+        /// All slots that other shards have.
+        runs: Vec<SlotRange>,
+    },
 }
 
 /// What an order was answered.
@@ -122,6 +127,7 @@ const EXPECT_MORE: u8 = 9;
 const REFUSE_SOME: u8 = 10;
 const DROP_SOME: u8 = 11;
 const FREE: u8 = 12;
+const SWEEP: u8 = 13;
 
 impl<'a> Order<'a> {
     /// The bytes: `what u8 | version`, and the fields in their order.
@@ -167,6 +173,10 @@ impl<'a> Order<'a> {
             Order::Reopen { version } => begin(REOPEN, *version),
             Order::Drop { version, keeps } => begin(if *keeps { DROP_SOME } else { DROP }, *version),
             Order::Free => begin(FREE, 0),
+            Order::Sweep { runs } => {
+                begin(SWEEP, 0);
+                put_runs(&mut out, runs);
+            }
         }
         out
     }
@@ -197,6 +207,7 @@ impl<'a> Order<'a> {
             REOPEN => Order::Reopen { version },
             DROP | DROP_SOME => Order::Drop { version, keeps: what == DROP_SOME },
             FREE => Order::Free,
+            SWEEP => Order::Sweep { runs: runs(&mut input)? },
             _ => return Err(CorruptSnapshot::Malformed),
         };
         if input.is_empty() { Ok(order) } else { Err(CorruptSnapshot::Malformed) }

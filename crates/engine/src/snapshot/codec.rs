@@ -18,7 +18,7 @@ pub(crate) fn encode_record(buffer: &mut Vec<u8>, record: &Record) {
 }
 
 /// Appends what stands in front of the value of a record.
-pub(super) fn encode_record_head(buffer: &mut Vec<u8>, kind: u8, key: &[u8], expiry: Option<u64>) {
+pub(crate) fn encode_record_head(buffer: &mut Vec<u8>, kind: u8, key: &[u8], expiry: Option<u64>) {
     buffer.push(kind);
     buffer.push(u8::from(expiry.is_some()));
     put_bytes(buffer, key);

@@ -3,17 +3,19 @@
 use meridian_topology::Slot;
 
 use super::{
-    ANSWERS, ATTENTION, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE,
-    VERSION, WITHOUT_SETTINGS,
+    ANSWERS, ATTENTION, CONSISTENCY, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS,
+    THROTTLE, VERSION, WITHOUT_SETTINGS,
     codec::{self, Input},
 };
 use crate::{
     Engine,
     attention::Attention,
     budget::throttle::Throttle,
+    chain::Chain,
     keyspace::{Database, NUMBERED_COUNT, Store},
     scripts::Scripts,
     session::Sessions,
+    verdict::Verdict,
 };
 
 /// Why the bytes are no snapshot that this build can restore.
@@ -123,6 +125,10 @@ impl Restorer {
                 (State::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
                 (State::Records, HOMES) => self.store.decode_homes(&mut input)?,
                 (State::Records, THROTTLE) => self.store.shared.throttle = Throttle::decode(&mut input)?,
+                (State::Records, CONSISTENCY) => {
+                    self.store.shared.chain = Chain::at(input.u64()?);
+                    self.store.shared.verdict = Verdict::decode(&mut input)?;
+                }
                 (State::Records, PIECE) => self.piece(&mut input)?,
                 (State::Records, ANSWERS) => {
                     for _ in 0..input.varint()? {

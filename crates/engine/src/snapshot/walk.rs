@@ -14,8 +14,8 @@ use std::{
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
-    ANSWERS, ATTENTION, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE,
-    VERSION, codec, put_bytes,
+    ANSWERS, ATTENTION, CONSISTENCY, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS,
+    THROTTLE, VERSION, codec, put_bytes,
 };
 use crate::{
     answers::Written,
@@ -29,6 +29,8 @@ use crate::{
 pub(crate) struct Walk {
     /// Only this database is written.
     only: Option<u32>,
+    /// Only keys are written, and large records are left to the caller.
+    is_copy: bool,
     /// The first place that is not yet written, in the live keyspaces. `None` when all of them are.
     position: Option<Spot>,
     /// The answers under idempotency keys that are not yet written.
@@ -65,6 +67,10 @@ pub(crate) struct LargeRecord {
 }
 
 impl LargeRecord {
+    pub(crate) fn database(&self) -> u32 {
+        self.at.database
+    }
+
     pub(crate) fn numbered(&self) -> u8 {
         self.at.numbered
     }
@@ -136,6 +142,11 @@ impl Walk {
             ready.push(THROTTLE);
             shared.throttle.encode(&mut ready);
         }
+        if let Some(hash) = shared.chain.get() {
+            ready.push(CONSISTENCY);
+            ready.extend_from_slice(&hash.to_le_bytes());
+            ready.extend_from_slice(&shared.verdict.encode());
+        }
         Walk { ready, answers: Written::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
     }
 
@@ -156,12 +167,19 @@ impl Walk {
 
     /// Begins with the keys of one database, and ends behind them. Its large records have to be [taken](Walk::take_large).
     pub(crate) fn of_database(database: u32) -> Walk {
-        Walk { only: Some(database), ..Walk::from(Spot::beginning(database, 0)) }.in_pieces(true)
+        Walk { only: Some(database), is_copy: true, ..Walk::from(Spot::beginning(database, 0)) }
+            .in_pieces(true)
+    }
+
+    /// The same for the keys of all databases.
+    pub(crate) fn of_keys() -> Walk {
+        Walk { is_copy: true, ..Walk::from(Spot::beginning(0, 0)) }.in_pieces(true)
     }
 
     fn from(position: Spot) -> Walk {
         Walk {
             only: None,
+            is_copy: false,
             position: Some(position),
             answers: Written::default(),
             ready: Vec::new(),
@@ -265,7 +283,7 @@ impl Walk {
 
     /// Writes the next piece of a large record of a snapshot. False if none waits.
     fn piece(&mut self, chunk: &mut Vec<u8>) -> bool {
-        let Some(large) = self.large.as_mut().filter(|_| self.only.is_none()) else { return false };
+        let Some(large) = self.large.as_mut().filter(|_| !self.is_copy) else { return false };
         let Some(LargeRecord { at, key, expiry, value }) = large.front() else { return false };
         let (mut piece, database) = (Vec::new(), at.database);
         if self.cursor.is_none() {

@@ -18,6 +18,7 @@ use slice::Slice;
 
 use super::{Collection, Item};
 use crate::{
+    local::Footprint,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::Amount,
@@ -161,9 +162,9 @@ impl Collection for Box<Array> {
         self.count == 0
     }
 
-    fn heap_size(&self) -> usize {
+    fn heap_size(&self) -> Footprint {
         let slices = self.slices.len() * (size_of::<u64>() + size_of::<Slice>());
-        size_of::<Array>() + slices + self.cell_bytes + self.text_bytes
+        Footprint::of(size_of::<Array>() + slices + self.cell_bytes + self.text_bytes)
     }
 
     fn encoding_name(&self, _: &Settings) -> &'static str {

@@ -7,6 +7,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::{
     keyspace::{Record, Table},
+    local::Footprint,
     random::Random,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::{StringForm, ValueRef},
@@ -20,7 +21,7 @@ pub(crate) struct Dictionary {
     /// Bytes of all keys and values.
     text_bytes: usize,
     seed: u64,
-    record_bytes: usize,
+    record_bytes: Footprint,
 }
 
 /// Bytes of a place in the table, on the average fill.
@@ -46,7 +47,7 @@ pub(crate) fn text(record: &Record) -> &[u8] {
 
 impl Dictionary {
     pub(crate) fn new(seed: u64) -> Dictionary {
-        Dictionary { table: Table::default(), seed, record_bytes: 0, text_bytes: 0 }
+        Dictionary { table: Table::default(), seed, record_bytes: Footprint::default(), text_bytes: 0 }
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
@@ -68,8 +69,8 @@ impl Dictionary {
     }
 
     /// Bytes on the heap, about.
-    pub(crate) fn heap_size(&self) -> usize {
-        self.record_bytes + self.len() * PLACE_BYTES
+    pub(crate) fn heap_size(&self) -> Footprint {
+        self.record_bytes + Footprint::of(self.len() * PLACE_BYTES)
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     keyspace::Record,
+    local::Local,
     snapshot::{put_bytes, put_varint},
 };
 
@@ -56,7 +57,8 @@ pub(crate) enum Element<'e> {
 impl Frozen {
     /// Freezes the value of a record, if it is a large collection. Whether it is differs between replicas.
     pub(crate) fn of(record: &Record) -> Option<Frozen> {
-        let bytes = record.heap_size();
+        // The pieces have the bytes that the whole value would have.
+        let bytes = record.heap_size().bytes(Local::unobservable());
         if bytes < FROZEN_BYTES {
             return None;
         }

@@ -15,6 +15,7 @@ use super::{
     packed::{Formed, Items, Text},
 };
 use crate::{
+    local::Footprint,
     random::Random,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input},
@@ -105,12 +106,12 @@ impl Collection for Hash {
         }
     }
 
-    fn heap_size(&self) -> usize {
+    fn heap_size(&self) -> Footprint {
         match self {
-            Hash::Packed(packed) => packed.heap_size(),
-            Hash::Expiring(expiring) => size_of::<Expiring>() + expiring.heap_size(),
+            Hash::Packed(packed) => Footprint::of(packed.heap_size()),
+            Hash::Expiring(expiring) => Footprint::of(size_of::<Expiring>() + expiring.heap_size()),
             Hash::Table(table) => {
-                size_of::<Fields>() + table.fields.heap_size() + table.due.len() * DUE_BYTES
+                Footprint::of(size_of::<Fields>() + table.due.len() * DUE_BYTES) + table.fields.heap_size()
             }
         }
     }

@@ -40,7 +40,7 @@ impl IntSet {
         self.bytes.is_empty()
     }
 
-    pub(crate) fn heap_size(&self) -> usize {
+    pub(super) fn heap_size(&self) -> usize {
         self.bytes.len()
     }
 

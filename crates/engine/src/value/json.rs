@@ -5,6 +5,7 @@
 //! [`Document`].
 
 use super::Amount;
+use crate::local::Footprint;
 
 mod document;
 mod number;
@@ -98,13 +99,18 @@ impl Json {
     }
 
     /// Bytes on the heap.
-    pub(crate) fn heap_size(&self) -> usize {
+    pub(super) fn heap_size(&self) -> usize {
         let inner: usize = match self {
             Json::Array(elements) => elements.iter().map(Json::heap_size).sum(),
             Json::Object(object) => object.iter().map(|member| member.value.heap_size()).sum(),
             _ => 0,
         };
         self.own_size() + inner
+    }
+
+    /// The memory of this value and of all in it.
+    pub(crate) fn footprint(&self) -> Footprint {
+        Footprint::of(size_of::<Json>() + self.heap_size())
     }
 
     /// What it takes to look at all that is in it, in some tens of nanoseconds.

@@ -13,6 +13,7 @@ use chain::Chain;
 
 use super::{Collection, Item, Packed};
 use crate::{
+    local::Footprint,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::Amount,
@@ -335,11 +336,11 @@ impl Collection for List {
         }
     }
 
-    fn heap_size(&self) -> usize {
-        match &self.0 {
+    fn heap_size(&self) -> Footprint {
+        Footprint::of(match &self.0 {
             Body::Short(packed) => packed.heap_size(),
             Body::Long(chain) => size_of::<Chain>() + chain.heap_size(),
-        }
+        })
     }
 
     fn encoding_name(&self, _: &Settings) -> &'static str {

@@ -347,7 +347,7 @@ impl Packed {
         items.position()
     }
 
-    pub(crate) fn heap_size(&self) -> usize {
+    pub(super) fn heap_size(&self) -> usize {
         self.bytes.len()
     }
 

@@ -11,6 +11,7 @@ use super::{
     packed::{Formed, Item, Items, Text},
 };
 use crate::{
+    local::Footprint,
     random::Random,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input},
@@ -53,11 +54,11 @@ impl Collection for Set {
         }
     }
 
-    fn heap_size(&self) -> usize {
+    fn heap_size(&self) -> Footprint {
         match self {
-            Set::Integers(integers) => integers.heap_size(),
-            Set::Packed(packed) => packed.heap_size(),
-            Set::Table(table) => size_of::<Dictionary>() + table.heap_size(),
+            Set::Integers(integers) => Footprint::of(integers.heap_size()),
+            Set::Packed(packed) => Footprint::of(packed.heap_size()),
+            Set::Table(table) => Footprint::of(size_of::<Dictionary>()) + table.heap_size(),
         }
     }
 

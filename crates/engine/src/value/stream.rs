@@ -25,6 +25,7 @@ pub(crate) use trim::{References, Removal, Trim, TrimBy};
 
 use super::Collection;
 use crate::{
+    local::Footprint,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input},
     value::Amount,
@@ -268,7 +269,7 @@ impl Stream {
     }
 
     /// Bytes on the heap.
-    pub(crate) fn heap_size(&self) -> usize {
+    pub(super) fn heap_size(&self) -> usize {
         self.nodes.capacity() * size_of::<Node>() + self.node_bytes + self.group_bytes
     }
 }
@@ -318,8 +319,8 @@ impl Collection for Box<Stream> {
         false
     }
 
-    fn heap_size(&self) -> usize {
-        size_of::<Stream>() + Stream::heap_size(self)
+    fn heap_size(&self) -> Footprint {
+        Footprint::of(size_of::<Stream>() + Stream::heap_size(self))
     }
 
     fn encoding_name(&self, _: &Settings) -> &'static str {

@@ -69,7 +69,7 @@ impl StringValue {
         self.form
     }
 
-    pub(crate) fn heap_size(&self) -> usize {
+    pub(super) fn heap_size(&self) -> usize {
         self.bytes.capacity()
     }
 

@@ -19,6 +19,7 @@ use small::Small;
 
 use super::Collection;
 use crate::{
+    local::Footprint,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::Amount,
@@ -245,11 +246,11 @@ impl Collection for SortedSet {
         }
     }
 
-    fn heap_size(&self) -> usize {
-        match &self.0 {
+    fn heap_size(&self) -> Footprint {
+        Footprint::of(match &self.0 {
             Body::Small(small) => small.heap_size(),
             Body::Large(large) => size_of::<Large>() + large.heap_size(),
-        }
+        })
     }
 
     fn encoding_name(&self, _: &Settings) -> &'static str {

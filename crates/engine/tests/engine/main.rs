@@ -8,6 +8,7 @@ mod budgets;
 mod collections;
 mod copies;
 mod databases;
+mod digests;
 mod exactly_once;
 mod golden;
 mod grants;

@@ -7,7 +7,7 @@ use meridian_engine::{
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
-    DatabaseId, ShardId, SlotMap, SlotRange, Whereabouts, all_slots, have_slot, slot_of,
+    DatabaseId, Format, ShardId, SlotMap, SlotRange, Whereabouts, all_slots, have_slot, slot_of,
 };
 use proptest::prelude::*;
 
@@ -609,6 +609,27 @@ fn a_shard_refuses_a_slot_that_it_has_handed_over_whatever_the_version() {
         }
     }
     assert_eq!(say(&mut shards.from, 2, "INCR {b}stays"), ":1\r\n");
+}
+
+#[test]
+fn stray_keys_of_an_earlier_format_are_found_and_swept() {
+    let mut shards = parting(Engine::new(SEED));
+    shards.begin(1);
+    shards.finish(1, 1000);
+    say(&mut shards.from, 2, "SET {b}stays 1");
+    assert_eq!(shards.from.strays().count(), 0);
+    let mut builder = Builder::with_format(Format(4), Header { time_ms: 2, seed: 5 });
+    let head =
+        SectionHead { database: DatabaseId(SHOP), count: 1, slot_version: 2, ..SectionHead::default() };
+    builder.section(head, &call(&words("SET {a}goes astray")));
+    apply(&mut shards.from, &builder.finish());
+    assert_eq!(shards.from.strays().collect::<Vec<_>>(), [(DatabaseId(SHOP), shards.runs.clone())]);
+    assert_eq!(say(&mut shards.from, 2, "DBSIZE"), ":1\r\n");
+    assert_eq!(order(&mut shards.from, 3, &MoveOrder::Sweep { runs: shards.runs.clone() }), Said::Done);
+    while shards.from.freeing().next().is_some() {
+        order(&mut shards.from, 3, &MoveOrder::Free);
+    }
+    assert_eq!((shards.from.strays().count(), shards.from.key_counts().0), (0, 1));
 }
 
 #[test]

@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use meridian_command::quotes::printable;
 use tabled::builder::Builder;
 
-use super::view::{NodeView, ReplicaState, ReplicaView, ShardState, ShardView, View};
+use super::view::{Consistency, NodeView, ReplicaState, ReplicaView, ShardState, ShardView, View};
 use crate::output::columns;
 
 /// What is not known.
@@ -28,6 +29,7 @@ pub(super) fn render(view: &View) -> String {
     let shards = view.shards.iter().map(shard);
     text +=
         &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
+    text += &consistency(view);
     if !view.crossslot.is_empty() {
         let refused = view.crossslot.iter().map(|refused| format!("{} {}", refused.command, refused.count));
         let refused = refused.collect::<Vec<_>>().join(", ");
@@ -52,6 +54,40 @@ pub(super) fn render(view: &View) -> String {
         text += &format!(
             "\nthe setting drills lets anybody who reaches these nodes stop them: {}\n",
             nodes.join(" ")
+        );
+    }
+    text
+}
+
+/// The lines about replicas that differ or were not compared, and about saved keys.
+fn consistency(view: &View) -> String {
+    let mut text = String::new();
+    for shard in view.shards.iter().filter(|shard| shard.consistency == Consistency::Diverged) {
+        let (name, nodes) =
+            (&shard.name, shard.diverged.iter().map(u64::to_string).collect::<Vec<_>>().join(" "));
+        let remedy = match shard.repairing {
+            true => "They are being rebuilt".to_owned(),
+            false => {
+                format!("See `meridian check --shard {name} --keys`, and choose with `--repair --from NODE`")
+            }
+        };
+        text += &format!(
+            "\nshard {name}: the replicas on these nodes differ from the others: {nodes}. {remedy}\n"
+        );
+    }
+    // A shard that is down or has one replica says so already.
+    let is_open = |shard: &&ShardView| {
+        shard.consistency == Consistency::NotCompared && shard.leader.is_some() && shard.replicas.len() > 1
+    };
+    let open: Vec<&str> = view.shards.iter().filter(is_open).map(|shard| shard.name.as_str()).collect();
+    if !open.is_empty() {
+        text += &format!("\nreplicas not compared yet, in these shards: {}\n", open.join(" "));
+    }
+    for node in view.nodes.iter().filter(|node| !node.salvage.is_empty()) {
+        let files = printable(node.salvage.join(" ").as_bytes());
+        text += &format!(
+            "\nnode {} has saved stray or differing keys; delete the files once they are looked at: {files}\n",
+            node.id
         );
     }
     text
@@ -120,6 +156,7 @@ fn shard(shard: &ShardView) -> [String; 8] {
             ShardState::Ok => "ok".to_owned(),
             ShardState::FewCopies => format!("{} of {} copies", shard.copies, shard.copies_wanted),
             ShardState::Down => "DOWN".to_owned(),
+            ShardState::Diverged => "DIVERGED".to_owned(),
         },
     ]
 }
@@ -185,6 +222,9 @@ mod tests {
             lag,
         };
         let shard = ShardView {
+            consistency: Consistency::Equal,
+            diverged: Vec::new(),
+            repairing: false,
             id: 1,
             name: "1".into(),
             slots: vec![(0, 8191)],

@@ -53,6 +53,8 @@ pub(super) struct NodeView {
     pub(super) disk_full: bool,
     /// Other machines can call it without a secret or a certificate.
     pub(super) unprotected: bool,
+    /// Its files with stray keys, and with keys in which replicas differed.
+    pub(super) salvage: Vec<String>,
     pub(super) uptime_ms: Option<u64>,
     /// How far its wall clock is ahead of those of most nodes, if that is known.
     pub(super) clock_offset_ms: Option<i64>,
@@ -73,6 +75,11 @@ pub(super) struct ShardView {
     /// Runs of slots, both ends included.
     pub(super) slots: Vec<(u16, u16)>,
     pub(super) state: ShardState,
+    pub(super) consistency: Consistency,
+    /// The nodes whose replicas differ.
+    pub(super) diverged: Vec<u64>,
+    /// They are being rebuilt.
+    pub(super) repairing: bool,
     /// Voters that are known to be there, and how many there are to be.
     pub(super) copies: u64,
     pub(super) copies_wanted: u64,
@@ -93,6 +100,18 @@ pub(super) enum ShardState {
     FewCopies,
     /// It does not serve: nobody leads it, or whoever does is not followed by a majority.
     Down,
+    /// It serves, and its replicas differ.
+    Diverged,
+}
+
+/// What the consistency checks of a shard have found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Consistency {
+    /// All of its replicas were equal in the last full check, and no rolling hash has differed since.
+    Equal,
+    Diverged,
+    NotCompared,
 }
 
 /// What a replica does.
@@ -144,6 +163,7 @@ impl View {
                 draining: status.is_some_and(|status| status.draining),
                 disk_full: status.is_some_and(|status| status.disk_full),
                 unprotected: status.is_some_and(|status| status.unprotected),
+                salvage: status.map(|status| status.salvage.clone()).unwrap_or_default(),
                 uptime_ms: status.map(|status| status.uptime_ms),
                 clock_offset_ms: status.and_then(|status| status.clock_offset_ms),
                 certificate_days: status.and_then(|status| status.certificate_expires_s).map(days_until),
@@ -179,6 +199,7 @@ impl View {
             ShardState::FewCopies => {
                 format!("shard {} has {} of {} copies", shard.name, shard.copies, shard.copies_wanted)
             }
+            ShardState::Diverged => format!("the replicas of shard {} differ", shard.name),
             ShardState::Down => format!("shard {} has no leader", shard.name),
         })
     }
@@ -200,6 +221,18 @@ impl View {
     pub(super) fn down(&self) -> Vec<&str> {
         let down = self.shards.iter().filter(|shard| shard.state == ShardState::Down);
         down.map(|shard| shard.name.as_str()).collect()
+    }
+
+    /// The shards whose replicas differ.
+    pub(super) fn diverged(&self) -> Vec<&str> {
+        let diverged = self.shards.iter().filter(|shard| shard.consistency == Consistency::Diverged);
+        diverged.map(|shard| shard.name.as_str()).collect()
+    }
+
+    /// Whether a shard has a leader and all of its copies, and rebuilds none.
+    pub(crate) fn is_settled(&self, shard: ShardId) -> bool {
+        let mut shards = self.shards.iter().filter(|found| found.id == shard.0);
+        shards.all(|shard| shard.leader.is_some() && shard.copies >= shard.copies_wanted && !shard.repairing)
     }
 
     /// Where the nodes are asked.
@@ -288,8 +321,16 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -
         replicas.iter().filter(|replica| replica.voter && replica.state == ReplicaState::Open).count();
     let wanted =
         info.voters().count().max(map.nodes.len().min(info.placement.voters(map.replication) as usize));
+    let checked = leader.and_then(|(_, replica)| replica.consistency.clone()).unwrap_or_default();
+    let was_compared = |node: &NodeId| checked.compared.contains(&node.0);
+    let consistency = match checked.diverged.is_empty() {
+        false => Consistency::Diverged,
+        true if info.replicas.len() > 1 && info.replicas.keys().all(was_compared) => Consistency::Equal,
+        true => Consistency::NotCompared,
+    };
     let state = match leader {
         None => ShardState::Down,
+        Some(_) if consistency == Consistency::Diverged => ShardState::Diverged,
         Some(_) if copies < wanted => ShardState::FewCopies,
         Some(_) => ShardState::Ok,
     };
@@ -302,6 +343,9 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -
             .map(|(range, _)| (range.first.number(), range.last.number()))
             .collect(),
         state,
+        consistency,
+        diverged: checked.diverged,
+        repairing: checked.repairing,
         copies: copies as u64,
         copies_wanted: wanted as u64,
         leader: leader.map(|(node, _)| node.0),

@@ -161,6 +161,18 @@ fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStat
     samples.add(Metric::Term, &labels, replica.term);
     samples.add(Metric::LastIndex, &labels, replica.last_index);
     samples.add(Metric::AppliedIndex, &labels, replica.applied_index);
+    if let Some(checked) = replica.consistency.as_ref().filter(|_| replica.serves == Some(true)) {
+        samples.add(Metric::Diverged, &[&shard], checked.diverged.len() as u64);
+        samples.add(Metric::Mismatches, &[&shard], checked.mismatches);
+        samples.add(Metric::ComparedIndex, &[&shard], checked.compared_index);
+        if replica.voters.len() + replica.learners.len() > 1 {
+            samples.add(
+                Metric::CheckAge,
+                &[&shard],
+                checked.passed_age_ms.map_or(f64::INFINITY, |age| age as f64 / 1e3),
+            );
+        }
+    }
     for follower in replica.progress.iter().filter(|follower| follower.node != status.node) {
         let lag = replica.last_index.saturating_sub(follower.matched_index);
         samples.add(Metric::Lag, &[&follower.node, &shard], lag);

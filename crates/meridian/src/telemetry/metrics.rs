@@ -137,6 +137,14 @@ metrics! {
     ReplicasUp: Gauge "meridian_shard_replicas_up" ["shard"];
     /// Size of the log on the leader.
     LogBytes: Gauge "meridian_shard_log_bytes" ["shard"];
+    /// Replicas whose data differs, or is suspected to.
+    Diverged: Gauge "meridian_shard_diverged" ["shard"];
+    /// Differences between replicas that this node has found as the leader.
+    Mismatches: Counter "meridian_shard_mismatches_total" ["shard"];
+    /// The log entry up to which the rolling hashes of all replicas are equal; 0 if they were not compared.
+    ComparedIndex: Gauge "meridian_shard_compared_index" ["shard"];
+    /// How long ago all replicas were equal in a full check; infinite if they never were. Only with several replicas.
+    CheckAge: Gauge "meridian_shard_full_check_age_seconds" ["shard"];
     /// Data of the database in memory, counted once and not for every replica.
     Memory: Gauge "meridian_memory_bytes" ["database", "shard"];
     /// What one copy of the database takes on disk: its keys in the last snapshot, and its commands in the log since then.

@@ -92,6 +92,9 @@ fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseI
 
 pub(super) async fn lend(member: &Member, request: LendRequest) -> Result<LendResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
+    if shard.move_step(database).is_none() && shard.verdict().is_suspect() {
+        return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
+    }
     let (to, runs) = (request.to, request.runs);
     let under_way = Move::try_from(meta::Move { version, runs, to, given_up: false });
     let Move { to, runs, .. } = under_way.map_err(|error| Status::invalid_argument(error.to_string()))?;

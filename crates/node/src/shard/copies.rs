@@ -90,20 +90,60 @@ impl Copy {
     /// # Errors
     /// If the replica has taken over another state, or this build does not read what it has written.
     pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, NotCopied> {
-        loop {
-            if let Some(items) = self.part.as_mut().and_then(|part| part.next_items(&self.slots)) {
-                return items.map(Some).map_err(|_| NotCopied::Unreadable);
-            }
-            self.part = self.shard.state.copied(&self.copying).map_err(|_| NotCopied::Lost)?;
-            if self.part.is_none() {
-                return Ok(None);
-            }
-        }
+        next_items(&self.shard, &self.copying, &mut self.part, &self.slots)
     }
 }
 
 impl Drop for Copy {
     fn drop(&mut self) {
-        self.shard.state.end_copy(&self.copying);
+        self.shard.state.end_copy(self.copying.number);
+    }
+}
+
+/// Keys of this replica as they were at one moment, whether or not it leads or serves them.
+#[derive(Debug)]
+pub(crate) struct Export {
+    shard: Arc<Shard>,
+    copying: Copying,
+    part: Option<Copied>,
+    slots: BTreeSet<Slot>,
+}
+
+impl Export {
+    pub(crate) fn begin(
+        shard: Arc<Shard>,
+        database: DatabaseId,
+        slots: BTreeSet<Slot>,
+    ) -> Result<Export, NotCopied> {
+        let copying = shard.state.begin_export(database).ok_or(NotCopied::Again)?;
+        Ok(Export { shard, copying, part: None, slots })
+    }
+
+    /// As [`Copy::next`].
+    pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, NotCopied> {
+        next_items(&self.shard, &self.copying, &mut self.part, &self.slots)
+    }
+}
+
+impl Drop for Export {
+    fn drop(&mut self) {
+        self.shard.state.end_copy(self.copying.number);
+    }
+}
+
+fn next_items(
+    shard: &Shard,
+    copying: &Copying,
+    part: &mut Option<Copied>,
+    slots: &BTreeSet<Slot>,
+) -> Result<Option<(Vec<u8>, u64)>, NotCopied> {
+    loop {
+        if let Some(items) = part.as_mut().and_then(|part| part.next_items(slots)) {
+            return items.map(Some).map_err(|_| NotCopied::Unreadable);
+        }
+        *part = shard.state.copied(copying).map_err(|_| NotCopied::Lost)?;
+        if part.is_none() {
+            return Ok(None);
+        }
     }
 }

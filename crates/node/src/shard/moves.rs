@@ -96,6 +96,15 @@ impl Shard {
         self.state.look(|engine| engine.lent(database, version, position, budget))
     }
 
+    /// The databases with stray keys, each with the slots that this shard's log and the map both give to other shards.
+    pub(crate) fn strays(&self, map: &ClusterMap) -> Vec<(DatabaseId, Vec<SlotRange>)> {
+        let is_away = |(id, away): &(DatabaseId, Vec<SlotRange>)| {
+            let here = map.databases.get(id).map(|database| database.slots.runs_of(self.id));
+            here.is_some_and(|here| !here.iter().any(|here| away.iter().any(|run| run.overlaps(here))))
+        };
+        self.state.look_soon(|engine| engine.strays().filter(is_away).collect()).unwrap_or_default()
+    }
+
     /// Hands on for good, and frees, what other shards serve by now, as the map says. Whether nothing is left to do.
     pub(crate) async fn drop_moved(&self, map: &ClusterMap) -> bool {
         let closed: Vec<(DatabaseId, Whereabouts, bool)> = self.state.look(|engine| {
@@ -118,7 +127,7 @@ impl Shard {
     }
 
     /// Frees the keys of slots that it has no more, in small steps. Whether none is left.
-    async fn free_moved(&self) -> bool {
+    pub(crate) async fn free_moved(&self) -> bool {
         let freeing: Vec<DatabaseId> = self.state.look(|engine| engine.freeing().collect());
         for database in freeing {
             while let Outcome::Left(_) = match self.order(database, MoveOrder::Free).await {

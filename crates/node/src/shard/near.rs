@@ -19,6 +19,9 @@ use crate::notify;
 /// farther away than that.
 const WAIT: Duration = Duration::from_millis(20);
 
+/// A replica that has not heard of a leader for so long expects no entry that would reclaim a key.
+const CUT_OFF: Duration = Duration::from_secs(1);
+
 impl Shard {
     /// How old this replica's state is at most, if it follows and clients read it.
     pub fn age_of_reads(&self) -> Option<Duration> {
@@ -32,6 +35,14 @@ impl Shard {
         let is_fresh = wanted.max_age.is_none_or(|most| age <= most);
         // A process that has just started does not know which keys have expired.
         (is_fresh && self.state.clock().is_known()).then_some(age)
+    }
+
+    /// As of when a read looks. Only a leader can write down that a key has expired: without one, a reader that takes any age is
+    /// shown the key as gone.
+    fn moment(&self, wanted: Wanted, age: Duration) -> Moment {
+        let now_ms = self.state.clock().now_ms();
+        let takes_any = wanted.max_age.is_none() && wanted.index == 0;
+        if takes_any && age > CUT_OFF { Moment::Ahead(now_ms) } else { Moment::Now(now_ms) }
     }
 
     /// Whether the replica knows that its shard has the database. Once it does, that only ends with a refusal of the read.
@@ -56,8 +67,7 @@ impl Shard {
             return NearAnswer::Behind;
         }
         let start = replies.len();
-        match self.state.read((database, wanted.slot_version), self.state.clock().now_ms(), commands, replies)
-        {
+        match self.state.read((database, wanted.slot_version), self.moment(wanted, age), commands, replies) {
             Read::Answered(Ok(looked)) => {
                 notify::publish(&self.hub, &looked.effects);
                 NearAnswer::Done(Shown { index: self.state.index(), age })
@@ -100,12 +110,12 @@ impl Shard {
         let age = self.fresh(wanted).filter(|_| self.serves_since(database, wanted))?;
         let turn = self.state.read_aside()?;
         // Nothing is applied while the turn lasts.
-        let (index, now_ms) = (self.state.index(), self.state.clock().now_ms());
+        let (index, moment) = (self.state.index(), self.moment(wanted, age));
         let state = Arc::clone(&self.state);
         let read = tokio::task::spawn_blocking(move || {
             let (mut replies, _permit) = (Vec::new(), permit);
             let planned = (database, wanted.slot_version);
-            let read = |mode| turn.read(planned, Moment::Now(now_ms), mode, &commands, &mut replies);
+            let read = |mode| turn.read(planned, moment, mode, &commands, &mut replies);
             let looked = state.fairness().read(database, true, read).ok()?;
             // Only the link to the leader sends a batch in slices.
             deferred::find(&replies).is_none().then_some((replies, looked))

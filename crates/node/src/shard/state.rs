@@ -24,6 +24,8 @@ use tokio::sync::Notify;
 
 use super::{
     clock::ShardClock,
+    consistency::Consistency,
+    corruption::corrupted,
     fairness::Fairness,
     freeing::Freeing,
     memory::{NodeMemory, Part},
@@ -70,6 +72,7 @@ pub struct ShardState {
     /// How long entries have been applied, in nanoseconds.
     busy_nanos: AtomicU64,
     freeing: Arc<Freeing>,
+    consistency: Consistency,
 }
 
 /// The keys that an eviction policy may take.
@@ -150,6 +153,7 @@ impl ShardState {
             scripts,
             busy_nanos: AtomicU64::new(0),
             freeing: Arc::default(),
+            consistency: Consistency::default(),
         });
         state.note_memory(&state.engine.read().engine);
         state
@@ -159,7 +163,7 @@ impl ShardState {
     pub(super) fn read(
         &self,
         (database, slot_version): (DatabaseId, u64),
-        now_ms: u64,
+        moment: Moment,
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> Read {
@@ -170,7 +174,7 @@ impl ShardState {
         }
         let allowance = if blocking::has_threads() { Allowance::Quick } else { Allowance::Full };
         let mode = ReadMode { allowance, may_defer: false };
-        Read::Answered(state.read((database, slot_version), Moment::Now(now_ms), mode, commands, replies))
+        Read::Answered(state.read((database, slot_version), moment, mode, commands, replies))
     }
 
     /// See [`Engine::observe`].
@@ -265,8 +269,17 @@ impl ShardState {
     }
 
     /// See [`Engine::end_copy`].
-    pub(super) fn end_copy(&self, copying: &Copying) {
-        self.engine.write().engine.end_copy(copying);
+    pub(super) fn end_copy(&self, number: u64) {
+        self.engine.write().engine.end_copy(number);
+    }
+
+    /// See [`Engine::begin_export`].
+    pub(super) fn begin_export(&self, database: DatabaseId) -> Option<Copying> {
+        self.engine.write().engine.begin_export(database, random::next_u64())
+    }
+
+    pub(super) fn consistency(&self) -> &Consistency {
+        &self.consistency
     }
 
     pub(super) fn stats(&self) -> Stats {
@@ -394,6 +407,8 @@ impl ShardState {
 
 impl StateMachine for ShardState {
     fn apply(&self, index: u64, payload: &Bytes) -> Reply {
+        let corrupted = corrupted(payload);
+        let payload = corrupted.as_ref().unwrap_or(payload);
         let begun = Instant::now();
         let (mut outcome, late, garbage, next_due) = {
             let mut state = self.engine.write();
@@ -411,6 +426,10 @@ impl StateMachine for ShardState {
                 // Every replica would have to skip it alike, and none can know that: stop before replicas differ.
                 Err(error) => panic!("shard {}: entry {index} cannot be applied: {error}", self.shard),
             };
+            self.consistency.applied(index, engine);
+            if let Some(id) = applied.check {
+                self.consistency.begin_check(id, engine);
+            }
             self.arrive(index);
             self.clock.applied(state.engine.time_ms());
             self.note_memory(&state.engine);
@@ -446,7 +465,9 @@ impl StateMachine for ShardState {
     }
 
     fn applied_other(&self, index: u64) {
-        self.engine.write().applied = index;
+        let mut state = self.engine.write();
+        state.applied = index;
+        self.consistency.applied(index, &state.engine);
         self.arrive(index);
     }
 
@@ -473,6 +494,7 @@ impl StateMachine for ShardState {
             let index = restored.applied;
             restored.engine.succeed(&state.engine);
             self.note_memory(&restored.engine);
+            self.consistency.restored(&restored.engine);
             self.fairness.applied(index, None);
             let replaced = mem::replace(&mut *state, restored);
             // Before anybody reads it.

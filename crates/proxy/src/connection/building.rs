@@ -14,7 +14,7 @@ use meridian_router::{
     plan::{ByKey, Plan, Split},
 };
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, ReadLevel};
+use meridian_topology::{DatabaseId, Format, ReadLevel};
 use smallvec::SmallVec;
 
 use super::{
@@ -269,6 +269,10 @@ impl Building {
             }
             Plan::Split(split) => {
                 let Split { shares, by_key } = *split;
+                if let Some(once) = self.once.as_mut().filter(|_| self.table.format() >= Format::CONSISTENCY)
+                {
+                    once.whole = Some(wire::fingerprint(head, &call[name..]));
+                }
                 let parts = shares
                     .iter()
                     .map(|share| {

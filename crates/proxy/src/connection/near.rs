@@ -84,8 +84,8 @@ impl Building {
             let link = self.table().link(part.link);
             let slot_version = self.table().slot_version(part.database);
             let newest = shared.router.newest_slot_version(part.database);
-            // While the database moves, its leaders know where it is.
-            if seen.lock().moved(newest) > slot_version {
+            // While the database moves, its leaders know where it is. An old value is still to be had where it was.
+            if seen.lock().moved(newest) > slot_version && !part.demand.is_eventual() {
                 continue;
             }
             let version = self.table().version_on(part.database, link.shard());

@@ -11,8 +11,8 @@ use std::{net::IpAddr, sync::Arc};
 use meridian_command::{
     Access, Command, CommandSpec, EngineCommand, Group, ProxyCommand, ReplyError, Route, number::parse_i64,
 };
-use meridian_router::{Table, plan::hash_tag};
-use meridian_topology::{Slot, have_slot, slot_of};
+use meridian_router::Table;
+use meridian_topology::{Slot, hash_tag, have_slot, slot_of};
 
 use super::near::is_for_replicas;
 use crate::{

@@ -1,6 +1,6 @@
 //! Sends a snapshot to another node, going on where an earlier attempt broke off, not faster than allowed.
 
-use std::time::Duration;
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -13,6 +13,7 @@ use super::shelf::Data;
 use crate::{
     link::{self, Links},
     network::unreachable,
+    progress::Progress,
     types::{Snapshot, Types, Vote},
     wire,
 };
@@ -23,7 +24,7 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn send(
     links: &Links,
     target: u64,
-    shard: u32,
+    progress: &Arc<Progress>,
     vote: &Vote,
     snapshot: Snapshot,
     bytes_per_second: u64,
@@ -31,6 +32,7 @@ pub(crate) async fn send(
     let Data::Kept(file) = snapshot.snapshot else {
         return Err(unreachable("a snapshot that is not finished").into());
     };
+    let shard = file.group();
     let offer = pb::SnapshotOffer {
         envelope: Some(links.envelope(target)),
         shard,
@@ -48,8 +50,10 @@ pub(crate) async fn send(
     let offset = reply.into_inner().offset.min(file.bytes());
     tracing::info!(shard, target, bytes = file.bytes(), offset, "sending a snapshot");
     let opened = offload(move || file.reader_at(offset)).await;
-    let blocks = opened.map_err(|error| unreachable(&format!("the snapshot cannot be read: {error}")))?;
-    let chunks = throttled(blocks, offer, offset, bytes_per_second);
+    let blocks = opened
+        .inspect_err(|error| replace_if_damaged(progress, error))
+        .map_err(|error| unreachable(&format!("the snapshot cannot be read: {error}")))?;
+    let chunks = throttled((blocks, Arc::clone(progress)), offer, offset, bytes_per_second);
     let response = client.send_snapshot(chunks).await.map_err(refused)?;
     let vote = wire::vote_from_wire(response.into_inner().vote).map_err(|error| unreachable(error.0))?;
     Ok(SnapshotResponse::new(vote))
@@ -57,6 +61,7 @@ pub(crate) async fn send(
 
 struct Sending {
     blocks: Option<SnapshotReader>,
+    progress: Arc<Progress>,
     /// The header, until it is sent.
     offer: Option<pb::SnapshotOffer>,
     offset: u64,
@@ -66,13 +71,14 @@ struct Sending {
 }
 
 fn throttled(
-    blocks: SnapshotReader,
+    (blocks, progress): (SnapshotReader, Arc<Progress>),
     offer: pb::SnapshotOffer,
     offset: u64,
     bytes_per_second: u64,
 ) -> impl Stream<Item = pb::SnapshotChunk> + Send + 'static {
     let sending = Sending {
         blocks: Some(blocks),
+        progress,
         offer: Some(offer),
         offset,
         sent: 0,
@@ -114,8 +120,16 @@ impl Sending {
             }
             Err(error) => {
                 tracing::error!(%error, "a snapshot cannot be read");
+                replace_if_damaged(&self.progress, &error);
                 None
             }
         }
+    }
+}
+
+/// The state in memory is whole, so the replica can write its snapshot again.
+fn replace_if_damaged(progress: &Progress, error: &io::Error) {
+    if error.kind() == io::ErrorKind::InvalidData {
+        progress.shorten_log();
     }
 }

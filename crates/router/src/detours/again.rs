@@ -63,7 +63,7 @@ impl WaitFor for Again {
     }
 
     fn detour(&self) -> Option<(Place, Waiter)> {
-        Some((self.place, self.inner.clone()))
+        Some((self.place.clone(), self.inner.clone()))
     }
 }
 
@@ -163,8 +163,9 @@ pub(super) async fn call_all(
     (head, record): (Head, Vec<u8>),
     waiter: Waiter,
 ) {
-    let (client, commands) = (part.client, Bytes::from(record));
-    let call = ForAll { database: part.database, everywhere: false, client, count: 1, commands };
+    // The detour keeps the client's order. Under its name, the call would wait for the detour should it be sent away again.
+    let call =
+        ForAll { database: part.database, everywhere: false, client: 0, count: 1, commands: record.into() };
     let result = router.call_all(call).await.map(|answers| {
         let reply = |answer: &Bytes| answer.get(4..).unwrap_or_default().to_vec();
         let replies: Vec<Vec<u8>> = answers.iter().map(reply).collect();

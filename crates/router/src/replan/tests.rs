@@ -157,3 +157,22 @@ fn shares_keep_their_idempotency_key() {
         assert_eq!(wire::without_key(record).args().as_slice(), words);
     }
 }
+
+#[test]
+fn a_count_for_the_only_shard_left_stands_for_all() {
+    let mut planned = replan(&record(EngineCommand::Dbsize, &[]), &table(1), SHOP).unwrap();
+    planned.take_parts();
+    let replies = planned.assemble(&[framed(&[":40\r\n"])]);
+    let mut merged = Vec::new();
+    let answers = [Ok(&b":20\r\n"[..]), Ok(&replies[4..])];
+    merge(meridian_command::Merge::Sum, false, Protocol::Resp2, &answers, &[], &mut merged);
+    assert_eq!(merged, b":40\r\n");
+}
+
+#[test]
+fn a_command_for_all_shards_is_a_step_of_its_own() {
+    let (set, flush) = (record(EngineCommand::Set, &[b"a", b"1"]), record(EngineCommand::Flushdb, &[]));
+    let commands = [&set[..], &set, &flush, &flush, &set].concat();
+    assert_eq!(replan(&commands, &table(2), SHOP).unwrap().steps(), [2, 1, 1, 1]);
+    assert_eq!(replan(&commands, &table(1), SHOP).unwrap().steps(), [5]);
+}

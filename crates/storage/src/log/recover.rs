@@ -49,6 +49,7 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path) -> Result<Recovered, Op
         match name(&file) {
             Named::Segment(generation) => generations.push(generation),
             Named::Spare => spares.push(directory.join(file)),
+            Named::Head => {}
             Named::Other => tracing::info!(file, "not a file of the log; left alone"),
         }
     }

@@ -51,6 +51,7 @@ pub(super) fn spare_path(directory: &Path, number: u32) -> PathBuf {
 pub(super) enum Named {
     Segment(u32),
     Spare,
+    Head,
     Other,
 }
 
@@ -61,6 +62,7 @@ pub(super) fn name(file: &str) -> Named {
     }
     match file.strip_prefix("spare-").and_then(number) {
         Some(_) => Named::Spare,
+        None if file == super::head::FILE => Named::Head,
         None => Named::Other,
     }
 }

@@ -21,7 +21,7 @@ fn open_with(disk: &SimDisk, options: LogOptions) -> Result<Log, OpenError> {
 
 /// Options that make segments change often.
 fn small() -> LogOptions {
-    LogOptions { segment_bytes: 8 << 10, cache_bytes: 2 << 10, runner: None }
+    LogOptions { segment_bytes: 8 << 10, cache_bytes: 2 << 10, ..LogOptions::default() }
 }
 
 fn close(log: &Log) -> io::Result<()> {

@@ -324,6 +324,7 @@ impl Writer {
             }
         }
         if closing && failure.is_none() {
+            self.save_head();
             let text = "the log is closed".to_owned();
             self.flight.failure = Some(Failure { kind: io::ErrorKind::NotConnected, text });
         }
@@ -398,6 +399,9 @@ impl Writer {
     pub(super) fn start(&mut self, rotate: bool) -> io::Result<()> {
         if rotate {
             self.rotate()?;
+        }
+        if self.save_head() {
+            self.disk.sync_dir(&self.directory)?;
         }
         self.retire();
         self.publish();

@@ -105,6 +105,26 @@ fn damage_elsewhere_is_refused_with_the_name_of_the_file() {
 }
 
 #[test]
+fn a_single_node_refuses_a_log_whose_end_is_gone() {
+    Setup::new(1).run(|cluster| {
+        for round in 0..10 {
+            write(&mut cluster.client(0)?, &format!("a{round}"), 50)?;
+        }
+        cluster.node(0).stop(WITHIN)?;
+        let path = segments(cluster.node(0).data())?.pop().context("the log has no segment")?;
+        let whole = fs::read(&path)?;
+        fs::write(&path, &whole[..written(&whole) / 2])?;
+        refused(cluster, 0, &["log"])?;
+        fs::remove_file(&path)?;
+        refused(cluster, 0, &["log"])?;
+        fs::write(&path, whole)?;
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        read_back(&mut cluster.client(0)?, "a9", 50)
+    });
+}
+
+#[test]
 fn a_directory_of_a_newer_version_is_refused() {
     Setup::new(1).run(|cluster| {
         write(&mut cluster.client(0)?, "a", 10)?;

@@ -9,6 +9,7 @@ mod backups;
 mod cases;
 mod clients;
 mod clocks;
+mod consistency;
 mod contents;
 mod damage;
 mod damaged_logs;

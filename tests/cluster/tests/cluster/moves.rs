@@ -12,7 +12,9 @@ use meridian_testkit::{Client, Cluster, Setup, Value, until};
 use crate::{
     WITHIN,
     databases::{Application, db},
-    read_back, write,
+    read_back,
+    waiting::block,
+    write,
 };
 
 /// Counts and appends, reading what it has written, until it is told to stop. How long each round took.
@@ -188,5 +190,59 @@ fn a_database_leaves_a_shard_that_holds_too_much() {
             read_back(&mut Application::new(cluster, name)?.client(cluster, 1)?, "key", 500)?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn idempotency_keys_scripts_and_the_order_of_blocked_clients_survive_a_spread() {
+    Setup::new(3).shards(1).run(|cluster| {
+        let mut client = cluster.client(0)?;
+        let keys: Vec<String> = (0..20).map(|number| format!("key:{number}")).collect();
+        let delete = [
+            vec!["CLIENT", "IDEMPOTENCY", "order-1"],
+            ["DEL"].into_iter().chain(keys.iter().map(String::as_str)).collect(),
+        ];
+        write(&mut client, "key", 15)?;
+        ensure!(client.pipeline(&delete)?[1] == Value::Integer(15));
+        write(&mut client, "key", 20)?;
+        let sha = client.call(&["SCRIPT", "LOAD", "return redis.call('EXISTS', KEYS[1])"])?;
+        let sha = sha.as_str().context("no SHA-1")?.to_owned();
+        // The slots of these lists lie in different halves, so one of them moves.
+        let lists = ["{a}", "{b}"];
+        let mut blocked = Vec::new();
+        for (list, node) in lists.into_iter().flat_map(|list| [2, 0, 1].map(|node| (list, node))) {
+            blocked.push(block(cluster, node, &["BLPOP", list, "0"])?);
+        }
+        db(cluster, &["alter", "default", "--spread", "2"])?;
+        until(WITHIN, "two shards", || {
+            client
+                .call(&["SUNION", lists[0], lists[1]])
+                .is_err_and(|error| error.to_string().contains("CROSSSLOT"))
+        })?;
+        ensure!(client.pipeline(&delete)?[1] == Value::Integer(15));
+        for key in &keys {
+            ensure!(client.call(&["EVALSHA", &sha, "1", key])? == Value::Integer(1), "{key}");
+        }
+        for script in [
+            "return redis.call('KEYS', 'key:*')",
+            "return redis.call('DBSIZE')",
+            "return redis.call('FLUSHDB')",
+        ] {
+            let refused = client.call(&["EVAL", script, "1", "{a}"]);
+            ensure!(
+                refused.as_ref().is_err_and(|error| error.to_string().contains("shard")),
+                "{script}: {refused:?}"
+            );
+        }
+        client.call(&["EVAL", "return redis.call('KEYS', '{a}*')", "1", "{a}"])?;
+        for list in lists {
+            client.call(&["RPUSH", list, "0", "1", "2"])?;
+        }
+        for (at, waiter) in blocked.iter_mut().enumerate() {
+            let reply = waiter.read()?;
+            let element = reply.as_array().and_then(|pair| pair.get(1)?.as_str());
+            ensure!(element == Some(&(at % 3).to_string()), "client {at} got {reply:?}");
+        }
+        read_back(&mut client, "key", 20)
     });
 }

@@ -7,6 +7,7 @@ use meridian_testkit::{Cluster, Record, Setup, Value, binary, releases, until};
 
 use crate::{
     WITHIN,
+    consistency::wait_equal,
     contents::{contents, fill},
     faults::around,
     scripts::see_what_stands_before_them,
@@ -64,6 +65,7 @@ fn upgrade(cluster: &mut Cluster, (old, old_format): (&Path, u64), new: &Path) -
     until(WITHIN, "the new format", || {
         cluster.status(0).is_ok_and(|status| status.format().is_some_and(|format| format > old_format))
     })?;
+    wait_equal(cluster)?;
     // Entries of both formats are in the logs now, and replayed by whoever starts.
     for node in 0..3 {
         written.restart(cluster, node, new)?;

@@ -65,7 +65,7 @@ pub(crate) fn blocked(cluster: &Cluster, node: usize) -> Result<usize> {
 }
 
 /// Sends a command at a node and waits until its client waits there.
-fn block(cluster: &Cluster, node: usize, command: &[&str]) -> Result<Client> {
+pub(crate) fn block(cluster: &Cluster, node: usize, command: &[&str]) -> Result<Client> {
     let before = blocked(cluster, node)?;
     let mut client = cluster.client(node)?;
     client.send(command)?;

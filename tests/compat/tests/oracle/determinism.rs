@@ -1,12 +1,18 @@
-//! The state after an entry is a function of the entries: replicas that apply the same ones answer the same bytes, have
-//! the same effects, the same digest at every hundredth index and make the same snapshots, byte for byte.
+//! The twin test. The state after an entry is a function of the entries: replicas that apply the same ones have the same replies,
+//! effects, digest, rolling hash and snapshot after every entry, whatever else they have done.
 //!
-//! One replica makes the entries ([`log`]), one follows all the way, and one is made anew from a snapshot again and
-//! again. `MERIDIAN_DIGESTS=FILE` writes the digests to a file, or compares them with those that another build of the
-//! same sources has left there (`cargo xtask soak` does that).
+//! The leaders of two shards make the entries ([`log`]) while slots move between them ([`moves`]), and each has two [`twins`].
+//! `MERIDIAN_DIGESTS=FILE` writes the digests to a file, or compares them with those that another build of the same sources has
+//! left there (`cargo xtask soak` does that).
 
+#[path = "determinism/calls.rs"]
+mod calls;
 #[path = "determinism/log.rs"]
 mod log;
+#[path = "determinism/moves.rs"]
+mod moves;
+#[path = "determinism/twins.rs"]
+mod twins;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,25 +21,38 @@ use std::{
     fs,
 };
 
-use meridian_command::{EngineCommand, Flags};
-use meridian_engine::{Applied, Effect, Engine, Restorer};
+use meridian_command::EngineCommand;
+use meridian_engine::Engine;
+use meridian_topology::Format;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use log::{Log, NOT_TRIED, Seen, Step};
+use log::Log;
+use moves::Mover;
 
-const SEEDS: u64 = 6;
+const SEEDS: u64 = 5;
 const ENTRIES: usize = 2500;
-/// Every so many entries one of the engines is made anew from a snapshot.
-const PER_SNAPSHOT: usize = 250;
-/// So many are applied while it is made.
-const WHILE_SNAPSHOT: usize = 20;
-/// Every so many entries the digests are compared.
+/// Up to here a log has the format that its seed chooses; then the cluster is upgraded.
+const UPGRADE_AT: usize = 500;
+/// Every so many entries the digests are noted.
 const PER_DIGEST: usize = 100;
 const HASH_SEED: u128 = 11;
-/// So many commands may have met only keys that were of no use to them.
-const UNLUCKY_MAX: usize = 3;
-/// What random calls cannot get right: payloads with a checksum, functions without writes, and scripts to end where all
+
+/// The commands that are not generated, and why.
+const EXCUSED: [(&str, &str); 4] = [
+    ("OBJECT|IDLETIME", "each replica answers its own access time; scripts call it"),
+    ("OBJECT|FREQ", "each replica answers its own counter"),
+    ("MEMORY|USAGE", "each replica answers its own footprint"),
+    ("PFSELFTEST", "takes seconds, and has no key"),
+];
+/// Commands that random calls cannot get right: payloads with a checksum, functions without writes, and scripts to end where all
 /// are over.
 const ALWAYS_REFUSED: [&str; 5] = ["RESTORE", "FUNCTION|RESTORE", "FCALL_RO", "SCRIPT|KILL", "FUNCTION|KILL"];
+/// So many commands may have met only keys that were of no use to them.
+const UNLUCKY_MAX: usize = 3;
+
+fn is_excused(name: &str) -> bool {
+    EXCUSED.iter().any(|(excused, _)| *excused == name)
+}
 
 fn engine() -> Engine {
     let mut engine = Engine::new(HASH_SEED);
@@ -41,82 +60,42 @@ fn engine() -> Engine {
     engine
 }
 
-/// A flush is also told of databases in which there were keys once. A restored engine does not know of those.
-fn is_flush(effect: &Effect) -> bool {
-    matches!(effect, Effect::Flushed { .. })
+/// Shows that the test tests something.
+#[derive(Default)]
+struct Coverage {
+    happened: BTreeMap<&'static str, usize>,
+    generated: BTreeSet<&'static str>,
+    answered: BTreeSet<&'static str>,
 }
 
-/// Applies an entry and compares what comes of it.
-fn follow(engine: &mut Engine, at: usize, step: &Step) {
-    let applied = engine.apply(at as u64 + 1, &step.entry).expect("the entry was applied before");
-    let shown = || step.entry.escape_ascii().to_string();
-    assert_eq!(applied.sections, step.applied.sections, "replies of entry {at}: {}", shown());
-    assert_eq!(applied.late, step.applied.late, "late replies of entry {at}");
-    let told =
-        |applied: &Applied| applied.effects.iter().filter(|effect| !is_flush(effect)).cloned().collect();
-    let (ours, theirs): (Vec<Effect>, Vec<Effect>) = (told(&applied), told(&step.applied));
-    assert_eq!(ours, theirs, "effects of entry {at}");
-}
-
-fn snapshot(engine: &mut Engine) -> Vec<Vec<u8>> {
-    engine.begin_snapshot();
-    std::iter::from_fn(|| engine.snapshot_chunk(1 << 16)).collect()
-}
-
-/// A replica that is made anew from a snapshot of itself every so often, and then catches up.
-struct Restored {
-    engine: Engine,
-    chunks: Vec<Vec<u8>>,
-    /// Before which entry the snapshot on its way was begun.
-    begun: Option<usize>,
-}
-
-impl Restored {
-    fn follow(&mut self, steps: &[Step]) {
-        let at = steps.len() - 1;
-        follow(&mut self.engine, at, &steps[at]);
-        if steps.len().is_multiple_of(PER_SNAPSHOT) {
-            self.engine.begin_snapshot();
-            (self.chunks, self.begun) = (Vec::new(), Some(steps.len()));
+fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
+    let first = Format(seed as u32 % Format::NEWEST.0 + 1);
+    let mut logs = [0, 1].map(|shard| Log::new(2 * seed + shard, first));
+    let (mut mover, mut random) = (Mover::new(seed), StdRng::seed_from_u64(seed));
+    for at in 1..=ENTRIES {
+        if at == UPGRADE_AT {
+            logs.iter_mut().for_each(|log| log.format = Format::NEWEST);
         }
-        let Some(begun) = self.begun else { return };
-        self.chunks.extend(self.engine.snapshot_chunk(256));
-        if at < begun + WHILE_SNAPSHOT {
-            return;
+        // No move begins before the upgrade, and a shard gets no commands before it has heard of the database.
+        if at > UPGRADE_AT && random.random_bool(0.1) {
+            mover.step(&mut logs);
         }
-        self.chunks.extend(std::iter::from_fn(|| self.engine.snapshot_chunk(256)));
-        let mut restorer = Restorer::new(HASH_SEED);
-        for chunk in &self.chunks {
-            restorer.feed(chunk).expect("a whole chunk");
-        }
-        self.engine = restorer.finish().expect("a whole snapshot");
-        self.engine.collect_effects(true);
-        for (at, step) in steps.iter().enumerate().skip(begun) {
-            follow(&mut self.engine, at, step);
-        }
-        self.begun = None;
-    }
-}
-
-fn run(seed: u64, digests: &mut String) -> Seen {
-    let mut log = Log::new(seed);
-    let mut follower = engine();
-    let mut restored = Restored { engine: engine(), chunks: Vec::new(), begun: None };
-    for at in 0..ENTRIES {
-        log.step();
-        follow(&mut follower, at, &log.steps[at]);
-        restored.follow(&log.steps);
-        if (at + 1).is_multiple_of(PER_DIGEST) {
-            let digest = log.engine.digest();
-            assert_eq!(follower.digest(), digest, "seed {seed}, entry {at}: of the follower");
-            assert_eq!(restored.engine.digest(), digest, "seed {seed}, entry {at}: of the restored replica");
-            writeln!(digests, "{seed} {} {digest:032x}", at + 1).expect("a string takes everything");
+        let is_astray = mover.finished > 0 && random.random_bool(0.05);
+        logs[mover.owners[random.random_range(0..2)] ^ usize::from(is_astray)].step();
+        if at.is_multiple_of(PER_DIGEST) {
+            let [one, other] = logs.each_ref().map(|log| log.engine.digest());
+            writeln!(digests, "{seed} {at} {one:032x} {other:032x}").expect("a string takes everything");
         }
     }
-    let wanted = snapshot(&mut log.engine);
-    assert!(snapshot(&mut follower) == wanted, "seed {seed}: the follower's snapshot differs");
-    assert!(snapshot(&mut restored.engine) == wanted, "seed {seed}: the restored replica's snapshot differs");
-    log.seen
+    let moves =
+        [("moves", mover.finished), ("moves given up", mover.given_up), ("late closes", mover.postponed)];
+    for (event, count) in logs.iter().flat_map(|log| log.seen.counts()).chain(moves) {
+        *coverage.happened.entry(event).or_default() += count;
+    }
+    for log in logs {
+        coverage.generated.extend(log.seen.generated);
+        coverage.answered.extend(log.seen.answered);
+    }
 }
 
 /// Leaves the digests for another build, or compares them with those that another has left.
@@ -130,23 +109,17 @@ fn exchange(digests: &str) {
 
 #[test]
 fn the_same_entries_make_the_same_bytes() {
-    let (mut answered, mut digests) = (BTreeSet::new(), String::new());
-    let mut happened: BTreeMap<&str, u64> = BTreeMap::new();
+    let (mut coverage, mut digests) = (Coverage::default(), String::new());
     for seed in meridian_testkit::seeds().unwrap_or(0..SEEDS) {
-        let seen = run(seed, &mut digests);
-        for (what, count) in seen.counts() {
-            *happened.entry(what).or_default() += u64::from(count > 0);
-        }
-        answered.extend(seen.answered);
+        run(seed, &mut digests, &mut coverage);
     }
-    // One seed may be unlucky.
-    let missing: Vec<&str> =
-        happened.into_iter().filter(|(_, seeds)| *seeds == 0).map(|(what, _)| what).collect();
-    assert!(missing.is_empty(), "in no seed: {missing:?}");
     exchange(&digests);
-    let tried = EngineCommand::ALL.iter().map(|command| command.spec());
-    let tried = tried.filter(|spec| !ALWAYS_REFUSED.contains(&spec.name));
-    let tried = tried.filter(|spec| !spec.flags.contains(Flags::INTERNAL) && !NOT_TRIED.contains(&spec.name));
-    let missing: Vec<&str> = tried.map(|spec| spec.name).filter(|name| !answered.contains(name)).collect();
-    assert!(missing.len() <= UNLUCKY_MAX, "only ever answered by errors: {missing:?}");
+    assert!(coverage.happened.values().all(|count| *count > 0), "{:?}", coverage.happened);
+    let table =
+        || EngineCommand::ALL.iter().map(|command| command.spec().name).filter(|name| !is_excused(name));
+    let missing: Vec<&str> = table().filter(|name| !coverage.generated.contains(name)).collect();
+    assert!(missing.is_empty(), "neither generated nor excused: {missing:?}");
+    let refused = table().filter(|name| !ALWAYS_REFUSED.contains(name) && !coverage.answered.contains(name));
+    let refused: Vec<&str> = refused.collect();
+    assert!(refused.len() <= UNLUCKY_MAX, "only ever answered by errors: {refused:?}");
 }

@@ -9,12 +9,14 @@ use meridian_node::{InitError, LogLimits, Member, Node, NodeOptions, REPLACE_AFT
 use meridian_raft::Timing;
 use meridian_router::{Router, RouterOptions, local::Replicas};
 use meridian_rt::net::{Dialer, TcpListener};
-use meridian_topology::{DatabaseChange, Epoch, Limits, NodeId, Placement, Zone};
+use meridian_topology::{DatabaseChange, Epoch, Limits, NodeId, Placement, Token, UserChange, Zone};
 use tokio::sync::mpsc;
 
 use super::{DATA, Failed, Order, obey, report_homes, report_readers, wired::CACHE_BYTES};
 use crate::{
     client,
+    invariants::no_divergence,
+    proxy::TENANT,
     scenario::node_name,
     world::{PORT, Running, World, address},
 };
@@ -90,6 +92,7 @@ async fn start(
     made: &Arc<OnceLock<Arc<Router>>>,
 ) -> mpsc::UnboundedReceiver<Order> {
     tokio::spawn(report_readers(Arc::clone(world), host, Arc::clone(&member.shards)));
+    tokio::spawn(no_divergence::watch(Arc::clone(world), host, Arc::clone(&member.checker)));
     if world.scenario.moves {
         tokio::spawn(report_homes(Arc::clone(world), host, Arc::clone(&member.shards)));
     }
@@ -111,7 +114,7 @@ async fn start(
             create_database(&router).await;
         }
         let _ = map.wait_for(|map| map.databases.contains_key(&database)).await;
-        client::start(&world, &node_name(host), &router);
+        client::start(&world, &node_name(host), &router).await;
         // A process has one router.
         drop(made.set(router));
     });
@@ -120,11 +123,13 @@ async fn start(
 
 /// Makes the database that moves, unless an earlier life has.
 async fn create_database(router: &Router) {
+    let rules = ["on", "nopass", "~*", "&*", "+@all"].map(|rule| rule.as_bytes().to_vec()).to_vec();
+    let tenant = UserChange { name: TENANT.into(), revision: 0, rules: Some(rules), token: Token::default() };
     while router.map().database_named(DATABASE).is_none() {
         let create = DatabaseChange::Create {
             name: DATABASE.to_owned(),
             limits: Limits::default(),
-            users: Vec::new(),
+            users: vec![tenant.clone()],
             placement: Placement::default(),
             spread: 0,
         };
@@ -160,6 +165,9 @@ async fn serve(
                 }
                 world.note(format!("node {host}: shut down"));
                 return;
+            }
+            Order::Check(shard) => {
+                tokio::spawn(no_divergence::check(Arc::clone(world), Arc::clone(&member.checker), shard));
             }
             // The control plane decides who votes.
             Order::Voters(..) => {}

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use meridian_node::{
-    Shards, exec,
+    Checker, Shards, exec,
     shard::{Shard, ShardState},
 };
 use meridian_raft::{AddressBook, BootstrapError, Host, HostOptions};
@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, watch};
 use super::{DATA, Failed, Order, obey, report_readers};
 use crate::{
     client,
+    invariants::no_divergence,
     scenario::node_name,
     world::{CLUSTER, HASH_SEED, PORT, Running, World},
 };
@@ -44,6 +45,7 @@ struct Life {
     node: NodeId,
     host: Arc<Host>,
     shards: Arc<Shards>,
+    checker: Arc<Checker>,
     log: Log,
     _directory: DataDir,
 }
@@ -54,6 +56,9 @@ pub(super) async fn live(world: &Arc<World>, node: NodeId) -> Result<(), Failed>
     while let Some(order) = orders.recv().await {
         match order {
             Order::ShutDown => life.shut_down().await,
+            Order::Check(shard) => {
+                tokio::spawn(no_divergence::check(Arc::clone(world), Arc::clone(&life.checker), shard));
+            }
             order => obey(world, node, &life.shards, order),
         }
     }
@@ -65,7 +70,7 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     let mut directory = DataDir::open(Arc::clone(&disk), Path::new(DATA), Format::NEWEST.0)?;
     directory.claim(Identity { cluster: CLUSTER.0, node: node.0 })?;
     let log = Log::open(Arc::clone(&disk), &directory.log(), log_options(world))?;
-    let snapshots = Snapshots::open(disk, &directory.snapshots())?;
+    let snapshots = Snapshots::open(Arc::clone(&disk), &directory.snapshots())?;
     let addresses = Arc::new(Book(world.map(), watch::Sender::new(0)));
     let mut options = HostOptions::new(CLUSTER, node, log.clone(), snapshots, addresses);
     options.snapshot_log_bytes = world.scenario.snapshot_log_bytes;
@@ -77,7 +82,9 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     shards.clock().begin(clock::wall_micros().saturating_add_signed(-world.skew(node).ms() * 1000));
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     let server = net::server().add_service(host.service()).add_service(exec::service(Arc::clone(&shards)));
-    tokio::spawn(server.serve_with_incoming(net::incoming(listener)));
+    let map = ClusterMap::clone(&world.map().borrow());
+    let checker = Checker::standalone(node, Arc::clone(&shards), map, disk, Path::new(DATA));
+    tokio::spawn(server.add_service(checker.service()).serve_with_incoming(net::incoming(listener)));
     for shard in &world.scenario.shards {
         let state =
             ShardState::new(*shard, HASH_SEED, Arc::clone(shards.memory()), Arc::clone(shards.clock()));
@@ -96,10 +103,12 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
         dialer: Dialer::direct(),
         deadline: world.scenario.deadline,
     });
-    client::start(world, &node_name(node), &router);
+    client::start(world, &node_name(node), &router).await;
+    tokio::spawn(Arc::clone(&checker).run());
+    tokio::spawn(no_divergence::watch(Arc::clone(world), node, Arc::clone(&checker)));
     tokio::spawn(report_readers(Arc::clone(world), node, Arc::clone(&shards)));
     let orders = world.runs(node, Running::new(node, Arc::clone(&shards), None));
-    Ok((Life { world: Arc::clone(world), node, host, shards, log, _directory: directory }, orders))
+    Ok((Life { world: Arc::clone(world), node, host, shards, checker, log, _directory: directory }, orders))
 }
 
 /// Completions run as tasks of their own, as in a process.

@@ -6,13 +6,22 @@ use crate::{
     budget::cost,
     family::Outcome,
     keyspace::{Reader, Record},
+    local::Local,
     value::ValueRef,
 };
 
+/// Bytes that scripts are told for a record besides its data. They may store it, so it is part of the format.
+const RECORD_BYTES: usize = 24;
+
 /// What the key takes: its record, what that points to, and its share of the table. Every value knows its size, so
 /// nothing is sampled.
-pub(crate) fn usage(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    measured(reader, args, reply, |record| size_of::<Record>() + record.heap_size())
+pub(crate) fn usage(
+    local: Local,
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
+    measured(reader, args, reply, |record| size_of::<Record>() + record.heap_size().bytes(local))
 }
 
 /// The same for scripts: about what the key takes, by its data alone, so that all replicas answer the same.
@@ -30,7 +39,7 @@ pub(crate) fn data_usage(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
                 data.len()
             }
         };
-        size_of::<Record>() + record.key().len() + value
+        RECORD_BYTES + record.key().len() + value
     })
 }
 

@@ -8,6 +8,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter, settings::eviction::Order}
 use crate::{
     family::Outcome,
     keyspace::{Reader, Record},
+    local::Local,
     value::ValueRef,
 };
 
@@ -47,22 +48,34 @@ fn is_shared(value: ValueRef<'_>) -> bool {
     }
 }
 
-pub(crate) fn idletime(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(crate) fn idletime(
+    local: Local,
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let Some(record) = reader.peek(&args[0]) else {
         reply.null();
         return Ok(());
     };
-    let idle_s = reader.access().idle_s(record, reader.now_ms()).ok_or(ReplyError::IDLE_NOT_TRACKED)?;
+    let idle_s =
+        reader.access().idle_s(local, record, reader.now_ms()).ok_or(ReplyError::IDLE_NOT_TRACKED)?;
     reply.integer(i64::from(idle_s));
     Ok(())
 }
 
-pub(crate) fn freq(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(crate) fn freq(
+    local: Local,
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let Some(record) = reader.peek(&args[0]) else {
         reply.null();
         return Ok(());
     };
-    let count = reader.access().frequency(record, reader.now_ms()).ok_or(ReplyError::FREQ_NOT_TRACKED)?;
+    let count =
+        reader.access().frequency(local, record, reader.now_ms()).ok_or(ReplyError::FREQ_NOT_TRACKED)?;
     reply.integer(i64::from(count));
     Ok(())
 }

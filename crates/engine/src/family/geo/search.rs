@@ -24,7 +24,7 @@ struct Found {
 }
 
 /// Units of work to measure the distance of a member, and to sort it.
-const MEASURE: usize = 30;
+const MEASURE: usize = 80;
 
 /// All members inside a shape; with `limit`, no more than that (0 for all).
 fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result<Vec<Found>, ReplyError> {

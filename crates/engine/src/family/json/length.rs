@@ -6,6 +6,7 @@ use super::{Found, find, path_or_root, text};
 use crate::{
     family::Outcome,
     keyspace::Reader,
+    local::Local,
     value::json::{Json, Object, path::Path},
 };
 
@@ -110,9 +111,14 @@ fn of_objects(
     Ok(())
 }
 
-pub(crate) fn memory(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(crate) fn memory(
+    local: Local,
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let path = path_or_root(args.get(1))?;
-    let size = |value: &Json| (size_of::<Json>() + value.heap_size()) as i64;
+    let size = |value: &Json| value.footprint().bytes(local) as i64;
     let found = find(reader, &args[0], &path)?;
     super::pay_walks(reader.meter(), found.values())?;
     match found {

@@ -14,6 +14,7 @@ use crate::{
     budget::Meter,
     family::Outcome,
     keyspace::{Reader, Writer},
+    local::Local,
     scripts::{Libraries, Library},
 };
 
@@ -175,11 +176,11 @@ fn describe(name: &str, library: &Library, with_code: bool, reply: &mut ReplyWri
     }
 }
 
-pub(crate) fn stats(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(crate) fn stats(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let known = reader.scripts();
     reply.map(2);
     reply.bulk(b"running_script");
-    let (running, database) = reader.running();
+    let (running, database) = reader.running(local);
     match running.function(database) {
         None => reply.null(),
         Some(call) => {
@@ -204,6 +205,6 @@ pub(crate) fn stats(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_
     Ok(())
 }
 
-pub(crate) fn kill(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    kill_running(reader, true, reply)
+pub(crate) fn kill(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    kill_running(local, reader, true, reply)
 }

@@ -8,15 +8,14 @@ use meridian_command::{
     number::parse_i64,
 };
 use meridian_script::{Host, Refused, charge_run};
-use meridian_topology::{SLOT_COUNT, Slot, slot_of};
-use smallvec::SmallVec;
+use meridian_topology::{SLOT_COUNT, slot_of};
 
-use super::work::work;
+use super::{slots::Slots, work::work};
 use crate::{
     budget::{Meter, cost},
-    dispatch::{Handler, handler},
+    dispatch::{Handler, answer_locally, handler},
     engine::call::{bounded, exceeds_quota},
-    entry::{self, FORMAT_OF_BUDGETS, FORMAT_OF_WORK},
+    entry::{self, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, FORMAT_OF_WORK},
     family::generic::memory,
     keyspace::{NUMBERED_COUNT, Reader, Writer},
 };
@@ -27,41 +26,6 @@ const PAID_BY_SCRIPT: u64 = 100;
 const INTROSPECTION: u64 = 10_000;
 /// Copies of keys longer than this, in bytes, count against the budget.
 const LONG_KEY: usize = 1024;
-
-/// The slots that the shard has of a database.
-#[derive(Debug)]
-pub(super) struct Slots {
-    runs: SmallVec<[(u16, u16); 1]>,
-}
-
-impl Slots {
-    /// Reads `0-5460,10923-16383`.
-    pub(super) fn parse(text: &[u8]) -> Result<Slots, ReplyError> {
-        let slot = |digits: &[u8]| {
-            let number = parse_i64(digits).and_then(|number| u16::try_from(number).ok());
-            number.filter(|slot| *slot < SLOT_COUNT)
-        };
-        let run = |text: &[u8]| {
-            let (first, last) = text.split_at_checked(text.iter().position(|byte| *byte == b'-')?)?;
-            Some((slot(first)?, slot(&last[1..])?))
-        };
-        let runs: Option<_> = text.split(|byte| *byte == b',').map(run).collect();
-        runs.map(|runs| Slots { runs }).ok_or(ReplyError::INTERNAL_MALFORMED)
-    }
-
-    fn is_all(&self) -> bool {
-        self.runs[..] == [(0, SLOT_COUNT - 1)]
-    }
-
-    fn contains(&self, slot: Slot) -> bool {
-        self.runs.iter().any(|(first, last)| (*first..=*last).contains(&slot.number()))
-    }
-
-    /// The run in which a scan goes on that has arrived at `slot`.
-    fn run_from(&self, slot: u16) -> Option<(u16, u16)> {
-        self.runs.iter().copied().filter(|(_, last)| *last >= slot).min_by_key(|(first, _)| *first)
-    }
-}
 
 /// Where commands of a script are executed.
 pub(super) enum Place<'p, 'k> {
@@ -270,6 +234,9 @@ impl<'k> ShardHost<'_, 'k> {
         if let Some(elsewhere) = self.key_elsewhere(spec, words) {
             return Err(ReplyError::script_key_elsewhere(elsewhere));
         }
+        if format >= FORMAT_OF_CONSISTENCY && self.slots.cut_short(command, words) {
+            return Err(ReplyError::script_one_shard(spec.name));
+        }
         if self.full && spec.flags.contains(Flags::DENYOOM) {
             return Err(ReplyError::OUT_OF_MEMORY);
         }
@@ -340,7 +307,17 @@ impl<'k> ShardHost<'_, 'k> {
             }
             (Place::Log(writer), Handler::Write(write) | Handler::ReadOrBlock(_, write)) => {
                 writer.select(self.numbered);
+                args.iter().for_each(|arg| writer.chain().add_bytes(arg));
                 write(writer, args, reply)
+            }
+            // Only entries before format 5 come here, for scripts that do not write.
+            (Place::Log(writer), Handler::Local(read)) => {
+                writer.select(self.numbered);
+                writer.reading(|reader| answer_locally(read, reader, args, reply))
+            }
+            (Place::Read(reader), Handler::Local(read)) => {
+                reader.select(self.numbered);
+                answer_locally(read, reader, args, reply)
             }
             (Place::Read(reader), Handler::Read(read) | Handler::ReadOrBlock(read, _)) => {
                 reader.select(self.numbered);
@@ -383,7 +360,14 @@ impl<'k> ShardHost<'_, 'k> {
         reply: &mut ReplyWriter<'_>,
     ) -> Option<Result<(), ReplyError>> {
         use ProxyCommand as C;
+        let format = self.format();
         Some(match command {
+            _ if is_introspection(command)
+                && format >= FORMAT_OF_CONSISTENCY
+                && matches!(self.place, Place::Log(_)) =>
+            {
+                Err(ReplyError::script_own(command.spec().name))
+            }
             C::Ping if args.is_empty() => {
                 reply.simple("PONG");
                 Ok(())
@@ -415,8 +399,8 @@ impl<'k> ShardHost<'_, 'k> {
                 Ok(())
             }
             C::Command => introspect::all(args, reply),
-            C::CommandCount => introspect::count(args, reply),
-            C::CommandList => introspect::list(args, reply),
+            C::CommandCount => introspect::count_in(format, reply),
+            C::CommandList => introspect::list_in(format, args, reply),
             C::CommandInfo => introspect::info(args, reply),
             C::CommandDocs => introspect::docs(args, reply),
             C::CommandGetkeys => introspect::keys(args, reply),

@@ -10,14 +10,16 @@ use meridian_command::{
 use meridian_script::{Call, Program, ScriptFlags, Terms, call_function, eval as run_script, last_run_work};
 
 use super::{
-    host::{Place, ShardHost, Slots},
+    host::{Place, ShardHost},
     script::{compile, remember},
+    slots::Slots,
 };
 use crate::{
     budget::Meter,
     entry::NEWEST,
     family::Outcome,
     keyspace::{Reader, Writer},
+    local::Local,
     running::FunctionCall,
 };
 
@@ -300,7 +302,8 @@ fn outside(
     function: Option<FunctionCall>,
     run: impl FnOnce(&mut ShardHost<'_, '_>, &Terms) -> Outcome,
 ) -> Outcome {
-    let (running, database) = reader.running();
+    #[expect(clippy::disallowed_methods, reason = "this script runs outside the log")]
+    let (running, database) = reader.running(Local::unobservable());
     let guard = running.begin(database, function);
     let mut terms = terms(reader, NEWEST, reader.random().next());
     terms.kill = Some(Arc::clone(&guard.kill));

@@ -10,6 +10,7 @@ use crate::{
     budget::Meter,
     family::Outcome,
     keyspace::{Reader, Writer},
+    local::Local,
 };
 
 /// Units of work for the Lua state of the compiler.
@@ -89,12 +90,17 @@ pub(super) fn check_mode(args: Args<'_>, error: ReplyError) -> Outcome {
 }
 
 /// Only what runs outside the log can be running now: what runs in it is bounded, and done before this is executed.
-pub(crate) fn kill(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    kill_running(reader, false, reply)
+pub(crate) fn kill(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    kill_running(local, reader, false, reply)
 }
 
-pub(super) fn kill_running(reader: &Reader<'_>, functions: bool, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (running, database) = reader.running();
+pub(super) fn kill_running(
+    local: Local,
+    reader: &Reader<'_>,
+    functions: bool,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
+    let (running, database) = reader.running(local);
     if !running.kill(DatabaseId(database), functions) {
         return Err(ReplyError::NOT_BUSY);
     }

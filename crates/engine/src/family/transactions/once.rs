@@ -3,20 +3,23 @@
 //! Kept is what a command was answered once it was executed, be it an error: whoever got it may rely on it. What was refused
 //! before it was tried (for want of memory, or because a watched key has changed) leaves the key free.
 
+mod by_key;
+
 use std::hash::Hasher;
 
 use bytes::Bytes;
 use meridian_command::{
     Args, EngineCommand, Flags, Protocol, ReplyError, ReplyWriter, Route,
-    wire::{Record, Records},
+    wire::{self, Once, Record, Records},
 };
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::exec;
 use crate::{
-    answers::{Answer, Name, REPLY_MAX},
+    answers::{Answer, KeyResults, Name, REPLY_MAX},
+    dispatch::is_local,
     engine::call::nested,
-    entry::FORMAT_OF_BUDGETS,
+    entry::{FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY},
     family::{Outcome, scripting::is_own},
     keyspace::Writer,
 };
@@ -27,26 +30,20 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     let (Some(Ok(call)), None) = (records.next(), records.next()) else {
         return Err(ReplyError::INTERNAL_MALFORMED);
     };
-    let time = <[u8; 8]>::try_from(&args[1]).map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
-    let (now_ms, name) = (writer.time_ms(), Name::new(writer.database(), &args[0]));
-    let fingerprint = fingerprint(&call)?;
+    let once = Once::read(&args[0], &args[1]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+    let (now_ms, name) = (writer.time_ms(), Name::new(writer.database(), once.key));
+    let has_results = writer.format() >= FORMAT_OF_CONSISTENCY || once.whole.is_some();
+    if let Some(step) = by_key::step(&call).filter(|_| has_results) {
+        return execute_by_key(writer, (&call, step), (name, once), reply);
+    }
+    let fingerprint = fingerprint(&call, writer.format())?;
     if let Some(known) = writer.answers().get(&name, now_ms).cloned() {
         if call.head.command == EngineCommand::ExecuteAll {
             exec::pass_over(writer, call.args())?;
         }
         return again(&known, fingerprint, reply);
     }
-    if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
-        return Err(ReplyError::OUT_OF_MEMORY);
-    }
-    let (database, quota) = (writer.database(), writer.own_settings().map_or(0, |own| own.maxmemory));
-    let has_room = match writer.format() >= FORMAT_OF_BUDGETS {
-        true => writer.answers().make_room_in(database, usize::try_from(quota).unwrap_or(0), now_ms),
-        false => writer.answers().make_room(now_ms),
-    };
-    if !has_room {
-        return Err(ReplyError::TOO_MANY_KEYS);
-    }
+    admit(writer, &call)?;
     let is_missing = is_unknown_script(writer, &call);
     let mut answer = Vec::new();
     writer.without_blocking(|writer| nested(writer, &call, &mut answer));
@@ -54,12 +51,61 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     if is_missing || was_refused(&call, &answer) {
         return Ok(());
     }
-    let until_ms = now_ms.saturating_add(u64::from_le_bytes(time));
+    let until_ms = now_ms.saturating_add(once.keep_ms);
     let kept = (answer.len() <= REPLY_MAX).then(|| Bytes::from(answer.into_boxed_slice()));
     let answer =
         Answer { fingerprint, since_ms: now_ms, until_ms, protocol: call.head.protocol, reply: kept };
     writer.keep_answer(name, answer);
     Ok(())
+}
+
+/// The same for a command that is split by key, or a share of one: executes it for the keys that its record lacks.
+fn execute_by_key(
+    writer: &mut Writer<'_>,
+    (call, step): (&Record<'_>, usize),
+    (name, once): (Name, Once<'_>),
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
+    let now_ms = writer.time_ms();
+    let whole = once.whole.unwrap_or_else(|| wire::fingerprint(call.head, call.args().as_slice()));
+    let known = writer.answers().get(&name, now_ms).cloned();
+    let mut results = match &known {
+        None => KeyResults::default(),
+        Some(known) => match by_key::results_in(known, whole)? {
+            Some(results) => results,
+            None => return again(known, fingerprint(call, writer.format())?, reply),
+        },
+    };
+    let missing = by_key::missing(call, step, &results);
+    if !missing.is_empty() {
+        admit(writer, call)?;
+        if let Err(error) = by_key::execute(writer, call, (&missing, step), &mut results) {
+            reply.raw(&error);
+            return Ok(());
+        }
+        let until_ms = known.map_or(now_ms.saturating_add(once.keep_ms), |known| known.until_ms);
+        let (protocol, kept) = (call.head.protocol, results.encode());
+        writer.keep_answer(
+            name,
+            Answer { fingerprint: whole, since_ms: now_ms, until_ms, protocol, reply: kept },
+        );
+    }
+    by_key::answer(call, &results, reply);
+    Ok(())
+}
+
+/// Refuses a command for want of memory, or of room for its record.
+fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
+    if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
+        return Err(ReplyError::OUT_OF_MEMORY);
+    }
+    let (database, quota) = (writer.database(), writer.own_settings().map_or(0, |own| own.maxmemory));
+    let now_ms = writer.time_ms();
+    let has_room = match writer.format() >= FORMAT_OF_BUDGETS {
+        true => writer.answers().make_room_in(database, usize::try_from(quota).unwrap_or(0), now_ms),
+        false => writer.answers().make_room(now_ms),
+    };
+    if has_room { Ok(()) } else { Err(ReplyError::TOO_MANY_KEYS) }
 }
 
 /// Answers as the first time.
@@ -100,7 +146,7 @@ fn was_refused(call: &Record<'_>, answer: &[u8]) -> bool {
 ///
 /// # Errors
 /// If the command cannot have a key.
-fn fingerprint(call: &Record<'_>) -> Result<u128, ReplyError> {
+fn fingerprint(call: &Record<'_>, format: u8) -> Result<u128, ReplyError> {
     let mut hasher = SipHasher13::new_with_keys(0x6f6e_6365, 0x6964_656d_706f_7465);
     let is_transaction = call.head.command == EngineCommand::ExecuteAll;
     hasher.write(&[u8::from(is_transaction)]);
@@ -109,14 +155,16 @@ fn fingerprint(call: &Record<'_>) -> Result<u128, ReplyError> {
         for record in Records::new(&call.args()[1]) {
             let record = record.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
             // A script asks for these in vain, as all replicas must answer alike.
-            if is_own(record.head.command, 0) {
+            if is_own(record.head.command, 0)
+                || format >= FORMAT_OF_CONSISTENCY && is_local(record.head.command)
+            {
                 return Err(ReplyError::KEY_WITH_OWN);
             }
             note(&mut hasher, &record);
         }
         return Ok(hasher.finish128().as_u128());
     }
-    if call.head.command.spec().is_internal() {
+    if call.head.command.spec().is_internal() || is_local(call.head.command) {
         return Err(ReplyError::INTERNAL_MALFORMED);
     }
     note(&mut hasher, call);

@@ -6,7 +6,7 @@ use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
 use super::{Place, Record, Writer, dues};
 use crate::{
     answers::{Answer, Name},
-    entry::FORMAT_OF_CONTENTS,
+    entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
     keyspace::{Keyspace, NUMBERED_COUNT, OwnSettings},
     moves::{Change, Home, Item, Rest, Standing, bytes_left, memory_left, put_rest},
     snapshot::{CorruptSnapshot, Input},
@@ -85,7 +85,10 @@ impl Writer<'_> {
                 }
                 Item::Answer(name, answer) => {
                     let name = Name::new(self.database.id, name.key());
-                    self.shared.answers.keep(name, answer);
+                    match self.format() >= FORMAT_OF_CONSISTENCY {
+                        true => self.shared.answers.merge(name, answer, self.time_ms),
+                        false => self.shared.answers.keep(name, answer),
+                    }
                 }
             }
         }
@@ -188,6 +191,9 @@ impl Writer<'_> {
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
         if joins {
+            if self.format() >= FORMAT_OF_CONSISTENCY {
+                self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;
+            }
             self.take_over(items);
             self.shared.attention.watched.pass(rest.moment);
             self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);

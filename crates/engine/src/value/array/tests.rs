@@ -124,9 +124,9 @@ proptest! {
 fn what_is_not_there_takes_no_memory() {
     let mut array = Box::<Array>::default();
     array.set(0, b"a");
-    let near = array.heap_size();
+    let near = array.heap_size().in_test();
     array.set(INDEX_MAX, b"b");
-    assert!(array.heap_size() < near * 2);
+    assert!(array.heap_size().in_test() < near * 2);
     assert_eq!((array.len(), array.count()), (u64::MAX, 2));
 }
 
@@ -136,9 +136,9 @@ fn a_short_text_takes_about_ten_bytes() {
     for index in 0..100_000 {
         array.set(index, index.to_string().as_bytes());
     }
-    assert!(array.heap_size() < 100_000 * 13, "{}", array.heap_size());
+    assert!(array.heap_size().in_test() < 100_000 * 13, "{}", array.heap_size().in_test());
     array.remove_range(10, INDEX_MAX);
-    assert!(array.heap_size() < 1000, "{}", array.heap_size());
+    assert!(array.heap_size().in_test() < 1000, "{}", array.heap_size().in_test());
 }
 
 #[test]

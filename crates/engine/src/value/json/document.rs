@@ -4,6 +4,7 @@
 
 use super::{Arithmetic, DEPTH_MAX, Json, Location, Member, Object, Step, object::take_each};
 use crate::{
+    local::Footprint,
     settings::Settings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::{Amount, Collection},
@@ -178,8 +179,8 @@ impl Collection for Document {
         false
     }
 
-    fn heap_size(&self) -> usize {
-        size_of::<Json>() + self.heap_size
+    fn heap_size(&self) -> Footprint {
+        Footprint::of(size_of::<Json>() + self.heap_size)
     }
 
     fn encoding_name(&self, _: &Settings) -> &'static str {

@@ -123,5 +123,5 @@ fn a_large_set_keeps_ranks() {
     set.remove_range(10..len - 10);
     assert_eq!(set.len(), 20);
     assert_eq!(set.encoding_name(&settings), "skiplist");
-    assert!(set.heap_size() < 20_000, "{}", set.heap_size());
+    assert!(set.heap_size().in_test() < 20_000, "{}", set.heap_size().in_test());
 }

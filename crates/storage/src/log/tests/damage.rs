@@ -169,3 +169,31 @@ fn what_is_cut_is_counted() {
         assert_eq!(cut_bytes(&damaged), last, "damaged at {at}");
     }
 }
+
+#[test]
+fn the_only_copy_is_refused_without_its_first_or_last_segment_or_the_end_of_one() {
+    let filled = || {
+        let disk = SimDisk::new(1);
+        let log = open_with(&disk, small()).unwrap();
+        for index in 1..=30 {
+            append(&log.group(1), &[entry(index, 1, &[index as u8; 1000])]).unwrap();
+        }
+        let newest = log.stats().segments as u32;
+        close(&log).unwrap();
+        drop(log);
+        disk.crash();
+        (disk, newest)
+    };
+    let open = |disk: &SimDisk| open_with(disk, LogOptions { is_only_copy: true, ..small() });
+    assert_eq!(everything(&open(&filled().0).unwrap().group(1)).len(), 30);
+    for is_first in [true, false] {
+        let (disk, newest) = filled();
+        let gone = path(if is_first { 1 } else { newest });
+        disk.mount().remove(&gone).unwrap();
+        assert!(matches!(open(&disk), Err(OpenError::Lost { path }) if path == gone));
+    }
+    let (disk, newest) = filled();
+    put(&disk, newest, &bytes(&disk, newest)[..100]);
+    assert!(matches!(open(&disk), Err(OpenError::Corrupt { path: named, .. }) if named == path(newest)));
+    assert!(open_with(&disk, small()).is_ok(), "other replicas would notice");
+}

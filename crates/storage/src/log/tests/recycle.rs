@@ -14,7 +14,7 @@ fn churn(log: &Log, group: u32, from: u64, count: u64) {
 }
 
 fn files(disk: &SimDisk) -> usize {
-    disk.mount().list(Path::new(DIRECTORY)).unwrap().len()
+    disk.mount().list(Path::new(DIRECTORY)).unwrap().iter().filter(|name| *name != head::FILE).count()
 }
 
 #[test]

@@ -8,6 +8,7 @@ use meridian_rt::{disk::Disk, random};
 use super::{Active, Writer};
 use crate::log::{
     batch::Batch,
+    head::{self, Head},
     record::{Header, Kind, SEGMENT_HEADER, Stamp, encode_segment_header, record_bytes},
     segment::{Segment, Segments, segment_path},
     spare::Spares,
@@ -38,11 +39,36 @@ impl Writer {
         self.active =
             begin_segment(disk, &self.directory, &self.spares, &self.segments, generation, capacity)?;
         self.usage.segments.insert(generation, SegmentUsage::default());
+        self.save_head();
         Ok(())
+    }
+
+    /// Writes down which segments there are. Where that fails, the file must at least not name one that is about to go.
+    /// Returns false if it may.
+    pub(super) fn save_head(&self) -> bool {
+        let newest = self.active.generation();
+        let mut generations = self.usage.segments.keys().copied();
+        let oldest = generations.find(|generation| !self.usage.is_dead(*generation)).unwrap_or(newest);
+        let written = self.active.segment.file.len().and_then(|length| {
+            // A file that grows may be padded beyond what a sync has covered.
+            let length = if length == self.active.capacity { length } else { 0 };
+            Head { oldest, newest, length, used: self.active.offset }.write(&*self.disk, &self.directory)
+        });
+        let Err(error) = written else { return true };
+        tracing::warn!(%error, "the loss of a log segment may go unnoticed: the file that lists them was not written");
+        let removed = self.disk.remove(&self.directory.join(head::FILE));
+        removed
+            .and_then(|()| self.disk.sync_dir(&self.directory))
+            .err()
+            .is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
     /// Gives up the oldest segments, as long as nothing in them matters any more.
     pub(super) fn retire(&mut self) {
+        let has_dead = self.usage.oldest().is_some_and(|(generation, _)| self.usage.is_dead(generation));
+        if !has_dead || !self.save_head() {
+            return;
+        }
         while let Some((generation, _)) = self.usage.oldest()
             && self.usage.is_dead(generation)
         {

@@ -1,153 +1,37 @@
 //! A log as a leader makes it: random entries of all commands, in numbered databases, with and without sessions, in
 //! transactions, in scripts and functions, waiting for keys, evicting, refusing for want of memory, while settings change
-//! and keys expire.
+//! and keys expire. The twins apply every entry too.
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Flags, Protocol, Route, resolve, wire};
 use meridian_engine::{
-    Applied, Effect, Engine, EventClass, Evictor, SectionResult,
+    Applied, Effect, Engine, EventClass, Evictor, MoveOrder, SectionResult, Verdict,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Format, NodeId};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use super::engine;
+use super::{
+    calls::{BODIES, BY_NAME, DRAWS_IF_IDLE, FILL_BOARD, WAITING, WELL_FORMED},
+    engine, is_excused,
+    twins::{Kind, Outcome, Twin},
+};
 use crate::random::{Call, Generator, KEYS};
 
 const START_MS: u64 = 1_790_000_000_000;
 /// The reply to a deferred command.
 const DEFERRED: &[u8] = &[5];
 
-/// What a script or function does; its first key is `KEYS[1]`, its first argument `ARGV[1]`.
-const BODIES: [&str; 16] = [
-    "return redis.call('incr', KEYS[1])",
-    "local t, s = {}, '' for i = 1, 9 do t[{}] = i t[function() end] = -i end for _, v in pairs(t) do s = s .. v end return s",
-    "return redis.pcall('object', 'idletime', KEYS[1])",
-    "redis.call('set', KEYS[1], ARGV[1]) return redis.pcall('lpush', KEYS[1], 'x')",
-    "redis.call('sadd', KEYS[1], 1, 2, 3, 'a', 'b') return redis.call('spop', KEYS[1])",
-    "return redis.pcall('srandmember', KEYS[1], -5)",
-    "return {math.random(), math.random(100), redis.call('time')}",
-    "local t = {} for i = 1, 20 do t['k' .. i] = i end local s = '' for k, v in pairs(t) do s = s .. k end return s",
-    "redis.call('publish', 'ch', ARGV[1]) redis.call('spublish', 'sch', ARGV[1]) return redis.status_reply('DONE')",
-    "redis.call('set', KEYS[1], 'before') error('half way')",
-    "return tostring({}) .. tostring(print) .. cjson.encode({b = 1, a = 2, c = {}})",
-    "redis.setresp(3) return redis.pcall('hgetall', KEYS[1])",
-    "return redis.pcall('xadd', KEYS[1], '*', 'f', ARGV[1])",
-    "redis.call('select', 1) return redis.pcall('append', KEYS[1], ARGV[1])",
-    "return redis.pcall('blpop', KEYS[1], 0)",
-    "redis.call('pexpire', KEYS[1], 30) return redis.pcall('zadd', KEYS[1], math.random(), ARGV[1])",
-];
-
-/// Calls of those who wait, and of those who are waited for.
-const WAITING: [&[&str]; 14] = [
-    &["BLPOP", "w1", "w2", "0"],
-    &["BRPOP", "w2", "0"],
-    &["BLMOVE", "w1", "w2", "LEFT", "LEFT", "0"],
-    &["BZPOPMIN", "wz", "0"],
-    &["BZMPOP", "0", "2", "wz", "none", "MAX", "COUNT", "2"],
-    &["XREAD", "BLOCK", "0", "STREAMS", "ws", "$"],
-    &["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "ws", ">"],
-    &["XGROUP", "CREATE", "ws", "g", "$", "MKSTREAM"],
-    &["RPUSH", "w1", "a", "b"],
-    &["LPUSH", "w2", "c"],
-    &["LMOVE", "w2", "w1", "RIGHT", "RIGHT"],
-    &["ZADD", "wz", "1", "a", "2", "b"],
-    &["XADD", "ws", "*", "f", "v"],
-    &["DEL", "ws"],
-];
-
-/// Calls of commands that need more than one key of the right type, which random calls seldom find.
-const WELL_FORMED: [&str; 74] = [
-    "FLUSHDB",
-    "FLUSHALL",
-    "XINFO STREAM x",
-    "BLMPOP 0 1 rl LEFT",
-    "BLPOP rl 0",
-    "BZMPOP 0 1 z MIN",
-    "ZADD z 1 a 2 b",
-    "JSON.SET j $.n 4",
-    "XPENDING x g",
-    "SWAPDB 0 2",
-    "MSETEX 1 ms v EX 100",
-    "DEL h x j rl",
-    "HSET h f 1 g 2 i 3",
-    "HEXPIRE h 100 FIELDS 1 f",
-    "HPEXPIRE h 30 FIELDS 1 g",
-    "HEXPIREAT h 1900000000 FIELDS 1 i",
-    "HPEXPIREAT h 1900000000000 FIELDS 1 i",
-    "HPTTL h FIELDS 1 f",
-    "HEXPIRETIME h FIELDS 1 f",
-    "HPEXPIRETIME h FIELDS 1 f",
-    "HGETDEL h FIELDS 1 i",
-    "HGETEX h PX 50 FIELDS 1 f",
-    "HSETEX h PX 40 FIELDS 1 f v",
-    "RPUSH rl a b c",
-    "LSET rl 0 x",
-    "PFADD pf a b",
-    "PFDEBUG ENCODING pf",
-    "XADD x * f v",
-    "XADD x * f w",
-    "XSETID x 18446744073709551615-1",
-    "XGROUP CREATE x g 0 MKSTREAM",
-    "XGROUP SETID x g 0",
-    "XGROUP CREATECONSUMER x g c",
-    "XGROUP DELCONSUMER x g c",
-    "XREADGROUP GROUP g d STREAMS x >",
-    "XREADGROUP GROUP g d CLAIM 5 STREAMS x >",
-    "XREADGROUP GROUP g e COUNT 1 CLAIM 0 STREAMS x >",
-    "XCLAIM x g c 0 1-1 FORCE",
-    "XAUTOCLAIM x g e 0 0",
-    "XACKDEL x g DELREF IDS 1 1-1",
-    "XDELEX x IDS 1 1-1",
-    "XINFO GROUPS x",
-    "XINFO CONSUMERS x g",
-    "JSON.MSET j $ {\"n\":1,\"s\":\"t\",\"b\":true,\"a\":[1,2,3]}",
-    "JSON.MERGE j $.a {\"x\":null}",
-    "JSON.CLEAR j $.a",
-    "JSON.TOGGLE j $.b",
-    "JSON.NUMINCRBY j $.n 1.5",
-    "JSON.NUMMULTBY j $.n 3",
-    "JSON.NUMPOWBY j $.n 0.5",
-    "JSON.STRAPPEND j $.s \"x\"",
-    "JSON.ARRAPPEND j $.a 4 {\"k\":[]}",
-    "JSON.ARRINDEX j $.a 2",
-    "JSON.ARRINSERT j $.a 0 0",
-    "JSON.ARRPOP j $.a",
-    "JSON.ARRTRIM j $.a 0 2",
-    "JSON.DEL j $.a[0]",
-    "ARSET ar 0 a b 3 4.5",
-    "ARMSET ar 5 x 4100 y 99999999 z",
-    "ARINSERT ar a 20.5",
-    "ARRING ar 4 a a-longer-text",
-    "ARSEEK ar 3",
-    "ARDEL ar 0",
-    "ARDELRANGE ar 1 9",
-    "ARGETRANGE ar 0 9",
-    "ARSCAN ar 0 5000 LIMIT 3",
-    "ARGREP ar - + RE a|b WITHVALUES",
-    "AROP ar 0 9 SUM",
-    "ARNEXT ar",
-    "ARLASTITEMS ar 3",
-    "ARINFO ar FULL",
-    "GETEX ms PX 60",
-    "SPOP sp 2",
-    "SADD sp a b c d e 1 2",
-];
-
-/// One entry that was applied, and what came of it.
-pub(super) struct Step {
-    pub(super) entry: Bytes,
-    pub(super) applied: Applied,
-}
-
 /// The leader: it makes the entries and applies them first.
 pub(super) struct Log {
+    seed: u64,
     random: StdRng,
+    pub(super) format: Format,
+    pub(super) slot_version: u64,
+    pub(super) twins: [Twin; 2],
     pub(super) engine: Engine,
     evictor: Evictor,
-    pub(super) steps: Vec<Step>,
     time_ms: u64,
     /// One that was forgotten never comes back.
     session: u64,
@@ -167,22 +51,26 @@ pub(super) struct Seen {
     late: usize,
     failed_transactions: usize,
     ran: usize,
+    ended: usize,
     evicted: usize,
     refused: usize,
     expired: usize,
     deferred: usize,
+    /// Commands that were in an entry.
+    pub(super) generated: BTreeSet<&'static str>,
     /// Commands that were answered by something else than an error.
     pub(super) answered: BTreeSet<&'static str>,
 }
 
 impl Seen {
     /// How often each of what must happen has happened.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 8] {
+    pub(super) fn counts(&self) -> [(&'static str, usize); 9] {
         [
             ("published", self.published),
             ("late replies", self.late),
             ("failed transactions", self.failed_transactions),
             ("scripts", self.ran),
+            ("scripts at their limit", self.ended),
             ("evicted", self.evicted),
             ("refused for want of memory", self.refused),
             ("expired", self.expired),
@@ -191,11 +79,7 @@ impl Seen {
     }
 }
 
-/// When a key was last used and what memory it takes is each replica's own, which scripts are not told. PFSELFTEST takes
-/// seconds.
-pub(super) const NOT_TRIED: [&str; 4] = ["OBJECT|IDLETIME", "OBJECT|FREQ", "MEMORY|USAGE", "PFSELFTEST"];
-
-fn record(numbered: u8, protocol: Protocol, call: &Call) -> Option<(EngineCommand, Vec<u8>)> {
+pub(super) fn record(numbered: u8, protocol: Protocol, call: &Call) -> Option<(EngineCommand, Vec<u8>)> {
     let words: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
     let Ok((Command::Engine(command), name)) = resolve(&words) else { return None };
     let routed = match command.spec().route {
@@ -213,11 +97,11 @@ fn internal(command: EngineCommand, numbered: u8, protocol: Protocol, args: &[&[
     bytes
 }
 
-fn make(command: EngineCommand, args: &[&[u8]]) -> (EngineCommand, Vec<u8>) {
+pub(super) fn make(command: EngineCommand, args: &[&[u8]]) -> (EngineCommand, Vec<u8>) {
     (command, internal(command, 0, Protocol::Resp2, args))
 }
 
-fn texts(words: &[&str]) -> Call {
+pub(super) fn texts(words: &[&str]) -> Call {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
@@ -242,19 +126,25 @@ fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 }
 
 impl Log {
-    pub(super) fn new(seed: u64) -> Log {
-        Log {
+    pub(super) fn new(seed: u64, format: Format) -> Log {
+        let mut log = Log {
+            seed,
+            format,
+            slot_version: 1,
+            twins: [Kind::Restored, Kind::Busy].map(|kind| Twin::start(kind, seed)),
             random: StdRng::seed_from_u64(seed),
             engine: engine(),
             evictor: Evictor::new(seed),
-            steps: Vec::new(),
             time_ms: START_MS,
             session: 9,
             sequence: 0,
             shas: Vec::new(),
             watched: Vec::new(),
             seen: Seen::default(),
-        }
+        };
+        // Scripts reach this limit soon.
+        log.propose(&[make(EngineCommand::Setting, &[b"script-max-instructions", b"150000"])]);
+        log
     }
 
     fn key(&mut self) -> String {
@@ -294,6 +184,15 @@ impl Log {
         if self.random.random_bool(0.2) {
             return self.scripting();
         }
+        // Earlier formats leave the result to the shape of the tree.
+        if self.format == Format::NEWEST && self.random.random_bool(0.03) {
+            return match BY_NAME.get(self.random.random_range(0..=BY_NAME.len())) {
+                Some(call) => texts(&call.split(' ').collect::<Vec<_>>()),
+                None => {
+                    texts(&["EVAL", FILL_BOARD, "1", "board", &self.random.random_range(0..100).to_string()])
+                }
+            };
+        }
         if self.random.random_bool(0.1) {
             return texts(WAITING[self.random.random_range(0..WAITING.len())]);
         }
@@ -312,7 +211,7 @@ impl Log {
                 matches!(command, EngineCommand::Flushall | EngineCommand::Flushdb | EngineCommand::Swapdb);
             let is_called_otherwise = spec.name.starts_with("EVAL") || spec.name.starts_with("FCALL");
             let is_left_out = spec.flags.contains(Flags::INTERNAL)
-                || NOT_TRIED.contains(&spec.name)
+                || is_excused(spec.name)
                 || is_called_otherwise
                 || (empties && self.random.random_bool(0.95));
             if !is_left_out {
@@ -327,10 +226,22 @@ impl Log {
             let call = self.any();
             let numbered = u8::from(self.random.random_bool(0.2)) * 2;
             let protocol = if self.random.random_bool(0.5) { Protocol::Resp2 } else { Protocol::Resp3 };
-            if let Some(record) = record(numbered, protocol, &call) {
+            if let Some(record) = record(numbered, protocol, &call).filter(|record| self.knows(record)) {
                 return record;
             }
         }
+    }
+
+    /// Whether the format has the command.
+    fn knows(&self, (command, _): &(EngineCommand, Vec<u8>)) -> bool {
+        u32::from(command.spec().format) <= self.format.0
+    }
+
+    /// A draw behind a script that sees when its own replica has last read a key. Earlier formats share the random numbers.
+    fn draw_behind_script(&mut self) -> Vec<(EngineCommand, Vec<u8>)> {
+        let calls = [&["EVAL_RO", DRAWS_IF_IDLE, "1", "tickets"][..], &["SPOP", "tickets"]];
+        let fill = texts(&["SADD", "tickets", "a", "b", "c", "d", "e", "f", "g"]);
+        calls.map(texts).iter().chain([&fill]).filter_map(|call| record(0, Protocol::Resp2, call)).collect()
     }
 
     /// A transaction, with watched keys if there are some.
@@ -357,8 +268,21 @@ impl Log {
         let name = name[self.random.random_range(0..3)].as_bytes();
         let policy = ["allkeys-random", "volatile-ttl", "allkeys-lfu", "volatile-lru", "noeviction"];
         let policy = policy[self.random.random_range(0..5)].as_bytes();
-        match self.random.random_range(0..13) {
-            10 => make(
+        match self.random.random_range(0..20) {
+            13 => make(EngineCommand::Check, &[&self.random.random::<u64>().to_le_bytes()]),
+            14 => {
+                let fenced = (1..self.random.random_range(1..3)).map(NodeId).collect();
+                let verdict = Verdict { fenced, checked_ms: self.time_ms, ..Verdict::default() };
+                make(EngineCommand::Verdict, &[&verdict.encode()])
+            }
+            15 => make(EngineCommand::WhereSlots, &[]),
+            16 => {
+                let hold = [self.slot_version, 7, self.random.random_range(0..200)].map(u64::to_le_bytes);
+                make(EngineCommand::HoldSlots, &[&hold[0], &hold[1], &hold[2]])
+            }
+            17 => make(EngineCommand::RenewWaiters, &[&session, &[]]),
+            18 => make(EngineCommand::MoveSlots, &[&MoveOrder::Free.encode()]),
+            10 if self.format == Format::NEWEST => make(
                 EngineCommand::Setting,
                 &[b"batch-max-work", if self.random.random_bool(0.2) { b"150" } else { b"5000000" }],
             ),
@@ -410,9 +334,14 @@ impl Log {
 
     /// What clients send in one section.
     fn commands(&mut self) -> Vec<(EngineCommand, Vec<u8>)> {
+        if self.format == Format::NEWEST && self.random.random_bool(0.02) {
+            return self.draw_behind_script();
+        }
         let count = self.random.random_range(1..4);
         let one = |log: &mut Log| match log.random.random_range(0..20) {
-            0 => log.of_proxies(),
+            0 | 3 => {
+                Some(log.of_proxies()).filter(|record| log.knows(record)).unwrap_or_else(|| log.any_record())
+            }
             1 | 2 => log.transaction(),
             _ => log.any_record(),
         };
@@ -421,7 +350,10 @@ impl Log {
 
     /// Of the session that commands are in, or of none.
     fn head(&mut self, count: u32) -> SectionHead {
-        let head = SectionHead { database: DatabaseId::DEFAULT, count, ..SectionHead::default() };
+        // Now and then a proxy has missed a map.
+        let slot_version = self.slot_version - u64::from(self.random.random_bool(0.03));
+        let head =
+            SectionHead { database: DatabaseId::DEFAULT, count, slot_version, ..SectionHead::default() };
         if self.random.random_bool(0.5) {
             return head;
         }
@@ -441,10 +373,11 @@ impl Log {
             1 | 2 => 61_000,
             _ => self.random.random_range(0..40),
         };
-        let mut builder = Builder::new(Header { time_ms: self.time_ms, seed: self.random.random() });
+        let mut builder = self.builder();
         builder.admit(self.engine.index().saturating_sub(self.random.random_range(0..3)));
         let (mut watches, mut called) = (None, Vec::new());
-        let evictions = self.evictions();
+        let mut evictions = self.evictions();
+        evictions.retain(|record| self.knows(record));
         let clients = self.random.random_range(0..3);
         for section in 0..usize::from(!evictions.is_empty()) + clients {
             let is_eviction = section == 0 && !evictions.is_empty();
@@ -455,19 +388,69 @@ impl Log {
                 watches = Some((section, watched));
             }
             let count = u32::try_from(commands.len()).expect("a few");
-            let head = if is_eviction {
-                SectionHead { database: DatabaseId::DEFAULT, count, ..SectionHead::default() }
-            } else {
-                self.head(count)
-            };
+            let head = if is_eviction { self.own_head(count) } else { self.head(count) };
             let (names, records): (Vec<EngineCommand>, Vec<Vec<u8>>) = commands.into_iter().unzip();
             called.push(names);
             builder.section(head, &records.concat());
         }
-        let entry = builder.finish();
-        let applied = self.engine.apply(self.engine.index() + 1, &entry).expect("a well-formed entry");
+        let applied = self.apply(builder);
         self.learn(&applied, &called, watches);
-        self.steps.push(Step { entry, applied });
+    }
+
+    fn builder(&mut self) -> Builder {
+        self.time_ms = self.time_ms.max(self.engine.time_ms());
+        Builder::with_format(self.format, Header { time_ms: self.time_ms, seed: self.random.random() })
+    }
+
+    /// The head of a section that the leader adds.
+    fn own_head(&self, count: u32) -> SectionHead {
+        SectionHead {
+            database: DatabaseId::DEFAULT,
+            count,
+            slot_version: self.slot_version,
+            ..SectionHead::default()
+        }
+    }
+
+    /// Applies an entry with these records, and returns the first reply, if they were executed.
+    pub(super) fn propose(&mut self, records: &[(EngineCommand, Vec<u8>)]) -> Vec<u8> {
+        let (names, records): (Vec<EngineCommand>, Vec<Vec<u8>>) = records.iter().cloned().unzip();
+        let mut builder = self.builder();
+        builder.section(self.own_head(names.len() as u32), &records.concat());
+        let applied = self.apply(builder);
+        self.learn(&applied, &[names], None);
+        replies(&applied.sections[0]).first().map(|reply| reply.to_vec()).unwrap_or_default()
+    }
+
+    /// Makes a string of so many bytes, in pieces. It expires soon, because every entry costs a snapshot.
+    pub(super) fn grow_large_value(&mut self, bytes: usize) {
+        let (first, last) = ((bytes - 2).to_string(), (bytes - 1).to_string());
+        for call in [
+            &["SETRANGE", "large", &first, "x"][..],
+            &["SETRANGE", "large", &last, "x"],
+            &["PEXPIRE", "large", "20"],
+        ] {
+            self.propose(&[record(0, Protocol::Resp2, &texts(call)).expect("a command of the engine")]);
+        }
+    }
+
+    /// Applies an entry on all replicas, and compares them.
+    fn apply(&mut self, builder: Builder) -> Applied {
+        let (index, entry) = (self.engine.index() + 1, builder.finish());
+        let begun = self.twins.each_ref().map(|twin| (twin.kind, twin.apply(index, entry.clone())));
+        let applied = self.engine.apply(index, &entry).expect("a well-formed entry");
+        let wanted = Outcome::new(&mut self.engine, &applied, true);
+        for (kind, outcome) in begun {
+            let context = || {
+                format!(
+                    "log {}, entry {index}, {kind:?}: {:.3000}",
+                    self.seed,
+                    entry.escape_ascii().to_string()
+                )
+            };
+            outcome.recv().expect("the twin runs").assert_is(&wanted, &context);
+        }
+        applied
     }
 
     /// Notes what later entries build on.
@@ -476,6 +459,7 @@ impl Log {
             (self.session, self.sequence) = (self.session + 1, 0);
         }
         for (section, called) in applied.sections.iter().zip(called) {
+            self.seen.generated.extend(called.iter().map(|command| command.spec().name));
             let answered = replies(section).into_iter().zip(called);
             let answered = answered.filter(|(reply, _)| !reply.starts_with(b"-") && *reply != DEFERRED);
             self.seen.answered.extend(answered.map(|(_, command)| command.spec().name));
@@ -484,6 +468,7 @@ impl Log {
             self.seen.refused += usize::from(reply.starts_with(b"-OOM "));
             self.seen.deferred += usize::from(reply == DEFERRED);
             self.seen.failed_transactions += usize::from(reply == b"*-1\r\n");
+            self.seen.ended += usize::from(reply.starts_with(b"-ERR script exceeded"));
             self.seen.ran += usize::from(reply == b"+DONE\r\n");
             if let Some(sha) = reply.strip_prefix(b"$40\r\n") {
                 self.shas.push(sha[..40].to_vec());

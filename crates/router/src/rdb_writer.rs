@@ -13,17 +13,20 @@ const END: u8 = 255;
 static SUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 
 /// Makes the beginning and the end of a file, and sums up what comes in between.
-pub(super) struct RdbWriter {
+pub struct RdbWriter {
     sum: Digest<'static, u64>,
 }
 
-impl RdbWriter {
-    pub(super) fn new() -> RdbWriter {
+impl Default for RdbWriter {
+    fn default() -> RdbWriter {
         RdbWriter { sum: SUM.digest() }
     }
+}
+
+impl RdbWriter {
 
     /// The beginning of a file that is made at a time, in seconds since 1970: with the version of Redis, and libraries of functions.
-    pub(super) fn begin(&mut self, now_s: u64, version: &str, libraries: &[Bytes]) -> Vec<u8> {
+    pub fn begin(&mut self, now_s: u64, version: &str, libraries: &[Bytes]) -> Vec<u8> {
         let mut out = HEAD.to_vec();
         for (name, value) in [("redis-ver", version), ("redis-bits", "64"), ("ctime", &now_s.to_string())] {
             out.push(NOTE);
@@ -39,12 +42,12 @@ impl RdbWriter {
     }
 
     /// Counts what was written behind the rest.
-    pub(super) fn add(&mut self, bytes: &[u8]) {
+    pub fn add(&mut self, bytes: &[u8]) {
         self.sum.update(bytes);
     }
 
     /// The end of the file.
-    pub(super) fn end(mut self) -> Vec<u8> {
+    pub fn end(mut self) -> Vec<u8> {
         let mut out = vec![END];
         self.add(&out);
         out.extend(self.sum.finalize().to_le_bytes());

@@ -1,0 +1,73 @@
+//! Idempotency records of `MSET`, `DEL` and `UNLINK`. A retry may be split over the shards in another way than the first call,
+//! so the record says for each key whether it was executed, and with which result.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use meridian_command::{
+    Merge, ReplyError, ReplyWriter, Route,
+    wire::{self, Record, Records},
+};
+
+use crate::{
+    answers::{Answer, KeyResults},
+    engine::call::nested,
+    keyspace::Writer,
+};
+
+/// How many arguments each key of a command has with it; `None` unless the command writes and is split by key.
+pub(super) fn step(call: &Record<'_>) -> Option<usize> {
+    let spec = call.head.command.spec();
+    let step = if spec.merge == Merge::AllOk { 2 } else { 1 };
+    let is_split = spec.route == Route::SplitKeys && spec.is_write();
+    (is_split && !call.args().is_empty() && call.args().len().is_multiple_of(step)).then_some(step)
+}
+
+/// The results in a record of the same command; `None` for a record of an earlier format, or of another command.
+///
+/// # Errors
+/// If the results were too many to keep.
+pub(super) fn results_in(known: &Answer, whole: u128) -> Result<Option<KeyResults>, ReplyError> {
+    if known.fingerprint != whole {
+        return Ok(None);
+    }
+    Ok(KeyResults::decode(known.reply.as_ref().ok_or(ReplyError::REPLY_NOT_KEPT)?))
+}
+
+/// The arguments for the keys that have no result yet.
+pub(super) fn missing<'a>(call: &'a Record<'_>, step: usize, results: &KeyResults) -> Vec<&'a [u8]> {
+    let shares = call.args().as_slice().chunks(step);
+    shares.filter(|share| results.get(share[0]).is_none()).flatten().copied().collect()
+}
+
+/// Executes a command with these arguments, and adds the results of their keys.
+///
+/// # Errors
+/// The reply, if it is an error. Nothing has changed then.
+pub(super) fn execute(
+    writer: &mut Writer<'_>,
+    call: &Record<'_>,
+    (args, step): (&[&[u8]], usize),
+    results: &mut KeyResults,
+) -> Result<(), Bytes> {
+    writer.select(call.head.numbered);
+    let existed: Vec<bool> = args.iter().step_by(step).map(|key| writer.exists(writer.key(key))).collect();
+    let (mut record, mut answer) = (Vec::new(), Vec::new());
+    wire::encode(&mut record, call.head, args.iter().copied());
+    call.manner.note(&mut record);
+    Records::new(&record).flatten().for_each(|call| nested(writer, &call, &mut answer));
+    if answer.starts_with(b"-") {
+        return Err(answer.into());
+    }
+    args.iter().step_by(step).zip(existed).for_each(|(key, existed)| results.insert(key, existed));
+    Ok(())
+}
+
+/// Writes the reply to a command all of whose keys have a result.
+pub(super) fn answer(call: &Record<'_>, results: &KeyResults, reply: &mut ReplyWriter<'_>) {
+    if call.head.command.spec().merge == Merge::AllOk {
+        return reply.ok();
+    }
+    let keys: BTreeSet<&[u8]> = call.args().iter().collect();
+    reply.integer(keys.into_iter().filter(|key| results.get(key) == Some(true)).count() as i64);
+}

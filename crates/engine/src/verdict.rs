@@ -1,0 +1,86 @@
+//! The result of the consistency checks of a shard. The leader decides it; the log makes it known to all replicas and keeps it.
+
+use std::collections::BTreeSet;
+
+use meridian_topology::NodeId;
+
+use crate::snapshot::{CorruptSnapshot, Input, put_varint};
+
+/// See the module. Times are the shard's, in milliseconds since 1970; 0 stands for never.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    /// The state comes from entries of a format without a rolling hash, and not all replicas were found equal since.
+    pub inherited: bool,
+    /// The replicas that were equal in the last check.
+    pub compared: BTreeSet<NodeId>,
+    /// When that check was.
+    pub checked_ms: u64,
+    /// The term of its leader.
+    pub checked_term: u64,
+    /// When all replicas were last found equal.
+    pub passed_ms: u64,
+    /// Replicas that differ, or are suspected to. They answer no reads, and lead only if no other can.
+    pub fenced: BTreeSet<NodeId>,
+    /// Another check has to decide about the fenced replicas.
+    pub recheck: bool,
+    /// The fenced replicas that are to be rebuilt, one at a time.
+    pub pending: BTreeSet<NodeId>,
+    /// The replica that is being rebuilt.
+    pub rebuilding: Option<NodeId>,
+    /// When a rebuild was last decided.
+    pub rebuilt_ms: u64,
+    /// The number of voters at that time. A rebuild begins only while there are as many.
+    pub voters: u64,
+    /// Replicas that are not fenced replace their log up to this index by a snapshot, so that nobody replays it.
+    pub snapshot_index: u64,
+}
+
+impl Verdict {
+    /// Whether the replicas may differ.
+    pub fn is_suspect(&self) -> bool {
+        self.inherited || !self.fenced.is_empty()
+    }
+
+    /// Whether replicas are being rebuilt, or wait for it.
+    pub fn is_repairing(&self) -> bool {
+        self.rebuilding.is_some() || !self.pending.is_empty()
+    }
+
+    /// The argument of `VERDICT`.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![u8::from(self.inherited), u8::from(self.recheck)];
+        let rebuilding = self.rebuilding.map_or(0, |node| node.0);
+        let times = [self.checked_ms, self.passed_ms, self.rebuilt_ms];
+        for number in
+            [self.checked_term, rebuilding, self.voters, self.snapshot_index].into_iter().chain(times)
+        {
+            put_varint(&mut out, number);
+        }
+        for nodes in [&self.compared, &self.fenced, &self.pending] {
+            put_varint(&mut out, nodes.len() as u64);
+            nodes.iter().for_each(|node| put_varint(&mut out, node.0));
+        }
+        out
+    }
+
+    pub(crate) fn decode(input: &mut Input<'_>) -> Result<Verdict, CorruptSnapshot> {
+        Ok(Verdict {
+            inherited: input.byte()? != 0,
+            recheck: input.byte()? != 0,
+            checked_term: input.varint()?,
+            rebuilding: Some(NodeId(input.varint()?)).filter(|node| node.0 != 0),
+            voters: input.varint()?,
+            snapshot_index: input.varint()?,
+            checked_ms: input.varint()?,
+            passed_ms: input.varint()?,
+            rebuilt_ms: input.varint()?,
+            compared: nodes(input)?,
+            fenced: nodes(input)?,
+            pending: nodes(input)?,
+        })
+    }
+}
+
+fn nodes(input: &mut Input<'_>) -> Result<BTreeSet<NodeId>, CorruptSnapshot> {
+    (0..input.varint()?).map(|_| input.varint().map(NodeId)).collect()
+}

@@ -1,0 +1,342 @@
+//! Compares the replicas of the shards that this node leads, and has those rebuilt that differ.
+//!
+//! Every second the leader compares [rolling hashes](hashes). A [full check](check) compares digests: daily, after an upgrade,
+//! when a replica is new, when hashes differ, and when an administrator asks. Its [verdict](judge) goes into the shard's log, so
+//! it fences replicas wherever they are, and the next leader goes on with a [rebuild](rebuild). The [meta group](meta) has no
+//! verdict. A replica that does not answer is *not compared*, never equal.
+
+mod check;
+mod digests;
+mod hashes;
+mod judge;
+mod meta;
+mod rebuild;
+mod salvage;
+mod service;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use meridian_audit::Audit;
+use meridian_proto::admin::ConsistencyStatus;
+use meridian_raft::GroupStatus;
+use meridian_rt::{clock::Instant, disk::Disk, net::Dialer};
+use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, Semaphore},
+    task::JoinSet,
+    time::MissedTickBehavior,
+};
+use tonic::Status;
+
+use crate::{NodeOptions, Shard, Shards, hosting::Hosting, known::Known, peers::Peers};
+use hashes::Polled;
+use judge::Cause;
+use salvage::Salvage;
+
+/// How often rolling hashes are compared.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The meta group is compared, and stray keys are looked for, once in so many polls.
+const SLOW_POLLS: u64 = 10;
+/// How long a node may take to answer.
+const ANSWER: Duration = Duration::from_secs(2);
+/// Routine checks that a node leads at once.
+const ROUTINE_CHECKS: usize = 2;
+/// Backoff after a step that has failed: first, and at most.
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+const BACKOFF_LAST: Duration = Duration::from_secs(600);
+
+/// See the module.
+pub struct Checker {
+    cluster: ClusterId,
+    node: NodeId,
+    shards: Arc<Shards>,
+    known: Arc<Known>,
+    peers: Arc<Peers>,
+    /// Leads nowhere without a control plane.
+    hosting: Weak<Hosting>,
+    salvage: Salvage,
+    audit: Audit,
+    tracked: Mutex<BTreeMap<ShardId, Arc<Tracked>>>,
+    routine: Semaphore,
+}
+
+/// What this node knows of the checks of one shard besides its verdict.
+#[derive(Default)]
+struct Tracked {
+    /// Held by the check or step that is under way.
+    turn: tokio::sync::Mutex<()>,
+    /// Ends a routine check: a more urgent one waits for the turn.
+    preempt: Notify,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The term in which `equal` was found.
+    term: u64,
+    /// Up to where the hash of each replica is that of the leader.
+    equal: BTreeMap<NodeId, u64>,
+    /// How often replicas were found to differ.
+    mismatches: u64,
+    /// The kinds of steps that have a task.
+    busy: BTreeSet<StepKind>,
+    failures: u32,
+    retry_at: Option<Instant>,
+    meta: meta::Compared,
+}
+
+/// One task of each kind runs for a shard at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum StepKind {
+    Urgent,
+    Routine,
+    Sweep,
+}
+
+/// What the leader of a shard has to do next.
+enum Step {
+    /// It is fenced itself.
+    HandOver,
+    /// The hashes of these replicas differ, each at that index.
+    Trace(BTreeMap<NodeId, u64>),
+    Rebuild(Polled),
+    Check,
+    Sweep,
+}
+
+impl Checker {
+    pub(crate) fn of_member(
+        options: &NodeOptions,
+        cluster: ClusterId,
+        hosting: &Arc<Hosting>,
+        peers: &Arc<Peers>,
+    ) -> Arc<Checker> {
+        Arc::new(Checker {
+            cluster,
+            node: hosting.node,
+            shards: Arc::clone(&hosting.shards),
+            known: Arc::clone(&hosting.known),
+            peers: Arc::clone(peers),
+            hosting: Arc::downgrade(hosting),
+            salvage: Salvage::new(Arc::clone(&options.disk), &options.data),
+            audit: options.audit.clone(),
+            tracked: Mutex::default(),
+            routine: Semaphore::new(ROUTINE_CHECKS),
+        })
+    }
+
+    /// For a node without a control plane, whose map never changes. It fences replicas, and cannot have them rebuilt.
+    pub fn standalone(
+        node: NodeId,
+        shards: Arc<Shards>,
+        map: ClusterMap,
+        disk: Arc<dyn Disk>,
+        data: &Path,
+    ) -> Arc<Checker> {
+        let (cluster, known) = (map.cluster, Arc::new(Known::new(map)));
+        Arc::new(Checker {
+            cluster,
+            node,
+            shards,
+            peers: Arc::new(Peers::new(Arc::clone(&known), Dialer::direct())),
+            known,
+            hosting: Weak::new(),
+            salvage: Salvage::new(disk, data),
+            audit: Audit::default(),
+            tracked: Mutex::default(),
+            routine: Semaphore::new(ROUTINE_CHECKS),
+        })
+    }
+
+    /// Checks the shards that this node leads. Does not end by itself.
+    pub async fn run(self: Arc<Self>) {
+        let mut interval = tokio::time::interval(POLL_INTERVAL);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tasks = JoinSet::new();
+        for poll in 0_u64.. {
+            interval.tick().await;
+            while let Some(ended) = tasks.try_join_next() {
+                if let Err(error) = ended
+                    && error.is_panic()
+                {
+                    std::panic::resume_unwind(error.into_panic());
+                }
+            }
+            let mut led = self.shards.all();
+            self.tracked
+                .lock()
+                .retain(|id, _| *id == ShardId::META || led.iter().any(|shard| shard.id() == *id));
+            led.retain(|shard| shard.group().can_propose() && shard.is_checked());
+            let mut polled = self.poll(&led).await;
+            for shard in led {
+                if poll % SLOW_POLLS == 0 && !shard.strays(&self.known.map()).is_empty() {
+                    self.begin(&mut tasks, &shard, Step::Sweep);
+                }
+                if let Some(step) =
+                    next_step(&shard, self.node, polled.remove(&shard.id()).unwrap_or_default())
+                {
+                    self.begin(&mut tasks, &shard, step);
+                }
+            }
+            self.poll_meta(poll % SLOW_POLLS == 0).await;
+        }
+    }
+
+    /// Has a task take a step, unless one of its kind is under way or has just failed.
+    fn begin(self: &Arc<Self>, tasks: &mut JoinSet<()>, shard: &Arc<Shard>, step: Step) {
+        let kind = match step {
+            Step::HandOver | Step::Trace(_) | Step::Rebuild(_) => StepKind::Urgent,
+            Step::Check => StepKind::Routine,
+            Step::Sweep => StepKind::Sweep,
+        };
+        let tracked = self.tracked(shard.id());
+        let mut progress = tracked.progress.lock();
+        let backs_off = kind != StepKind::Urgent && progress.retry_at.is_some_and(|at| Instant::now() < at);
+        if backs_off || !progress.busy.insert(kind) {
+            return;
+        }
+        drop(progress);
+        let (this, shard) = (Arc::clone(self), Arc::clone(shard));
+        tasks.spawn(async move {
+            let done = Box::pin(this.take(&shard, &tracked, step)).await;
+            let mut progress = tracked.progress.lock();
+            progress.busy.remove(&kind);
+            match done {
+                Ok(()) => (progress.failures, progress.retry_at) = (0, None),
+                Err(status) => {
+                    tracing::debug!(shard = %shard.id(), ?kind, reason = status.message(), "a step of a consistency check has failed");
+                    let backoff = BACKOFF_FIRST.saturating_mul(1 << progress.failures.min(10)).min(BACKOFF_LAST);
+                    (progress.failures, progress.retry_at) = (progress.failures + 1, Some(Instant::now() + backoff));
+                }
+            }
+        });
+    }
+
+    async fn take(&self, shard: &Arc<Shard>, tracked: &Tracked, step: Step) -> Result<(), Status> {
+        match step {
+            Step::HandOver => {
+                let target = shard
+                    .group()
+                    .transfer_target()
+                    .ok_or_else(|| Status::unavailable("no other replica can lead"))?;
+                shard.group().transfer(target).await.map_err(|error| Status::unavailable(error.to_string()))
+            }
+            Step::Trace(differing) => {
+                let _turn = tracked.urgent_turn().await;
+                self.trace(shard, differing).await
+            }
+            Step::Rebuild(polled) => {
+                let _turn = tracked.urgent_turn().await;
+                rebuild::step(shard, &polled.built_from).await
+            }
+            Step::Check => {
+                let _permit = self.routine.acquire().await;
+                let _turn = tracked.turn.lock().await;
+                if !is_due(shard, self.node) {
+                    return Ok(());
+                }
+                tokio::select! {
+                    biased;
+                    () = tracked.preempt.notified() => return Ok(()),
+                    checked = self.check(shard, Cause::Routine) => checked?,
+                };
+                if is_due(shard, self.node) {
+                    Err(Status::unavailable("a replica was not compared"))
+                } else {
+                    Ok(())
+                }
+            }
+            Step::Sweep => self.sweep(shard).await,
+        }
+    }
+
+    fn tracked(&self, shard: ShardId) -> Arc<Tracked> {
+        Arc::clone(self.tracked.lock().entry(shard).or_default())
+    }
+
+    /// What this node knows of the checks of a shard. `None` before format 5.
+    pub fn status(&self, id: ShardId) -> Option<ConsistencyStatus> {
+        let tracked = self.tracked(id);
+        let progress = tracked.progress.lock();
+        if id == ShardId::META {
+            return Some(progress.meta.status(progress.mismatches));
+        }
+        let shard = self.shards.get(id).filter(|shard| shard.is_checked())?;
+        let (verdict, status) = (shard.verdict(), shard.group().status());
+        let equal =
+            |node: NodeId| progress.equal.get(&node).copied().filter(|_| progress.term == status.term);
+        let others = members(&status).into_iter().filter(|node| *node != self.node);
+        Some(ConsistencyStatus {
+            diverged: numbers(&verdict.fenced),
+            repairing: verdict.is_repairing(),
+            compared: numbers(&verdict.compared),
+            passed_age_ms: (verdict.passed_ms > 0).then(|| shard.now_ms().saturating_sub(verdict.passed_ms)),
+            compared_index: others.map(|node| equal(node).unwrap_or(0)).min().unwrap_or(0),
+            mismatches: progress.mismatches,
+        })
+    }
+
+    /// The paths of the files that hold stray keys, and keys in which replicas differed.
+    pub(crate) fn salvage_files(&self) -> Vec<String> {
+        self.salvage.files()
+    }
+}
+
+impl Tracked {
+    async fn urgent_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.preempt.notify_waiters();
+        self.turn.lock().await
+    }
+}
+
+fn next_step(shard: &Shard, leader: NodeId, polled: Polled) -> Option<Step> {
+    let verdict = shard.verdict();
+    if verdict.fenced.contains(&leader) {
+        Some(Step::HandOver)
+    } else if !polled.differing.is_empty() {
+        Some(Step::Trace(polled.differing))
+    } else if verdict.is_repairing() {
+        Some(Step::Rebuild(polled))
+    } else {
+        is_due(shard, leader).then_some(Step::Check)
+    }
+}
+
+fn is_due(shard: &Shard, leader: NodeId) -> bool {
+    let status = shard.group().status();
+    !status.changing
+        && judge::is_due(&shard.verdict(), &members(&status), &following(&status, leader), shard.now_ms())
+}
+
+fn members(status: &GroupStatus) -> BTreeSet<NodeId> {
+    status.voters.union(&status.learners).copied().collect()
+}
+
+/// The leader, and the members that follow it closely.
+fn following(status: &GroupStatus, leader: NodeId) -> BTreeSet<NodeId> {
+    /// A replica that lacks more entries is catching up.
+    const LAG_MAX: u64 = 10_000;
+    let follows = |node: &NodeId| {
+        status.silent_for.get(node).is_some_and(|silence| *silence < ANSWER)
+            && status
+                .matched
+                .get(node)
+                .is_some_and(|matched| *matched > 0 && matched + LAG_MAX >= status.last_index)
+            && !status.restoring.contains(node)
+    };
+    members(status).into_iter().filter(|node| *node == leader || follows(node)).collect()
+}
+
+fn numbers(nodes: &BTreeSet<NodeId>) -> Vec<u64> {
+    nodes.iter().map(|node| node.0).collect()
+}
+
+fn not_proposed(error: meridian_raft::ProposeError) -> Status {
+    Status::unavailable(error.to_string())
+}

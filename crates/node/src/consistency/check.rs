@@ -1,0 +1,195 @@
+//! A full check of a shard: compares digests, records the verdict, and saves the keys that differ.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures_util::future::join_all;
+use meridian_engine::Verdict;
+use meridian_proto::{
+    consistency::{CheckRequest, CheckResponse, ComparedReplica, Difference, SaveRequest},
+    convert::bytes_of_u128,
+};
+use meridian_topology::{NodeId, ShardId};
+use tonic::Status;
+
+use super::{
+    Checker,
+    digests::{Digests, part_to_wire, run_to_wire},
+    judge::{Cause, Round, judge},
+    not_proposed, numbers,
+};
+use crate::{Shard, shard::consistency::Runs};
+
+/// How fast replicas walk their state for a routine check, and for one that somebody waits for.
+const ROUTINE_BYTES_PER_SECOND: u64 = 8 << 20;
+const URGENT_BYTES_PER_SECOND: u64 = 64 << 20;
+/// An administrator is told no more differences.
+const DIFFERENCES_MAX: usize = 1000;
+
+impl Checker {
+    /// Compares all replicas of a shard that this node leads, now.
+    ///
+    /// # Errors
+    /// If this node does not lead the shard, the cluster is not upgraded yet, or the repair is not possible.
+    pub async fn check_now(&self, request: &CheckRequest) -> Result<CheckResponse, Status> {
+        let (id, from) =
+            (ShardId(request.shard), Some(NodeId(request.repair_from)).filter(|node| node.0 != 0));
+        let tracked = self.tracked(id);
+        let _turn = tracked.urgent_turn().await;
+        if id == ShardId::META {
+            return self.check_meta(from).await;
+        }
+        let shard = self.shards.get(id).filter(|shard| shard.group().can_propose());
+        let shard = shard.ok_or_else(|| Status::unavailable("this node does not lead the shard"))?;
+        if !shard.is_checked() {
+            return Err(Status::failed_precondition("replicas are compared once all nodes run this version"));
+        }
+        if from.is_some() && shard.verdict().is_repairing() {
+            return Err(Status::failed_precondition("replicas are being rebuilt already"));
+        }
+        let mut digests =
+            self.check(&shard, from.map_or(Cause::Asked, |from| Cause::Repair { from })).await?;
+        let trusted = from.unwrap_or(self.node);
+        let runs = digests.differing_runs(trusted);
+        if request.keys && !runs.is_empty() {
+            digests = self.digests(&shard, &runs, URGENT_BYTES_PER_SECOND).await?;
+        }
+        Ok(CheckResponse { repairing: shard.verdict().is_repairing(), ..report(&digests, trusted) })
+    }
+
+    /// The caller has the shard's turn.
+    pub(super) async fn check(&self, shard: &Arc<Shard>, cause: Cause) -> Result<Digests, Status> {
+        let status = shard.group().status();
+        let rate = if cause == Cause::Routine { ROUTINE_BYTES_PER_SECOND } else { URGENT_BYTES_PER_SECOND };
+        let digests = self.digests(shard, &Runs::new(), rate).await?;
+        let round = Round {
+            leader: self.node,
+            term: status.term,
+            index: digests.index,
+            now_ms: shard.now_ms(),
+            members: digests.replicas.keys().copied().collect(),
+            voters: status.voters.len() as u64,
+            totals: digests.totals(),
+        };
+        let trusted = if let Cause::Repair { from } = cause {
+            can_repair(&round, &status.voters, from)?
+        } else {
+            self.node
+        };
+        let before = shard.verdict();
+        // The replica that is being rebuilt has another state with every look.
+        let Some(mut after) = judge(&before, &round, &cause).filter(|_| before.rebuilding.is_none()) else {
+            return Ok(digests);
+        };
+        let is_news =
+            |node: &&NodeId| !before.fenced.contains(node) || before.recheck || after.pending.contains(node);
+        let found: BTreeSet<NodeId> = after
+            .fenced
+            .iter()
+            .filter(is_news)
+            .filter(|node| round.totals.contains_key(node))
+            .copied()
+            .collect();
+        if !found.is_empty() {
+            self.tracked(shard.id()).progress.lock().mismatches +=
+                found.difference(&before.fenced).count() as u64;
+            // The fence does not wait for the files. It waits if this leader would hand over before they are written.
+            if trusted == self.node {
+                let fence = Verdict { fenced: after.fenced.clone(), ..before.clone() };
+                shard.propose_verdict(round.term, &fence).await.map_err(not_proposed)?;
+            }
+            let unsaved = self.save_variants(shard, &found, trusted, &digests.differing_runs(trusted)).await;
+            if !matches!(cause, Cause::Repair { .. }) {
+                after.pending.retain(|node| !unsaved.contains(node));
+            }
+        }
+        shard.propose_verdict(round.term, &after).await.map_err(not_proposed)?;
+        log(shard.id(), &before, &after, &found);
+        Ok(digests)
+    }
+
+    /// Has the replicas that differ and the one that is trusted write these runs to files. Returns those that could not.
+    async fn save_variants(
+        &self,
+        shard: &Arc<Shard>,
+        differing: &BTreeSet<NodeId>,
+        trusted: NodeId,
+        runs: &Runs,
+    ) -> BTreeSet<NodeId> {
+        let save = async |node: NodeId| {
+            if node == self.node {
+                return self.salvage.save_runs(shard, runs).await;
+            }
+            let runs = runs.iter().copied().map(run_to_wire).collect();
+            let request = SaveRequest { cluster: bytes_of_u128(self.cluster.0), shard: shard.id().0, runs };
+            Ok(self.peers.consistency(node)?.save(request).await?.into_inner().files)
+        };
+        let nodes: Vec<NodeId> = differing.iter().copied().chain([trusted]).collect();
+        let mut unsaved = BTreeSet::new();
+        for (node, saved) in nodes.iter().zip(join_all(nodes.iter().map(|node| save(*node))).await) {
+            match saved {
+                Ok(files) => {
+                    tracing::info!(shard = %shard.id(), %node, ?files, "a replica has saved the keys in which replicas differ")
+                }
+                Err(status) => {
+                    tracing::warn!(shard = %shard.id(), %node, reason = status.message(), "a replica has not saved the keys in which replicas differ");
+                    unsaved.insert(*node);
+                }
+            }
+        }
+        unsaved
+    }
+}
+
+/// Returns `from` if the shard can go on with its state.
+pub(super) fn can_repair(round: &Round, voters: &BTreeSet<NodeId>, from: NodeId) -> Result<NodeId, Status> {
+    let refuse = |why: String| Err(Status::failed_precondition(format!("nothing was repaired: {why}")));
+    if !round.members.contains(&from) {
+        return refuse(format!("node {from} has no replica of the shard"));
+    }
+    if let Some(silent) = round.members.iter().find(|node| !round.totals.contains_key(node)) {
+        return refuse(format!("the replica on node {silent} was not compared"));
+    }
+    if !voters.iter().any(|voter| round.totals.get(voter) == round.totals.get(&from)) {
+        return refuse(format!("the replica on node {from} has no vote, and no voter has its data"));
+    }
+    Ok(from)
+}
+
+fn log(shard: ShardId, before: &Verdict, after: &Verdict, found: &BTreeSet<NodeId>) {
+    for node in found {
+        if after.pending.contains(node) {
+            tracing::error!(%shard, %node, "replicas differ: one is fenced, and will be rebuilt");
+        } else {
+            tracing::error!(
+                %shard, %node,
+                "replicas differ: one is fenced. Compare them with `meridian check --keys`, and choose with `meridian check --repair --from NODE`"
+            );
+        }
+    }
+    if before.is_suspect() && !after.is_suspect() {
+        tracing::info!(%shard, "the replicas are equal");
+    }
+}
+
+fn report(digests: &Digests, trusted: NodeId) -> CheckResponse {
+    let replicas = digests.replicas.iter().map(|(node, digest)| match digest {
+        Ok(digest) => {
+            ComparedReplica { node: node.0, digest: bytes_of_u128(digest.total()), error: String::new() }
+        }
+        Err(error) => ComparedReplica { node: node.0, error: error.clone(), ..ComparedReplica::default() },
+    });
+    let all = digests.differences(trusted);
+    // Keys come last in the order of parts, and say most.
+    let mut differences: Vec<Difference> = (all.iter().rev().take(DIFFERENCES_MAX))
+        .map(|(part, nodes)| Difference { part: Some(part_to_wire(part)), nodes: numbers(nodes) })
+        .collect();
+    differences.reverse();
+    CheckResponse {
+        index: digests.index,
+        replicas: replicas.collect(),
+        differences,
+        difference_count: all.len() as u64,
+        cut: digests.is_cut(),
+        repairing: false,
+    }
+}

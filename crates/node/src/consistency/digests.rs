@@ -1,0 +1,177 @@
+//! Gets the digests of all replicas as of one entry, and names the parts in which they differ.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::{join, join_all};
+use meridian_engine::{Digest, DigestPart};
+use meridian_proto::{
+    consistency::{DigestRequest, DigestResponse, Key, Part, Run, part::Kind},
+    convert::{bytes_of_u128, u128_of_bytes},
+};
+use meridian_rt::random;
+use meridian_topology::{DatabaseId, NodeId};
+use tonic::{Status, Streaming};
+
+use super::{ANSWER, Checker, members, not_proposed};
+use crate::{Shard, peers::within, shard::consistency::Runs};
+
+/// A replica that is at work says so every second.
+const SILENCE: Duration = Duration::from_secs(20);
+
+/// The digests of the replicas of a shard.
+pub(super) struct Digests {
+    /// Not before the entry as of which they are.
+    pub(super) index: u64,
+    /// Of every member its digest, or why there is none.
+    pub(super) replicas: BTreeMap<NodeId, Result<Digest, String>>,
+}
+
+impl Checker {
+    /// Has all members compute a digest, with the sums of single keys in `detail`.
+    ///
+    /// # Errors
+    /// If this node does not lead the shard.
+    pub(super) async fn digests(
+        &self,
+        shard: &Shard,
+        detail: &Runs,
+        bytes_per_second: u64,
+    ) -> Result<Digests, Status> {
+        let id = random::next_u64() | 1;
+        let request = DigestRequest {
+            cluster: bytes_of_u128(self.cluster.0),
+            shard: shard.id().0,
+            id,
+            detail: detail.iter().copied().map(run_to_wire).collect(),
+            bytes_per_second,
+        };
+        let others: Vec<NodeId> =
+            members(&shard.group().status()).into_iter().filter(|node| *node != self.node).collect();
+        let streams = join_all(others.iter().map(|node| self.open_digest(*node, request.clone()))).await;
+        let own = shard.expect_check(id, detail.clone());
+        let index = shard.propose_check(id).await.map_err(not_proposed)?;
+        let read = streams.into_iter().map(|stream| async move { read_digest(stream?).await });
+        let (own, read) = join(own.finish(bytes_per_second), join_all(read)).await;
+        let read = read.into_iter().map(|digest| digest.map_err(|status| reason(&status)));
+        let mut replicas: BTreeMap<_, _> = others.into_iter().zip(read).collect();
+        replicas.insert(self.node, own.map_err(|error| error.to_string()));
+        Ok(Digests { index, replicas })
+    }
+
+    /// Returns once the replica waits for the entry.
+    async fn open_digest(
+        &self,
+        node: NodeId,
+        request: DigestRequest,
+    ) -> Result<Streaming<DigestResponse>, Status> {
+        // The service registers the check before it answers.
+        within(ANSWER, self.peers.consistency(node)?.digest(request)).await
+    }
+}
+
+/// For administrators.
+pub(super) fn reason(status: &Status) -> String {
+    match status.code() {
+        tonic::Code::FailedPrecondition => status.message().to_owned(),
+        _ => "it does not answer".to_owned(),
+    }
+}
+
+async fn read_digest(mut stream: Streaming<DigestResponse>) -> Result<Digest, Status> {
+    let (mut digest, broken) = (Digest::default(), || Status::unavailable("the digest has no end"));
+    loop {
+        let message = tokio::time::timeout(SILENCE, stream.message())
+            .await
+            .map_err(|_| broken())??
+            .ok_or_else(broken)?;
+        for sum in message.sums {
+            let read = sum.part.and_then(part_from_wire).zip(u128_of_bytes(&sum.sum));
+            digest
+                .sums
+                .extend([read.ok_or_else(|| Status::failed_precondition("its digest cannot be read"))?]);
+        }
+        if message.last {
+            digest.is_cut = message.cut;
+            return Ok(digest);
+        }
+    }
+}
+
+impl Digests {
+    /// The totals of the replicas that have answered.
+    pub(super) fn totals(&self) -> BTreeMap<NodeId, u128> {
+        self.answered().map(|(node, digest)| (node, digest.total())).collect()
+    }
+
+    fn answered(&self) -> impl Iterator<Item = (NodeId, &Digest)> {
+        self.replicas.iter().filter_map(|(node, digest)| Some((*node, digest.as_ref().ok()?)))
+    }
+
+    /// Whether a replica has left keys out.
+    pub(super) fn is_cut(&self) -> bool {
+        self.answered().any(|(_, digest)| digest.is_cut)
+    }
+
+    /// The parts in which replicas differ from that of `trusted`, each with those replicas.
+    pub(super) fn differences(&self, trusted: NodeId) -> BTreeMap<&DigestPart, BTreeSet<NodeId>> {
+        let mut differences: BTreeMap<&DigestPart, BTreeSet<NodeId>> = BTreeMap::new();
+        let Some(Ok(right)) = self.replicas.get(&trusted) else { return differences };
+        let has = |digest: &Digest, part| {
+            !digest.is_cut || digest.sums.last_key_value().is_some_and(|(last, _)| part <= last)
+        };
+        for (node, other) in self.answered() {
+            let parts = right.sums.keys().chain(other.sums.keys());
+            for part in parts.filter(|part| right.sums.get(part) != other.sums.get(part)) {
+                if has(right, part) && has(other, part) {
+                    differences.entry(part).or_default().insert(node);
+                }
+            }
+        }
+        differences
+    }
+
+    /// The runs of slots among the [differences](Digests::differences).
+    pub(super) fn differing_runs(&self, trusted: NodeId) -> Runs {
+        let run = |part: &DigestPart| match part {
+            DigestPart::Slots { database, first } => Some((*database, *first)),
+            _ => None,
+        };
+        self.differences(trusted).into_keys().filter_map(run).collect()
+    }
+}
+
+pub(super) fn run_to_wire((database, first): (DatabaseId, u16)) -> Run {
+    Run { database: database.0, first_slot: first.into() }
+}
+
+pub(super) fn run_from_wire(run: Run) -> Option<(DatabaseId, u16)> {
+    Some((DatabaseId(run.database), run.first_slot.try_into().ok()?))
+}
+
+pub(super) fn part_to_wire(part: &DigestPart) -> Part {
+    let kind = match part {
+        DigestPart::Other(name) => Kind::Other(name.clone()),
+        DigestPart::Slots { database, first } => Kind::Run(run_to_wire((*database, *first))),
+        DigestPart::Key { database, numbered, key } => {
+            Kind::Key(Key { database: database.0, numbered: (*numbered).into(), key: key.clone().into() })
+        }
+    };
+    Part { kind: Some(kind) }
+}
+
+fn part_from_wire(part: Part) -> Option<DigestPart> {
+    Some(match part.kind? {
+        Kind::Other(name) => DigestPart::Other(name),
+        Kind::Run(run) => {
+            run_from_wire(run).map(|(database, first)| DigestPart::Slots { database, first })?
+        }
+        Kind::Key(Key { database, numbered, key }) => DigestPart::Key {
+            database: DatabaseId(database),
+            numbered: numbered.try_into().ok()?,
+            key: key.into(),
+        },
+    })
+}

@@ -1,0 +1,217 @@
+//! Decides when a shard is checked, and what follows from the digests. Pure.
+//!
+//! A majority is no proof: two replicas that have restored a snapshot agree with each other, and perhaps not with what clients
+//! were told. So a replica is rebuilt unasked only where the origin of its difference is known. Otherwise it is fenced, which
+//! keeps leadership with the data that clients see now, and an administrator chooses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_engine::Verdict;
+use meridian_topology::NodeId;
+
+/// A shard is checked so often, in milliseconds.
+const CHECK_INTERVAL_MS: u64 = 24 * 3_600_000;
+/// Replicas of a shard are rebuilt unasked at most so often: a tenant that can make them differ must not keep copies away.
+const REBUILD_INTERVAL_MS: u64 = 3_600_000;
+
+/// Why a check runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    Routine,
+    /// Rolling hashes differ; those of `blamed` since an entry that this leader has answered.
+    Mismatch {
+        blamed: BTreeSet<NodeId>,
+    },
+    /// An administrator wants to know.
+    Asked,
+    /// An administrator has said which replica is right.
+    Repair {
+        from: NodeId,
+    },
+}
+
+/// What a check has found.
+#[derive(Clone, Debug)]
+pub(super) struct Round {
+    pub(super) leader: NodeId,
+    pub(super) term: u64,
+    pub(super) index: u64,
+    /// The shard's time, in milliseconds since 1970.
+    pub(super) now_ms: u64,
+    pub(super) members: BTreeSet<NodeId>,
+    pub(super) voters: u64,
+    /// The digests of the members that have answered.
+    pub(super) totals: BTreeMap<NodeId, u128>,
+}
+
+/// Whether a routine check would tell something new. `following` are the members that could take part.
+pub(super) fn is_due(
+    verdict: &Verdict,
+    members: &BTreeSet<NodeId>,
+    following: &BTreeSet<NodeId>,
+    now_ms: u64,
+) -> bool {
+    if verdict.is_repairing() || following.len() < members.len().min(2) {
+        return false;
+    }
+    following.iter().any(|node| !verdict.compared.contains(node) && !verdict.fenced.contains(node))
+        || verdict.recheck && verdict.fenced.intersection(members).all(|node| following.contains(node))
+        || !verdict.fenced.is_subset(members)
+        || verdict.inherited && verdict.fenced.is_empty() && following == members
+        || now_ms.saturating_sub(verdict.checked_ms) >= CHECK_INTERVAL_MS
+}
+
+/// The verdict after a round; `None` if the round decides nothing.
+pub(super) fn judge(before: &Verdict, round: &Round, cause: &Cause) -> Option<Verdict> {
+    let trusted = if let Cause::Repair { from } = cause { *from } else { round.leader };
+    let right = round.totals.get(&trusted)?;
+    let (agreeing, differing): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+        round.totals.keys().partition(|node| round.totals[node] == *right);
+    let has_passed = agreeing == round.members;
+    // A fenced leader is no measure for the others.
+    if before.fenced.contains(&trusted) && !has_passed && !matches!(cause, Cause::Repair { .. }) {
+        return None;
+    }
+    let silent: BTreeSet<NodeId> = before
+        .fenced
+        .iter()
+        .copied()
+        .filter(|node| round.members.contains(node) && !round.totals.contains_key(node))
+        .collect();
+    let pending = to_rebuild(before, round, cause, &differing);
+    let mut after = Verdict {
+        inherited: before.inherited && !has_passed,
+        compared: agreeing,
+        checked_ms: round.now_ms,
+        checked_term: round.term,
+        passed_ms: if has_passed { round.now_ms } else { before.passed_ms },
+        recheck: before.recheck && !silent.is_empty(),
+        fenced: &differing | &silent,
+        ..before.clone()
+    };
+    if !pending.is_empty() {
+        (after.rebuilt_ms, after.voters, after.snapshot_index) = (round.now_ms, round.voters, round.index);
+        after.pending.extend(pending);
+    } else if before.is_suspect() && !after.is_suspect() {
+        // A replay of the entries up to here could make replicas differ again.
+        after.snapshot_index = round.index;
+    }
+    after.pending.retain(|node| after.fenced.contains(node));
+    Some(after)
+}
+
+/// Those of the differing replicas that are known to be wrong.
+fn to_rebuild(
+    before: &Verdict,
+    round: &Round,
+    cause: &Cause,
+    differing: &BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
+    if matches!(cause, Cause::Repair { .. }) {
+        return differing.clone();
+    }
+    if before.inherited
+        || before.rebuilt_ms > 0 && round.now_ms.saturating_sub(before.rebuilt_ms) < REBUILD_INTERVAL_MS
+    {
+        return BTreeSet::new();
+    }
+    let is_blamed = |node: &NodeId| match cause {
+        Cause::Mismatch { blamed } => {
+            blamed.iter().any(|blamed| round.totals.get(blamed) == round.totals.get(node))
+        }
+        _ => false,
+    };
+    // No outcome has differed, so no client can tell who is right. A leader that is alone may have bad memory.
+    let has_majority = differing.len() * 2 < round.totals.len();
+    let was_equal = |node: &NodeId| {
+        before.checked_term == round.term && before.compared.contains(node) && !before.fenced.contains(node)
+    };
+    differing.iter().copied().filter(|node| is_blamed(node) || has_majority && was_equal(node)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 100 * CHECK_INTERVAL_MS;
+
+    fn nodes(numbers: &[u64]) -> BTreeSet<NodeId> {
+        numbers.iter().copied().map(NodeId).collect()
+    }
+
+    /// Node 1 leads in term 7. A total of 0 stands for no answer.
+    fn round(totals: [u128; 3]) -> Round {
+        let totals = (1..).map(NodeId).zip(totals).filter(|(_, total)| *total != 0).collect();
+        Round {
+            leader: NodeId(1),
+            term: 7,
+            index: 50,
+            now_ms: NOW_MS,
+            members: nodes(&[1, 2, 3]),
+            voters: 3,
+            totals,
+        }
+    }
+
+    fn passed() -> Verdict {
+        judge(&Verdict::default(), &round([5, 5, 5]), &Cause::Routine).unwrap()
+    }
+
+    /// The replicas that are fenced, and those that are rebuilt.
+    fn outcome(before: &Verdict, totals: [u128; 3], cause: &Cause) -> [BTreeSet<NodeId>; 2] {
+        let after = judge(before, &round(totals), cause).unwrap();
+        [after.fenced, after.pending]
+    }
+
+    #[test]
+    fn a_silent_replica_is_neither_equal_nor_unfenced() {
+        let before = Verdict { inherited: true, fenced: nodes(&[3]), recheck: true, ..Verdict::default() };
+        let after = judge(&before, &round([5, 5, 0]), &Cause::Routine).unwrap();
+        assert!(after.inherited && after.recheck);
+        assert_eq!((after.passed_ms, &after.compared, &after.fenced), (0, &nodes(&[1, 2]), &nodes(&[3])));
+        assert!(!is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2]), NOW_MS));
+        assert!(is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2, 3]), NOW_MS));
+        let after = judge(&after, &round([5, 5, 5]), &Cause::Routine).unwrap();
+        assert_eq!((after.is_suspect(), after.passed_ms, after.snapshot_index), (false, NOW_MS, 50));
+    }
+
+    #[test]
+    fn a_shard_is_checked_daily_and_when_a_replica_is_new() {
+        let due = |members: &[u64], later_ms| {
+            is_due(&passed(), &nodes(members), &nodes(members), NOW_MS + later_ms)
+        };
+        assert_eq!(
+            [due(&[1, 2, 3], 1000), due(&[1, 2, 3], CHECK_INTERVAL_MS), due(&[1, 2, 4], 0)],
+            [false, true, true]
+        );
+    }
+
+    #[test]
+    fn the_leader_is_right_about_entries_that_it_has_answered() {
+        let cause = Cause::Mismatch { blamed: nodes(&[2]) };
+        assert_eq!(outcome(&passed(), [5, 6, 5], &cause), [nodes(&[2]), nodes(&[2])]);
+        assert_eq!(outcome(&passed(), [5, 6, 6], &cause), [nodes(&[2, 3]), nodes(&[2, 3])]);
+        let lately = Verdict { rebuilt_ms: NOW_MS - 1000, ..passed() };
+        assert_eq!(outcome(&lately, [5, 6, 5], &cause), [nodes(&[2]), nodes(&[])]);
+    }
+
+    #[test]
+    fn a_difference_of_unknown_origin_waits_for_an_administrator() {
+        assert_eq!(outcome(&passed(), [5, 5, 6], &Cause::Routine), [nodes(&[3]), nodes(&[3])]);
+        assert_eq!(outcome(&passed(), [5, 6, 6], &Cause::Routine), [nodes(&[2, 3]), nodes(&[])]);
+        for before in [Verdict { checked_term: 6, ..passed() }, Verdict { inherited: true, ..passed() }] {
+            assert_eq!(outcome(&before, [5, 5, 6], &Cause::Routine), [nodes(&[3]), nodes(&[])]);
+        }
+        let waiting = Verdict { fenced: nodes(&[2, 3]), ..passed() };
+        assert_eq!(
+            outcome(&waiting, [5, 6, 6], &Cause::Repair { from: NodeId(2) }),
+            [nodes(&[1]), nodes(&[1])]
+        );
+    }
+
+    #[test]
+    fn a_fenced_leader_judges_nobody() {
+        let before = Verdict { fenced: nodes(&[1]), ..passed() };
+        assert_eq!(judge(&before, &round([5, 6, 6]), &Cause::Asked), None);
+    }
+}

@@ -1,0 +1,201 @@
+//! Compares the replicas of the meta group. Its state is small, so each hashes all of it, and hashes at one index are compared.
+//!
+//! A replica that differs is reported, and rebuilt only when an administrator says so.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use meridian_meta::Control;
+use meridian_proto::{
+    admin::ConsistencyStatus,
+    consistency::{CheckResponse, ComparedReplica, HashesWanted, ReplaceRequest, ReplicaHashes},
+    convert::bytes_of_u128,
+};
+use meridian_rt::{clock::Instant, net::sha256};
+use meridian_topology::{Format, NodeId, ShardId};
+use tonic::Status;
+
+use super::{ANSWER, Checker, check::can_repair, digests::reason, following, judge::Round, members, numbers};
+use crate::{VERSION, peers::within};
+
+/// How often replicas are asked until they are at the same index, and the pause in between.
+const ATTEMPTS: u32 = 20;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What the leader of the meta group has found.
+#[derive(Debug, Default)]
+pub(super) struct Compared {
+    term: u64,
+    equal: BTreeSet<NodeId>,
+    differing: BTreeSet<NodeId>,
+    /// The index at which all were equal last, and when that was known to be the last entry.
+    passed: Option<(u64, Instant)>,
+}
+
+impl Compared {
+    pub(super) fn status(&self, mismatches: u64) -> ConsistencyStatus {
+        ConsistencyStatus {
+            diverged: numbers(&self.differing),
+            repairing: false,
+            compared: numbers(&self.equal),
+            passed_age_ms: self
+                .passed
+                .map(|(_, at)| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
+            compared_index: self.passed.map_or(0, |(index, _)| index),
+            mismatches,
+        }
+    }
+}
+
+/// Of every member its hash, or why there is none.
+type Hashes = BTreeMap<NodeId, Result<u64, String>>;
+
+impl Checker {
+    fn control(&self) -> Option<Control> {
+        self.hosting.upgrade()?.control.borrow().clone()
+    }
+
+    /// The hash of the replica on this node.
+    pub(super) fn meta_hash(&self) -> Option<ReplicaHashes> {
+        let (index, state) = self.control()?.encoded()?;
+        let hash = u64::from_str_radix(&sha256(&state)[..16], 16).expect("a hash has hexadecimal digits");
+        Some(ReplicaHashes { shard: ShardId::META.0, index, hashes: vec![hash], built_from: 0 })
+    }
+
+    fn led_meta(&self) -> Option<Control> {
+        self.control()
+            .filter(|control| control.group().can_propose() && self.known.map().format >= Format::CONSISTENCY)
+    }
+
+    /// Compares the replicas if one was not compared in this term, or with `is_time` if there are new entries.
+    pub(super) async fn poll_meta(&self, is_time: bool) {
+        let Some(control) = self.led_meta() else { return };
+        let status = control.group().status();
+        let is_due = {
+            let tracked = self.tracked(ShardId::META);
+            let meta = &mut tracked.progress.lock().meta;
+            if meta.term != status.term {
+                *meta = Compared { term: status.term, ..Compared::default() };
+            }
+            meta.passed = meta
+                .passed
+                .map(|(index, at)| (index, if index == status.applied { Instant::now() } else { at }));
+            let is_new = |node: &NodeId| !meta.equal.contains(node) && !meta.differing.contains(node);
+            following(&status, self.node).iter().any(is_new)
+                || is_time && meta.passed.is_none_or(|(index, _)| index < status.applied)
+        };
+        if is_due {
+            self.compare_meta(&control).await;
+        }
+    }
+
+    async fn compare_meta(&self, control: &Control) -> Option<(u64, Hashes)> {
+        let (status, own) = (control.group().status(), self.meta_hash()?);
+        let (index, own, following) = (own.index, own.hashes[0], following(&status, self.node));
+        let hash = async |node: NodeId| {
+            if node == self.node {
+                return Ok(own);
+            }
+            if !following.contains(&node) {
+                return Err("it does not answer".to_owned());
+            }
+            let wanted = HashesWanted { shard: ShardId::META.0, count: 1, up_to: index };
+            let mut answer = self.ask_hashes(node, vec![wanted]).await.map_err(|status| reason(&status))?;
+            if answer.version != VERSION {
+                return Err(format!("it runs version {}", answer.version));
+            }
+            let hash = answer
+                .shards
+                .pop()
+                .filter(|replica| replica.index == index)
+                .and_then(|mut replica| replica.hashes.pop());
+            hash.ok_or_else(|| "it is at another entry".to_owned())
+        };
+        let members = members(&status);
+        let hashes: Hashes =
+            members.iter().copied().zip(join_all(members.iter().map(|node| hash(*node))).await).collect();
+        let tracked = self.tracked(ShardId::META);
+        let progress = &mut *tracked.progress.lock();
+        let meta = &mut progress.meta;
+        meta.differing.retain(|node| members.contains(node));
+        for (node, hash) in hashes.iter().filter_map(|(node, hash)| Some((*node, *hash.as_ref().ok()?))) {
+            if hash == own {
+                meta.equal.insert(node);
+                meta.differing.remove(&node);
+            } else if meta.differing.insert(node) {
+                meta.equal.remove(&node);
+                progress.mismatches += 1;
+                tracing::error!(%node, index, "replicas of the meta group differ: choose with `meridian check --shard meta --repair --from NODE`");
+            }
+        }
+        if hashes.values().all(|hash| *hash == Ok(own)) {
+            meta.passed = Some((index, Instant::now()));
+        }
+        Some((index, hashes))
+    }
+
+    /// For an administrator. With `from`, takes one step towards replicas that equal that one.
+    pub(super) async fn check_meta(&self, from: Option<NodeId>) -> Result<CheckResponse, Status> {
+        let not_led = || {
+            Status::unavailable("this node does not lead the meta group, or not all nodes run this version")
+        };
+        let control = self.led_meta().ok_or_else(not_led)?;
+        let (mut index, mut hashes) = self.compare_meta(&control).await.ok_or_else(not_led)?;
+        for _ in 1..ATTEMPTS {
+            if hashes.values().all(Result::is_ok) {
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+            (index, hashes) = self.compare_meta(&control).await.ok_or_else(not_led)?;
+        }
+        let repairing = match from {
+            Some(from) => self.repair_meta(&control, &hashes, from).await?,
+            None => false,
+        };
+        let replica = |(node, hash): (NodeId, Result<u64, String>)| match hash {
+            Ok(hash) => {
+                ComparedReplica { node: node.0, digest: bytes_of_u128(hash.into()), error: String::new() }
+            }
+            Err(error) => ComparedReplica { node: node.0, error, ..ComparedReplica::default() },
+        };
+        Ok(CheckResponse {
+            index,
+            replicas: hashes.into_iter().map(replica).collect(),
+            repairing,
+            ..CheckResponse::default()
+        })
+    }
+
+    /// Hands over if this leader is wrong, else has one replica rebuilt. Whether there was anything to do.
+    async fn repair_meta(&self, control: &Control, hashes: &Hashes, from: NodeId) -> Result<bool, Status> {
+        let (group, status) = (control.group(), control.group().status());
+        let totals = hashes
+            .iter()
+            .filter_map(|(node, hash)| Some((*node, u128::from(*hash.as_ref().ok()?))))
+            .collect();
+        let members = hashes.keys().copied().collect();
+        let round =
+            Round { leader: self.node, term: status.term, index: 0, now_ms: 0, members, voters: 0, totals };
+        can_repair(&round, &status.voters, from)?;
+        let Some((wrong, _)) = hashes.iter().find(|(_, hash)| **hash != hashes[&from]) else {
+            return Ok(false);
+        };
+        if hashes[&self.node] != hashes[&from] {
+            group.transfer(from).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
+            return Ok(true);
+        }
+        // The new replica must not replay the entries that made the old one differ.
+        group.shorten_log();
+        for _ in 0..ATTEMPTS {
+            if group.status().purged >= status.applied {
+                let request = ReplaceRequest { cluster: bytes_of_u128(self.cluster.0) };
+                return within(ANSWER, self.peers.consistency(*wrong)?.replace(request)).await.map(|_| true);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(Status::failed_precondition("nothing was repaired: the leader has written no snapshot"))
+    }
+}

@@ -1,0 +1,137 @@
+//! Keys that are about to be removed or replaced, kept for the administrator as snapshot files of Redis.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use meridian_command::REDIS_VERSION;
+use meridian_engine::{MoveOrder, RUN_SLOTS};
+use meridian_router::RdbWriter;
+use meridian_rt::{blocking, disk::Disk};
+use meridian_topology::{DatabaseId, Slot, have_slot};
+use tonic::Status;
+
+use super::Checker;
+use crate::{
+    Shard,
+    shard::{consistency::Runs, copies::Export},
+};
+
+/// The folder in the data directory.
+const FOLDER: &str = "salvage";
+/// A file is given up before it leaves the log less than this, or than a quarter of a small disk.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// The folder of a node.
+#[derive(Clone)]
+pub(super) struct Salvage {
+    disk: Arc<dyn Disk>,
+    folder: PathBuf,
+}
+
+impl Salvage {
+    pub(super) fn new(disk: Arc<dyn Disk>, data: &Path) -> Salvage {
+        Salvage { disk, folder: data.join(FOLDER) }
+    }
+
+    /// The paths of the files that are whole.
+    pub(super) fn files(&self) -> Vec<String> {
+        // Mostly there is no such folder.
+        let names = self.disk.list(&self.folder).unwrap_or_default().into_iter();
+        names
+            .filter(|name| name.ends_with(".rdb"))
+            .map(|name| self.folder.join(name).display().to_string())
+            .collect()
+    }
+
+    /// Writes the keys of a replica in these runs, one file for each database. Returns the paths.
+    pub(super) async fn save_runs(&self, shard: &Arc<Shard>, runs: &Runs) -> Result<Vec<String>, Status> {
+        let mut databases: BTreeMap<DatabaseId, BTreeSet<Slot>> = BTreeMap::new();
+        for (database, first) in runs {
+            databases
+                .entry(*database)
+                .or_default()
+                .extend((*first..first.saturating_add(RUN_SLOTS)).filter_map(Slot::new));
+        }
+        let mut files = Vec::new();
+        for (database, slots) in databases {
+            files.push(self.save(shard, "differing", database, slots).await?.0);
+        }
+        Ok(files)
+    }
+
+    /// Writes the keys of a database in these slots, durably. Returns the path and the number of keys.
+    async fn save(
+        &self,
+        shard: &Arc<Shard>,
+        kind: &str,
+        database: DatabaseId,
+        slots: BTreeSet<Slot>,
+    ) -> Result<(String, u64), Status> {
+        let now_ms = shard.now_ms();
+        let path = self.folder.join(format!("{kind}-shard-{}-database-{database}-{now_ms}.rdb", shard.id()));
+        let export = Export::begin(Arc::clone(shard), database, slots)
+            .map_err(|error| Status::aborted(error.to_string()))?;
+        let (this, name) = (self.clone(), path.display().to_string());
+        let written = blocking::offload(move || {
+            let partial = path.with_extension("partial");
+            let keys = this.write(&partial, export, now_ms / 1000).inspect_err(|_| {
+                if let Err(error) = this.disk.remove(&partial) {
+                    tracing::debug!(%error, "a partial file is left");
+                }
+            })?;
+            this.disk.rename(&partial, &path)?;
+            this.disk.sync_dir(&this.folder).map(|()| keys)
+        });
+        let keys = written.await.map_err(|error| Status::failed_precondition(format!("{name}: {error}")))?;
+        Ok((name, keys))
+    }
+
+    fn write(&self, path: &Path, mut export: Export, now_s: u64) -> io::Result<u64> {
+        self.disk.create_dir_all(&self.folder)?;
+        let (file, mut rdb) = (self.disk.open(path, true)?, RdbWriter::default());
+        let (mut offset, mut keys) = (0, 0);
+        let mut append = |bytes: &[u8]| {
+            let space = self.disk.space(&self.folder)?;
+            if space.free < FREE_BYTES_MIN.min(space.total / 4) + bytes.len() as u64 {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            file.write_at(bytes, offset).map(|()| offset += bytes.len() as u64)
+        };
+        append(&rdb.begin(now_s, REDIS_VERSION, &[]))?;
+        while let Some((items, count)) = export.next().map_err(io::Error::other)? {
+            rdb.add(&items);
+            append(&items)?;
+            keys += count;
+        }
+        append(&rdb.end())?;
+        file.sync().map(|()| keys)
+    }
+}
+
+impl Checker {
+    /// Exports the stray keys of a shard that this node leads, and then has them removed.
+    pub(super) async fn sweep(&self, shard: &Arc<Shard>) -> Result<(), Status> {
+        let map = self.known.map();
+        for (database, runs) in shard.strays(&map) {
+            let (id, name) =
+                (shard.id(), map.databases.get(&database).map(|database| database.name.as_str()));
+            let slots = Slot::all().filter(|slot| have_slot(&runs, *slot)).collect();
+            let (file, keys) = self.salvage.save(shard, "stray", database, slots).await.inspect_err(|status| {
+                tracing::warn!(shard = %id, database = name, reason = status.message(), "stray keys stay: they cannot be exported");
+            })?;
+            tracing::warn!(
+                shard = %id, database = name, keys, file,
+                "stray keys are exported and removed: an earlier version wrote them after the shard had handed their slots over"
+            );
+            shard
+                .order(database, MoveOrder::Sweep { runs })
+                .await
+                .map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        if shard.free_moved().await { Ok(()) } else { Err(Status::unavailable("stray keys are left")) }
+    }
+}

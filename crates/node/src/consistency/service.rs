@@ -1,0 +1,151 @@
+//! The gRPC face of the consistency checks.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use futures_util::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream},
+};
+use meridian_engine::Digest;
+use meridian_proto::{
+    consistency::{
+        CheckRequest, CheckResponse, DigestRequest, DigestResponse, HashesRequest, HashesResponse,
+        HashesWanted, ReplaceRequest, ReplaceResponse, ReplicaHashes, SaveRequest, SaveResponse, Sum,
+        consistency_server::{Consistency, ConsistencyServer},
+    },
+    convert::{bytes_of_u128, u128_of_bytes},
+};
+use meridian_topology::{ClusterId, ShardId};
+use tonic::{Request, Response, Status};
+
+use super::{
+    Checker,
+    digests::{part_to_wire, run_from_wire},
+};
+use crate::{Shard, VERSION, access::Caller, admin::audited};
+
+/// How often a replica says that it is at work.
+const KEEPALIVE: Duration = Duration::from_secs(1);
+/// The sums in one message.
+const SUMS_PER_MESSAGE: usize = 4096;
+/// A request with all runs of thousands of databases fits.
+const MESSAGE_BYTES: usize = 64 << 20;
+
+impl Checker {
+    /// What other nodes and administrators call.
+    pub fn service(self: &Arc<Self>) -> ConsistencyServer<impl Consistency + use<>> {
+        ConsistencyServer::new(Service(Arc::downgrade(self))).max_decoding_message_size(MESSAGE_BYTES)
+    }
+
+    fn replica(&self, shard: u32) -> Result<Arc<Shard>, Status> {
+        self.shards.get(ShardId(shard)).ok_or_else(|| Status::failed_precondition("the replica is not open"))
+    }
+
+    fn own_hashes(&self, wanted: &HashesWanted) -> Option<ReplicaHashes> {
+        if ShardId(wanted.shard) == ShardId::META {
+            return self.meta_hash();
+        }
+        let shard = self.shards.get(ShardId(wanted.shard))?;
+        let hashes = shard.hashes(wanted.count, wanted.up_to);
+        Some(ReplicaHashes {
+            shard: wanted.shard,
+            index: hashes.index,
+            hashes: hashes.values.into(),
+            built_from: shard.built_from(),
+        })
+    }
+}
+
+struct Service(Weak<Checker>);
+
+impl Service {
+    fn checker(&self, cluster: &[u8]) -> Result<Arc<Checker>, Status> {
+        let checker = self.0.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))?;
+        if u128_of_bytes(cluster).map(ClusterId) != Some(checker.cluster) {
+            return Err(Status::failed_precondition(format!(
+                "the process belongs to the cluster {}",
+                checker.cluster
+            )));
+        }
+        Ok(checker)
+    }
+}
+
+#[tonic::async_trait]
+impl Consistency for Service {
+    type DigestStream = BoxStream<'static, Result<DigestResponse, Status>>;
+
+    async fn hashes(&self, request: Request<HashesRequest>) -> Result<Response<HashesResponse>, Status> {
+        let checker = self.checker(&request.get_ref().cluster)?;
+        let shards =
+            request.get_ref().shards.iter().filter_map(|wanted| checker.own_hashes(wanted)).collect();
+        Ok(Response::new(HashesResponse { shards, version: VERSION.to_owned() }))
+    }
+
+    async fn digest(&self, request: Request<DigestRequest>) -> Result<Response<Self::DigestStream>, Status> {
+        let DigestRequest { cluster, shard, id, detail, bytes_per_second } = request.into_inner();
+        if id == 0 {
+            return Err(Status::invalid_argument("a check has an id"));
+        }
+        let detail = detail.into_iter().filter_map(run_from_wire).collect();
+        let digesting = self.checker(&cluster)?.replica(shard)?.expect_check(id, detail);
+        let steps = stream::unfold(Some(digesting.finish(bytes_per_second).boxed()), async |finishing| {
+            let mut finishing = finishing?;
+            Some(match tokio::time::timeout(KEEPALIVE, &mut finishing).await {
+                Err(_) => (vec![Ok(DigestResponse::default())], Some(finishing)),
+                Ok(Ok(digest)) => (messages(&digest).into_iter().map(Ok).collect(), None),
+                Ok(Err(error)) => (vec![Err(Status::failed_precondition(error.to_string()))], None),
+            })
+        });
+        Ok(Response::new(
+            stream::iter([Ok(DigestResponse::default())]).chain(steps.flat_map(stream::iter)).boxed(),
+        ))
+    }
+
+    async fn save(&self, request: Request<SaveRequest>) -> Result<Response<SaveResponse>, Status> {
+        let SaveRequest { cluster, shard, runs } = request.into_inner();
+        let (checker, runs) = (self.checker(&cluster)?, runs.into_iter().filter_map(run_from_wire).collect());
+        let files = checker.salvage.save_runs(&checker.replica(shard)?, &runs).await?;
+        Ok(Response::new(SaveResponse { files }))
+    }
+
+    async fn replace(&self, request: Request<ReplaceRequest>) -> Result<Response<ReplaceResponse>, Status> {
+        let hosting = self.checker(&request.get_ref().cluster)?.hosting.upgrade();
+        hosting
+            .ok_or_else(|| Status::unavailable("this process is stopping"))?
+            .unfit
+            .lock()
+            .insert(ShardId::META);
+        tracing::warn!("the replica of the meta group differs from the others: it is built anew");
+        Ok(Response::new(ReplaceResponse {}))
+    }
+
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        let checker = self.checker(&request.get_ref().cluster)?;
+        let checked = checker.check_now(request.get_ref());
+        let (shard, from) = (request.get_ref().shard, request.get_ref().repair_from);
+        let names =
+            [format!("shard {shard}")].into_iter().chain((from != 0).then(|| format!("from node {from}")));
+        let event = Caller::of(&request).event(
+            if from == 0 { "check" } else { "check --repair" },
+            "",
+            names.collect(),
+        );
+        audited(&checker.audit, event, checked).await.map(Response::new)
+    }
+}
+
+fn messages(digest: &Digest) -> Vec<DigestResponse> {
+    let sums: Vec<Sum> = digest
+        .sums
+        .iter()
+        .map(|(part, sum)| Sum { part: Some(part_to_wire(part)), sum: bytes_of_u128(*sum) })
+        .collect();
+    let pieces = sums
+        .chunks(SUMS_PER_MESSAGE)
+        .map(|sums| DigestResponse { sums: sums.to_vec(), ..DigestResponse::default() });
+    pieces.chain([DigestResponse { last: true, cut: digest.is_cut, ..DigestResponse::default() }]).collect()
+}

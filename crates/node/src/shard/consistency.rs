@@ -1,0 +1,207 @@
+//! A replica's part in the consistency checks of its shard: its rolling hashes, its digests, and obeying the verdict.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use meridian_command::{EngineCommand, wire};
+use meridian_engine::{Copying, Digest, Engine, Verdict, entry::SectionHead};
+use meridian_raft::ProposeError;
+use meridian_rt::{blocking, clock::Instant};
+use meridian_topology::{DatabaseId, Format};
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+
+use super::{Shard, ShardState, hashes::Hashes, proposer::own_entry};
+
+/// How long a replica waits for the entry of a check.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs of slots, by database and first slot.
+pub(crate) type Runs = BTreeSet<(DatabaseId, u16)>;
+
+/// Kept beside the engine, so that nobody has to wait for its lock.
+#[derive(Debug, Default)]
+pub(super) struct Consistency {
+    hashes: Mutex<Hashes>,
+    verdict: watch::Sender<Verdict>,
+    /// The checks whose entries are waited for, by id. Others, as in a replay, begin no digest.
+    expected: Mutex<BTreeMap<u64, Expected>>,
+    /// The index of the first snapshot that was restored.
+    first_restore: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Expected {
+    detail: Runs,
+    begun: oneshot::Sender<(Copying, Digest)>,
+}
+
+impl Consistency {
+    /// Called with the engine's lock after every entry.
+    pub(super) fn applied(&self, index: u64, engine: &Engine) {
+        let Some(hash) = engine.rolling_hash() else { return };
+        self.hashes.lock().push(index, hash);
+        if *self.verdict.borrow() != *engine.verdict() {
+            self.verdict.send_replace(engine.verdict().clone());
+        }
+    }
+
+    /// The same after a restore.
+    pub(super) fn restored(&self, engine: &Engine) {
+        *self.hashes.lock() = Hashes::default();
+        self.applied(engine.index(), engine);
+        if self.first_restore.load(Ordering::Relaxed) == 0 {
+            self.first_restore.store(engine.index(), Ordering::Relaxed);
+        }
+    }
+
+    /// The same after the entry of a check.
+    pub(super) fn begin_check(&self, id: u64, engine: &mut Engine) {
+        let Some(Expected { detail, begun }) = self.expected.lock().remove(&id) else { return };
+        if let Some(digest) = engine.begin_digest(id, detail) {
+            // If the check was given up meanwhile, dropping its `Digesting` ends the walk.
+            drop(begun.send(digest));
+        }
+    }
+}
+
+/// Why a replica has no digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NoDigest {
+    #[error("the replica is too far behind")]
+    Behind,
+    #[error("the replica has restored a snapshot meanwhile")]
+    Restored,
+    #[error("the replica holds a record that cannot be read back")]
+    Unreadable,
+}
+
+/// A digest that waits for its entry, or is being computed. Dropping it ends both.
+pub(crate) struct Digesting {
+    state: Arc<ShardState>,
+    id: u64,
+    begun: oneshot::Receiver<(Copying, Digest)>,
+}
+
+impl Digesting {
+    /// Waits for the entry, and walks the state as of then.
+    pub(crate) async fn finish(mut self, bytes_per_second: u64) -> Result<Digest, NoDigest> {
+        let begun = tokio::time::timeout(ENTRY_TIMEOUT, &mut self.begun).await;
+        let (copying, mut digest) = begun.ok().and_then(Result::ok).ok_or(NoDigest::Behind)?;
+        while let Some(mut copied) = self.state.copied(&copying).map_err(|_| NoDigest::Restored)? {
+            loop {
+                let (began, added);
+                began = Instant::now();
+                (added, digest, copied) =
+                    blocking::offload(move || (digest.add_next(&mut copied), digest, copied)).await;
+                let Some(bytes) = added.map_err(|_| NoDigest::Unreadable)? else { break };
+                tokio::time::sleep_until(
+                    began + Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64),
+                )
+                .await;
+            }
+        }
+        Ok(digest)
+    }
+}
+
+impl Drop for Digesting {
+    fn drop(&mut self) {
+        // In this order: the walk begins with the engine's lock, while it is still expected.
+        self.state.consistency().expected.lock().remove(&self.id);
+        self.state.end_copy(self.id);
+    }
+}
+
+impl Shard {
+    /// The result of the shard's consistency checks, as far as this replica has applied the log.
+    pub fn verdict(&self) -> Verdict {
+        self.state.consistency().verdict.borrow().clone()
+    }
+
+    /// Whether the cluster writes a format that has consistency checks.
+    pub(crate) fn is_checked(&self) -> bool {
+        self.format.get() >= Format::CONSISTENCY
+    }
+
+    /// The last `count` rolling hashes up to an index.
+    pub(crate) fn hashes(&self, count: u32, up_to: u64) -> Hashes {
+        self.state.consistency().hashes.lock().last(count, up_to)
+    }
+
+    /// The index of the snapshot with which this replica began empty in this process; 0 if it did not.
+    pub(crate) fn built_from(&self) -> u64 {
+        if self.group.was_empty() {
+            self.state.consistency().first_restore.load(Ordering::Relaxed)
+        } else {
+            0
+        }
+    }
+
+    /// Whether the verdict says that this replica is to be built anew, and it is not the new one.
+    pub(crate) fn is_to_be_rebuilt(&self) -> bool {
+        let verdict = self.state.consistency().verdict.borrow();
+        verdict.rebuilding == Some(self.node) && self.built_from() < verdict.snapshot_index
+    }
+
+    /// Has a digest begin once the entry of the check `id` is applied, with the sums of single keys in `detail`.
+    pub(crate) fn expect_check(&self, id: u64, detail: Runs) -> Digesting {
+        let (sender, begun) = oneshot::channel();
+        self.state.consistency().expected.lock().insert(id, Expected { detail, begun: sender });
+        Digesting { state: Arc::clone(&self.state), id, begun }
+    }
+
+    /// Proposes the entry of a check. Returns an index that is not before it.
+    pub(crate) async fn propose_check(&self, id: u64) -> Result<u64, ProposeError> {
+        self.propose_own(EngineCommand::Check, &id.to_le_bytes()).await?;
+        Ok(self.state.index())
+    }
+
+    /// Records a verdict that this node has reached as the leader of `term`.
+    pub(crate) async fn propose_verdict(&self, term: u64, verdict: &Verdict) -> Result<(), ProposeError> {
+        if self.leadership.borrow().term != term {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        self.propose_own(EngineCommand::Verdict, &verdict.encode()).await
+    }
+
+    async fn propose_own(&self, command: EngineCommand, argument: &[u8]) -> Result<(), ProposeError> {
+        // An entry with a time that is not known could make keys expire early.
+        self.state.clock().node().known_in_time().await;
+        let mut builder = own_entry(self.format.get(), &self.state);
+        builder
+            .section(SectionHead { count: 1, ..SectionHead::default() }, &wire::record(command, &[argument]));
+        self.commit(builder.finish()).await.map(drop)
+    }
+
+    /// Puts the verdict into force for this replica.
+    pub(super) fn obey_verdict(&self) {
+        let verdict = self.verdict();
+        let is_fenced = verdict.fenced.contains(&self.node);
+        self.group.set_fenced(verdict.fenced);
+        if !is_fenced && self.group.status().snapshot < verdict.snapshot_index {
+            self.group.shorten_log();
+        }
+    }
+}
+
+/// Obeys every new verdict, as long as there is the replica.
+pub(super) async fn obey_verdicts(shard: Weak<Shard>) {
+    let Some(mut verdicts) = shard.upgrade().map(|shard| shard.state.consistency().verdict.subscribe())
+    else {
+        return;
+    };
+    while let Some(shard) = shard.upgrade() {
+        shard.obey_verdict();
+        drop(shard);
+        if verdicts.changed().await.is_err() {
+            return;
+        }
+    }
+}

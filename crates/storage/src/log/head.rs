@@ -1,0 +1,85 @@
+//! The file `head`: which segments the log has at least, and how long the newest is.
+//!
+//! Without it, a log that has lost its first or last segment, or the end of one, looks like a log that never had it. Other
+//! replicas notice such a loss; a node without any has only this file. It is overwritten in place, so a full disk takes it.
+//! One that a crash has torn says nothing.
+
+use std::{io, path::Path};
+
+use meridian_rt::disk::Disk;
+
+use super::{recover::Recovered, segment::segment_path};
+use crate::OpenError;
+
+pub(super) const FILE: &str = "head";
+const BYTES: usize = 36;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Head {
+    /// The generations of the oldest segment that is needed, and of the newest.
+    pub(super) oldest: u32,
+    pub(super) newest: u32,
+    /// The length of the newest file, and the bytes of its records, at least.
+    pub(super) length: u64,
+    pub(super) used: u64,
+}
+
+impl Head {
+    /// Replaces the file, durably.
+    pub(super) fn write(self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+        let numbers = [self.oldest.into(), self.newest.into(), self.length, self.used];
+        let mut bytes = numbers.map(u64::to_le_bytes).as_flattened().to_vec();
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        let file = disk.open(&directory.join(FILE), true)?;
+        file.write_at(&bytes, 0)?;
+        file.sync()
+    }
+
+    fn read(disk: &dyn Disk, directory: &Path) -> io::Result<Option<Head>> {
+        let file = match disk.open(&directory.join(FILE), false) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        let mut bytes = [0; BYTES];
+        let filled = file.read_at(&mut bytes, 0)?;
+        let (numbers, sum) = bytes.split_at(BYTES - 4);
+        let is_whole = filled == BYTES && sum == crc32fast::hash(numbers).to_le_bytes();
+        let number = |at: usize| u64::from_le_bytes(numbers.as_chunks().0[at]);
+        let (oldest, newest) = (number(0) as u32, number(1) as u32);
+        Ok(is_whole.then(|| Head { oldest, newest, length: number(2), used: number(3) }))
+    }
+}
+
+/// Refuses a log that lacks something that it is known to have had.
+pub(super) fn check(disk: &dyn Disk, directory: &Path, found: &Recovered) -> Result<(), OpenError> {
+    let head = Head::read(disk, directory).map_err(OpenError::io(directory))?;
+    let lost = |generation| OpenError::Lost { path: segment_path(directory, generation) };
+    let Some((segment, end)) = &found.newest else { return Err(lost(head.map_or(1, |head| head.newest))) };
+    let Some(head) = head else { return Ok(()) };
+    if segment.stamp.generation < head.newest {
+        return Err(lost(head.newest));
+    }
+    if found.segments.get(head.oldest).is_none() {
+        return Err(lost(head.oldest));
+    }
+    if segment.stamp.generation > head.newest {
+        return Ok(());
+    }
+    let length = segment.file.len().map_err(OpenError::io(&segment.path))?;
+    if length < head.length {
+        return Err(OpenError::corrupt(
+            &segment.path,
+            length,
+            format!("truncated: it had {} bytes", head.length),
+        ));
+    }
+    if end.offset < head.used {
+        return Err(OpenError::corrupt(
+            &segment.path,
+            end.offset,
+            format!("it had {} bytes of records", head.used),
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! Moves the halves of the slots between two shards, one step at a time, as their leaders do. Steps are repeated as after a
+//! failover, moves are given up, and chunks come from any replica.
+
+use meridian_command::EngineCommand;
+use meridian_engine::{Arrival, Engine, MoveAnswer, MoveOrder};
+use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+use super::log::{Log, make};
+
+const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
+
+pub(super) struct Mover {
+    random: StdRng,
+    /// The shard of each half, by its position.
+    pub(super) owners: [usize; 2],
+    version: u64,
+    under_way: Option<Move>,
+    pub(super) finished: usize,
+    pub(super) given_up: usize,
+    /// How often too many changes were left to close the slots.
+    pub(super) postponed: usize,
+}
+
+struct Move {
+    from: usize,
+    /// `None` for both.
+    half: Option<usize>,
+    stage: Stage,
+}
+
+#[derive(Clone)]
+enum Stage {
+    Expect,
+    Lend,
+    Copy,
+    Close,
+    Open(Vec<u8>),
+    Drop,
+    Refuse,
+    Reopen,
+    Free,
+    Over,
+}
+
+fn runs(half: Option<usize>) -> Vec<SlotRange> {
+    vec![half.map_or_else(all_slots, |half| SlotMap::spread(&SHARDS).ranges()[half].0)]
+}
+
+fn order(log: &mut Log, order: &MoveOrder<'_>) -> Vec<u8> {
+    log.propose(&[make(EngineCommand::MoveSlots, &[&order.encode()])])
+}
+
+/// Proposes a step that cannot fail.
+fn done(log: &mut Log, step: &MoveOrder<'_>) {
+    assert_eq!(MoveAnswer::read(&order(log, step)), MoveAnswer::Done, "{step:?}");
+}
+
+impl Mover {
+    pub(super) fn new(seed: u64) -> Mover {
+        let random = StdRng::seed_from_u64(seed);
+        Mover { random, owners: [0, 0], version: 1, under_way: None, finished: 0, given_up: 0, postponed: 0 }
+    }
+
+    /// Takes the next step, or begins a move.
+    pub(super) fn step(&mut self, logs: &mut [Log; 2]) {
+        let mut current = self.under_way.take().unwrap_or_else(|| self.begin());
+        let (from, half, version) = (current.from, current.half, self.version);
+        let [source, target] = logs.get_disjoint_mut([from, 1 - from]).expect("two shards");
+        let other_owner = half.map(|half| self.owners[1 - half]);
+        let (joins, keeps, runs) = (other_owner == Some(1 - from), other_owner == Some(from), runs(half));
+        let gives_up = self.random.random_bool(0.05);
+        current.stage = match current.stage.clone() {
+            Stage::Copy | Stage::Open(_) if gives_up => Stage::Refuse,
+            Stage::Expect => {
+                done(target, &MoveOrder::Expect { version, from: SHARDS[from], runs, joins });
+                Stage::Lend
+            }
+            Stage::Lend => {
+                done(source, &MoveOrder::Lend { version, to: SHARDS[1 - from], runs, have: 0 });
+                Stage::Copy
+            }
+            Stage::Copy => self.copy(source, target),
+            Stage::Close => self.close(source, target),
+            Stage::Open(rest) => {
+                done(target, &MoveOrder::Open { version, rest: &rest });
+                (0..2)
+                    .filter(|at| half.is_none_or(|half| half == *at))
+                    .for_each(|at| self.owners[at] = 1 - from);
+                self.finished += 1;
+                Stage::Drop
+            }
+            Stage::Drop => {
+                done(source, &MoveOrder::Drop { version, keeps });
+                Stage::Free
+            }
+            Stage::Refuse => {
+                done(target, &MoveOrder::Refuse { version, from: SHARDS[from], runs, joins });
+                self.given_up += 1;
+                Stage::Reopen
+            }
+            Stage::Reopen => {
+                done(source, &MoveOrder::Reopen { version });
+                Stage::Free
+            }
+            Stage::Free | Stage::Over => {
+                let freeing = [source, target].into_iter().find(|log| log.engine.freeing().next().is_some());
+                freeing.map(|log| order(log, &MoveOrder::Free)).map_or(Stage::Over, |_| Stage::Free)
+            }
+        };
+        if matches!(current.stage, Stage::Drop | Stage::Free) {
+            logs.iter_mut().for_each(|log| log.slot_version = version);
+        }
+        self.under_way = Some(current).filter(|current| !matches!(current.stage, Stage::Over));
+    }
+
+    fn begin(&mut self) -> Move {
+        self.version += 1;
+        let half = self.random.random_range(0..2);
+        let is_whole = self.owners[0] == self.owners[1] && self.random.random();
+        Move { from: self.owners[half], half: Some(half).filter(|_| !is_whole), stage: Stage::Expect }
+    }
+
+    fn position(&self, target: &Log) -> (Vec<u8>, u64, bool) {
+        match target.engine.arrival(DatabaseId::DEFAULT, self.version) {
+            Arrival::Coming { position, have, is_whole } => (position, have, is_whole),
+            other => panic!("the slots are {other:?}"),
+        }
+    }
+
+    fn copy(&mut self, source: &Log, target: &mut Log) -> Stage {
+        let ((position, ..), version) = (self.position(target), self.version);
+        let budget = 1 << self.random.random_range(8..20);
+        let lend = move |engine: &Engine| engine.lent(DatabaseId::DEFAULT, version, &position, budget);
+        let lent = match source.twins.get(self.random.random_range(0..3)) {
+            Some(twin) => twin.look(lend),
+            None => lend(&source.engine),
+        };
+        let chunk = lent.expect("the slots are lent").chunk;
+        for _ in 0..self.random.random_range(1..3) {
+            done(target, &MoveOrder::Take { version, chunk: &chunk });
+        }
+        if self.position(target).2 && self.random.random_bool(0.4) { Stage::Close } else { Stage::Copy }
+    }
+
+    fn close(&mut self, source: &mut Log, target: &Log) -> Stage {
+        let close = MoveOrder::Close { version: self.version, have: self.position(target).1 };
+        // About as many changes as may be left, in a value whose capacity depends on how it has grown.
+        if self.random.random_bool(0.3) {
+            source.grow_large_value(self.random.random_range(600_000..1_200_000));
+        }
+        match MoveAnswer::read(&order(source, &close)) {
+            MoveAnswer::Rest(rest) => Stage::Open(rest.to_vec()),
+            MoveAnswer::Left(_) => {
+                self.postponed += 1;
+                Stage::Copy
+            }
+            // A command for all shards holds the slots.
+            MoveAnswer::Refused(_) => Stage::Copy,
+            MoveAnswer::Done => panic!("CLOSE answers the last changes"),
+        }
+    }
+}

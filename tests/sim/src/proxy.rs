@@ -1,0 +1,114 @@
+//! The proxy of a host, and the connections of its clients. They use loopback, so faults lie between the proxy and the shards.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::{Buf, Bytes, BytesMut};
+use meridian_proxy::{Identity, RouterView, Server, ServerOptions, Settings, listen};
+use meridian_resp::{Value, decode, write_command};
+use meridian_router::Router;
+use meridian_rt::net::TcpStream;
+use meridian_topology::ClusterMap;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::watch,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{draw::Draw, world::World};
+
+const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 6379);
+/// The user of the database that moves. It has no password.
+pub(crate) const TENANT: &str = "tenant";
+/// Backoff after a login that has failed because the proxy's map is not confirmed.
+const LOGIN_BACKOFF: Duration = Duration::from_millis(200);
+/// The longest time for which a proxy misses maps, in milliseconds.
+const MISSED_MS_MAX: u64 = 3000;
+
+/// A command with its arguments.
+pub(crate) type Call = Vec<Bytes>;
+
+pub(crate) fn call<'w>(words: impl IntoIterator<Item = &'w str>) -> Call {
+    words.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+/// Serves until the host ends.
+pub(crate) async fn start(router: &Arc<Router>) {
+    let listener = listen(ADDRESS).await.expect("a host has one proxy");
+    let options = ServerOptions {
+        identity: Identity::new("simulated", None),
+        settings: Settings::default(),
+        cluster: Arc::new(RouterView::new(Arc::clone(router))),
+        router: Arc::clone(router),
+        audit: Default::default(),
+    };
+    tokio::spawn(Server::new(vec![listener], options).run(CancellationToken::new()));
+}
+
+/// Passes maps on, but at times misses all of them for a while.
+pub(crate) fn missing_some(
+    mut maps: watch::Receiver<Arc<ClusterMap>>,
+    mut draw: Draw,
+) -> watch::Receiver<Arc<ClusterMap>> {
+    let (sender, passed) = watch::channel(Arc::clone(&maps.borrow_and_update()));
+    tokio::spawn(async move {
+        while maps.changed().await.is_ok() {
+            if draw.percent(25) {
+                tokio::time::sleep(Duration::from_millis(draw.between(1, MISSED_MS_MAX))).await;
+            }
+            sender.send_replace(Arc::clone(&maps.borrow_and_update()));
+        }
+    });
+    passed
+}
+
+/// A connection to the proxy of this host, in RESP3.
+pub(crate) struct Connection {
+    stream: TcpStream,
+    received: BytesMut,
+}
+
+impl Connection {
+    /// Connects, and logs in to the database of the run.
+    pub(crate) async fn open(world: &World) -> io::Result<Connection> {
+        let login = ["HELLO", "3", "AUTH", TENANT, "any"];
+        let login = call(login.into_iter().take(if world.scenario.moves { 5 } else { 2 }));
+        loop {
+            let mut connection =
+                Connection { stream: TcpStream::connect(ADDRESS).await?, received: BytesMut::new() };
+            connection.send(std::slice::from_ref(&login)).await?;
+            match connection.receive().await? {
+                Value::Error(text) => world.note(format!("login refused: {text}")),
+                _ => return Ok(connection),
+            }
+            tokio::time::sleep(LOGIN_BACKOFF).await;
+        }
+    }
+
+    /// Sends a pipeline.
+    pub(crate) async fn send(&mut self, calls: &[Call]) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        calls.iter().for_each(|call| write_command(&mut bytes, call.iter().map(|word| &word[..])));
+        self.stream.write_all(&bytes).await
+    }
+
+    /// The next reply.
+    pub(crate) async fn receive(&mut self) -> io::Result<Value> {
+        loop {
+            let bytes = Bytes::copy_from_slice(&self.received);
+            if let Some((value, length)) =
+                decode(&bytes).map_err(|error| io::Error::other(format!("{error:?}")))?
+            {
+                self.received.advance(length);
+                return Ok(value);
+            }
+            if self.stream.read_buf(&mut self.received).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+}

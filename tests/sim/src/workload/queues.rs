@@ -1,0 +1,123 @@
+//! State besides the values of keys: answers under idempotency keys, blocked clients, and groups of streams. Each client has keys of
+//! its own, and knows their contents.
+
+use std::{collections::VecDeque, time::Duration};
+
+use meridian_command::EngineCommand;
+use meridian_resp::Value;
+
+use crate::{
+    client::{Client, NoReply},
+    invariants::Violation,
+    proxy::{Call, call},
+};
+
+/// Retries a command under an idempotency key until it is answered. `None` if the run ends first.
+async fn exactly_once(client: &mut Client, key: &str, command: Call) -> Option<Value> {
+    let calls = [call(["CLIENT", "IDEMPOTENCY", key]), command];
+    while !client.world.finishing() {
+        if let Some(Ok(value)) = client.pipeline(&calls).await.pop() {
+            return Some(value);
+        }
+        client.think().await;
+    }
+    None
+}
+
+/// Counts under idempotency keys, and repeats earlier requests: each has the same answer for ever.
+pub(crate) async fn idempotent(mut client: Client) {
+    let (mut count, name) = (0, format!("once-{}", client.number));
+    loop {
+        client.think().await;
+        let request = if client.draw.percent(30) { client.draw.between(1, count + 1) } else { count + 1 };
+        let key = format!("{name}-{request}");
+        let Some(value) = exactly_once(&mut client, &key, call(["INCR", &name])).await else { return };
+        client.world.demand(same(&key, &value, &Value::Integer(request as i64)));
+        count = count.max(request);
+    }
+}
+
+/// Waits for the elements of a list that another connection pushes: each arrives once, in order.
+pub(crate) async fn blocking(mut producer: Client) {
+    let consumer = producer.another();
+    let (mut list, mut queued) = (producer.unique(), VecDeque::new());
+    while !producer.world.finishing() {
+        producer.think().await;
+        let (element, timeout) = (producer.unique(), *producer.draw.pick(&["0.05", "2"]));
+        let pop = [call(["BLPOP", &list, timeout])];
+        let push = async {
+            tokio::time::sleep(Duration::from_millis(producer.draw.between(0, 300))).await;
+            exactly_once(&mut producer, &element, call(["RPUSH", &list, &element])).await
+        };
+        let (mut popped, _) = tokio::join!(biased; consumer.pipeline(&pop), push);
+        queued.push_back(element);
+        match popped.remove(0) {
+            Ok(Value::Null) | Err(NoReply::NotApplied) => {}
+            Ok(value) => {
+                let next = call([list.as_str(), &queued.pop_front().unwrap_or_default()]);
+                consumer.world.demand(same(&list, &value, &Value::Array(next.into_iter().map(Value::Bulk).collect())));
+            }
+            Err(NoReply::Unknown) => (list, queued) = (producer.unique(), VecDeque::new()),
+        }
+    }
+}
+
+/// Adds to a stream, and reads and confirms its entries as a group.
+pub(crate) async fn groups(mut client: Client) {
+    let name = format!("group-{}", client.number);
+    let key = name.as_bytes();
+    let (mut added, mut read, mut pending) = (0_i64, 0_i64, Vec::new());
+    let make: [&[u8]; 4] = [key, b"group", b"0", b"MKSTREAM"];
+    loop {
+        match client.call(EngineCommand::XgroupCreate, &make).await {
+            Ok(_) => break,
+            Err(NoReply::NotApplied) if !client.world.finishing() => client.think().await,
+            Err(_) => return,
+        }
+    }
+    while !client.world.finishing() {
+        client.think().await;
+        let done = match client.draw.between(0, 2) {
+            0 => {
+                let id = format!("1-{}", added + 1);
+                let call = client.call(EngineCommand::Xadd, &[key, id.as_bytes(), b"f", b"v"]).await;
+                call.map(|_| added += 1)
+            }
+            1 => {
+                let ask = call(["XREADGROUP", "GROUP", "group", "me", "COUNT", "1", "STREAMS", &name, ">"]);
+                let call = client.pipeline(&[ask]).await.remove(0);
+                call.map(|value| {
+                    let next = format!("1-{}", read + 1);
+                    let is_next = format!("{value:?}").contains(&format!("\"{next}\""));
+                    let expected = read < added;
+                    if is_next != expected {
+                        let what = format!("read {read} of {added}, then {value:?}");
+                        client.world.demand(Err(Violation::new("a group reads each entry once", what)));
+                    }
+                    if is_next {
+                        read += 1;
+                        pending.push(next);
+                    }
+                })
+            }
+            _ => {
+                let Some(id) = pending.last().cloned() else { continue };
+                let call = client.call(EngineCommand::Xack, &[key, b"group", id.as_bytes()]).await;
+                call.map(|value| {
+                    pending.pop();
+                    client.world.demand(same("XACK", &value, &Value::Integer(1)));
+                })
+            }
+        };
+        if let Err(NoReply::Unknown) = done {
+            return;
+        }
+    }
+}
+
+pub(super) fn same(what: &str, value: &Value, expected: &Value) -> Result<(), Violation> {
+    if value == expected {
+        return Ok(());
+    }
+    Err(Violation::new("what was acknowledged stays", format!("{what}: {value:?}, not {expected:?}")))
+}
