@@ -55,9 +55,9 @@ impl Attention {
     }
 
     /// Forgets who watches and waits for some keys of a database.
-    pub(crate) fn end_some(&mut self, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn end_some(&mut self, format: u8, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         self.watched.forget_some(database, &are_concerned);
-        self.waiters.end_some(database, &are_concerned);
+        self.waiters.end_some(format, database, &are_concerned);
     }
 
     /// Whether there is nothing that a snapshot would have to keep.

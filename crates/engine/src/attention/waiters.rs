@@ -8,10 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use meridian_command::{Protocol, ReplyWriter};
+use meridian_command::{Protocol, ReplyWriter, wire::Records};
 
 use super::{Rank, names::Names};
-use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
+use crate::{
+    entry::FORMAT_OF_OWNERSHIP,
+    snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
+};
 
 /// A late reply that nobody has asked for is forgotten after this.
 const LATE_MS_MAX: u64 = 15 * 60 * 1000;
@@ -155,6 +158,13 @@ pub(crate) struct Waiters {
     pub(crate) parking: Option<Parking>,
 }
 
+impl Waiter {
+    /// Whether its command has one of some keys, awaited or not.
+    pub(crate) fn names_any(&self, are_concerned: impl Fn(&[u8]) -> bool) -> bool {
+        Records::new(&self.record).flatten().any(|call| call.keys().into_iter().any(&are_concerned))
+    }
+}
+
 impl Waiters {
     /// Notes that those who wait for a key have to look again.
     pub(crate) fn touched(&mut self, database: u32, numbered: u8, key: &[u8]) {
@@ -294,10 +304,12 @@ impl Waiters {
         }
     }
 
-    /// The same for those who wait for one of some keys.
-    pub(crate) fn end_some(&mut self, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
+    /// The same for the waiters that await one of some keys. Since format 5 the destination of a `BLMOVE` counts too.
+    pub(crate) fn end_some(&mut self, format: u8, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         let concerned = self.known.iter().filter(|(_, waiter)| {
-            waiter.database == database && waiter.keys.iter().any(|key| are_concerned(key))
+            waiter.database == database
+                && (waiter.keys.iter().any(|key| are_concerned(key))
+                    || format >= FORMAT_OF_OWNERSHIP && waiter.names_any(&are_concerned))
         });
         for number in concerned.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.remove(number);

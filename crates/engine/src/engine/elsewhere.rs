@@ -3,14 +3,14 @@
 use meridian_command::{EngineCommand, wire};
 use meridian_topology::{DatabaseId, ShardId, Whereabouts};
 
-use crate::moves::Home;
+use crate::{entry::FORMAT_OF_OWNERSHIP, moves::Home};
 
 /// First byte of such a reply. No reply to a client begins with it.
 const MARK: u8 = 3;
 
 /// Whether commands belong where the slots of their database are. Others are about the shard: who waits there, what moves, and its
 /// settings. Those are the first database's as long as that has slots here, and stay when it has gone.
-pub(super) fn is_bound(database: u32, home: &Home, commands: &[u8]) -> bool {
+pub(super) fn is_bound(format: u8, database: u32, home: &Home, commands: &[u8]) -> bool {
     use EngineCommand as C;
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
     let of_shard = |command: EngineCommand| match command {
@@ -19,7 +19,9 @@ pub(super) fn is_bound(database: u32, home: &Home, commands: &[u8]) -> bool {
         C::Setting | C::Settings => has_settings,
         _ => false,
     };
-    !wire::commands(commands).next().is_some_and(of_shard)
+    let mut commands = wire::commands(commands);
+    // Earlier formats go by the first command alone.
+    !(commands.next().is_some_and(of_shard) && (format < FORMAT_OF_OWNERSHIP || commands.all(of_shard)))
 }
 
 /// Appends the reply to one command, with its length.

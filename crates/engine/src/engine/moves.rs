@@ -118,7 +118,7 @@ impl Engine {
         let home = self.store.databases.get(&database.0).map(|database| &database.home);
         home.is_some_and(|home| {
             home.refusal(FORMAT_OF_OWNERSHIP, slot_version, commands).is_some()
-                && elsewhere::is_bound(database.0, home, commands)
+                && elsewhere::is_bound(FORMAT_OF_OWNERSHIP, database.0, home, commands)
         })
     }
 

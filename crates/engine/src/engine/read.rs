@@ -13,6 +13,7 @@ use super::{
 use crate::{
     budget::{Allowance, Meter, Spent},
     effect::Effect,
+    entry::FORMAT_OF_OWNERSHIP,
     keyspace::{Reader, look_ahead},
     moves::Home,
     random::Random,
@@ -115,7 +116,8 @@ impl Engine {
         let random = Random::new(self.reads.fetch_add(1, Ordering::Relaxed));
         let id = database.0;
         let database = self.store.databases.get(&id);
-        let is_away = |home: &Home| !home.is_served() && elsewhere::is_bound(id, home, commands);
+        let is_away =
+            |home: &Home| !home.is_served() && elsewhere::is_bound(FORMAT_OF_OWNERSHIP, id, home, commands);
         if database.is_some_and(|database| is_away(&database.home)) {
             return Err(ReadError::Elsewhere);
         }

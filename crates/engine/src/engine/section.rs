@@ -134,7 +134,7 @@ impl Engine {
         let home = writer.home();
         let elsewhere = home
             .refusal(format, head.slot_version, commands)
-            .filter(|_| !defers && elsewhere::is_bound(id, home, commands));
+            .filter(|_| !defers && elsewhere::is_bound(format, id, home, commands));
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));
         let mut count = 0_u32;
         for call in Records::new(commands) {

@@ -9,11 +9,12 @@ use meridian_command::{
     ReplyWriter,
     wire::{self, Record as Call, Records},
 };
+use meridian_topology::slot_of;
 
 use super::{LateReply, call::execute, section::Run};
 use crate::{
     attention::{Waiter, parked_reply},
-    entry::FORMAT_OF_CONSISTENCY,
+    entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_OWNERSHIP},
     keyspace::{Database, Store, Writer},
 };
 
@@ -95,6 +96,12 @@ pub(super) fn all(store: &mut Store, run: &Run, time_ms: u64, late: &mut Vec<Lat
 /// Tries a waiter's command again. It stays where it is if that would block once more.
 fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateReply> {
     let call = Records::new(&waiter.record).next()?.ok()?;
+    // An earlier format has let a BLMOVE wait on after its destination had gone to another shard.
+    let (format, home) = (writer.format(), writer.home());
+    if format >= FORMAT_OF_OWNERSHIP && home.lacks_some() && waiter.names_any(|key| home.lacks(slot_of(key)))
+    {
+        return None;
+    }
     let mut reply = Vec::new();
     let ready = writer.attention().waiters.ready_count();
     writer.done_by(waiter.origin);

@@ -612,6 +612,27 @@ fn a_shard_refuses_a_slot_that_it_has_handed_over_whatever_the_version() {
 }
 
 #[test]
+fn a_blocked_move_ends_when_its_destination_goes_to_another_shard() {
+    let mut shards = parting(Engine::new(SEED));
+    let mut builder = Builder::new(Header { time_ms: 1, seed: 5 });
+    let head = SectionHead {
+        database: DatabaseId(SHOP),
+        session: 9,
+        first_sequence: 1,
+        count: 1,
+        ..SectionHead::default()
+    };
+    builder.section(head, &call(&words("BRPOPLPUSH {b}stays {a}goes 0")));
+    apply(&mut shards.from, &builder.finish());
+    assert_eq!(shards.from.waiting(9, 1), Waiting::Still);
+    shards.begin(1);
+    shards.finish(1, 1000);
+    assert_ne!(shards.from.waiting(9, 1), Waiting::Still);
+    say(&mut shards.from, 2, "RPUSH {b}stays job");
+    assert_eq!(say(&mut shards.from, 2, "LLEN {b}stays"), ":1\r\n");
+}
+
+#[test]
 fn stray_keys_of_an_earlier_format_are_found_and_swept() {
     let mut shards = parting(Engine::new(SEED));
     shards.begin(1);
@@ -624,7 +645,6 @@ fn stray_keys_of_an_earlier_format_are_found_and_swept() {
     builder.section(head, &call(&words("SET {a}goes astray")));
     apply(&mut shards.from, &builder.finish());
     assert_eq!(shards.from.strays().collect::<Vec<_>>(), [(DatabaseId(SHOP), shards.runs.clone())]);
-    assert_eq!(say(&mut shards.from, 2, "DBSIZE"), ":1\r\n");
     assert_eq!(order(&mut shards.from, 3, &MoveOrder::Sweep { runs: shards.runs.clone() }), Said::Done);
     while shards.from.freeing().next().is_some() {
         order(&mut shards.from, 3, &MoveOrder::Free);

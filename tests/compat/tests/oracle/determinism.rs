@@ -21,7 +21,7 @@ use std::{
     fs,
 };
 
-use meridian_command::EngineCommand;
+use meridian_command::{EngineCommand, Protocol};
 use meridian_engine::Engine;
 use meridian_topology::Format;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -122,4 +122,19 @@ fn the_same_entries_make_the_same_bytes() {
     let refused = table().filter(|name| !ALWAYS_REFUSED.contains(name) && !coverage.answered.contains(name));
     let refused: Vec<&str> = refused.collect();
     assert!(refused.len() <= UNLUCKY_MAX, "only ever answered by errors: {refused:?}");
+}
+
+/// Twins of one build cannot show that a later build replays an entry as the release did.
+#[test]
+fn entries_of_releases_see_the_command_table_of_their_release() {
+    let call = log::texts(&[
+        "EVAL",
+        "return redis.call('command', 'count') .. ' ' .. #redis.call('command', 'list')",
+        "0",
+    ]);
+    let script = [log::record(0, Protocol::Resp2, &call).expect("a command of the engine")];
+    let reply = |format| String::from_utf8_lossy(&Log::new(0, format).propose(&script)).into_owned();
+    for (format, wanted) in [(Format(1), "283 414"), (Format(4), "302 442"), (Format::NEWEST, "-ERR")] {
+        assert!(reply(format).contains(wanted), "format {format}: {}", reply(format));
+    }
 }

@@ -169,7 +169,7 @@ impl Writer<'_> {
         let id = self.database.id;
         let Standing::Closed(lend) = &self.database.home.standing else { return Vec::new() };
         let goes = |key: &[u8]| have_slot(&lend.runs, slot_of(key));
-        self.shared.attention.end_some(id, goes);
+        self.shared.attention.end_some(self.shared.format, id, goes);
         let (mut settings, mut scripts) = (Vec::new(), Vec::new());
         if id == DatabaseId::DEFAULT.0 {
             self.shared.settings.encode(&mut settings);

@@ -31,6 +31,8 @@ pub(super) const WAITING: &[&[&str]] = &[
     &["BLPOP", "w1", "w2", "0"],
     &["BRPOP", "w2", "0"],
     &["BLMOVE", "w1", "w2", "LEFT", "LEFT", "0"],
+    &["BRPOPLPUSH", "{a}w", "{b}w", "0"],
+    &["RPUSH", "{a}w", "d"],
     &["BZPOPMIN", "wz", "0"],
     &["BZMPOP", "0", "2", "wz", "none", "MAX", "COUNT", "2"],
     &["XREAD", "BLOCK", "0", "STREAMS", "ws", "$"],

@@ -154,6 +154,8 @@ impl Log {
     /// A call of a script or function, or of one of the commands about them.
     fn scripting(&mut self) -> Call {
         let (key, body) = (self.key(), BODIES[self.random.random_range(0..BODIES.len())]);
+        // Earlier formats let a script that does not write answer the access time of its replica.
+        let body = if self.format < Format::NEWEST && body.contains("idletime") { BODIES[0] } else { body };
         let name = format!("lib{}", self.random.random_range(0..3));
         let function = format!("f{}", self.random.random_range(0..4));
         match self.random.random_range(0..40) {
@@ -171,7 +173,8 @@ impl Log {
                 );
                 texts(&["FUNCTION", "LOAD", "REPLACE", &code])
             }
-            30..36 => texts(&["FCALL", &function, "1", &key, "7"]),
+            30..35 => texts(&["FCALL", &function, "1", &key, "7"]),
+            35 => texts(&["FCALL_RO", &function, "1", &key, "7"]),
             36 => texts(&["FUNCTION", "DELETE", &name]),
             37 if self.random.random_bool(0.2) => texts(&["SCRIPT", "FLUSH"]),
             38 if self.random.random_bool(0.2) => texts(&["FUNCTION", "FLUSH"]),
@@ -275,6 +278,7 @@ impl Log {
                 let verdict = Verdict { fenced, checked_ms: self.time_ms, ..Verdict::default() };
                 make(EngineCommand::Verdict, &[&verdict.encode()])
             }
+            12 => make(EngineCommand::ScriptText, &[self.shas.last().map_or(&b"none"[..], Vec::as_slice)]),
             15 => make(EngineCommand::WhereSlots, &[]),
             16 => {
                 let hold = [self.slot_version, 7, self.random.random_range(0..200)].map(u64::to_le_bytes);
@@ -440,6 +444,11 @@ impl Log {
         let begun = self.twins.each_ref().map(|twin| (twin.kind, twin.apply(index, entry.clone())));
         let applied = self.engine.apply(index, &entry).expect("a well-formed entry");
         let wanted = Outcome::new(&mut self.engine, &applied, true);
+        assert!(
+            self.engine.strays().next().is_none(),
+            "a key of another shard was written: {}",
+            entry.escape_ascii()
+        );
         for (kind, outcome) in begun {
             let context = || {
                 format!(

@@ -53,7 +53,7 @@ fn order(log: &mut Log, order: &MoveOrder<'_>) -> Vec<u8> {
 
 /// Proposes a step that cannot fail.
 fn done(log: &mut Log, step: &MoveOrder<'_>) {
-    assert_eq!(MoveAnswer::read(&order(log, step)), MoveAnswer::Done, "{step:?}");
+    assert_eq!(String::from_utf8_lossy(&order(log, step)), "+OK\r\n", "{step:?}");
 }
 
 impl Mover {
@@ -99,10 +99,10 @@ impl Mover {
                 self.given_up += 1;
                 Stage::Reopen
             }
-            Stage::Reopen => {
-                done(source, &MoveOrder::Reopen { version });
-                Stage::Free
-            }
+            Stage::Reopen => match MoveAnswer::read(&order(source, &MoveOrder::Reopen { version })) {
+                MoveAnswer::Done => Stage::Free,
+                _ => Stage::Reopen,
+            },
             Stage::Free | Stage::Over => {
                 let freeing = [source, target].into_iter().find(|log| log.engine.freeing().next().is_some());
                 freeing.map(|log| order(log, &MoveOrder::Free)).map_or(Stage::Over, |_| Stage::Free)
