@@ -250,6 +250,7 @@ impl Connection {
                 slice = TimeSlice::default();
             }
             match self.step(reader) {
+                Step::Taken if self.building.is_barrier => self.pass_barrier().await,
                 Step::Taken if !self.is_batch_full() => {}
                 Step::Taken => {
                     self.send().await;
@@ -299,6 +300,14 @@ impl Connection {
         self.send().await;
         reader.forget();
         open
+    }
+
+    /// Waits for the reply to a command that nothing may overtake.
+    async fn pass_barrier(&mut self) {
+        self.building.is_barrier = false;
+        self.send().await;
+        self.settle().await;
+        self.wait_for_reader().await;
     }
 
     /// Puts the command at hand back until a pause is over; whether the connection stays open.

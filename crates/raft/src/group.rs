@@ -1,6 +1,7 @@
 //! A shard's group, as the rest of the node sees it.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -15,7 +16,7 @@ use openraft::{
     errors::{ChangeMembershipError, ClientWriteError, ForwardReason, InitializeError, RaftError},
     raft::{ClientWriteResult, Precondition},
 };
-use tokio::sync::watch;
+use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
     error::{BootstrapError, MembershipError, ProposeError, TransferError},
@@ -149,10 +150,22 @@ impl Group {
     ///
     /// Proposals of one task are logged in the order in which they are made, if they are.
     pub fn propose(&self, payload: Bytes, done: Done) {
-        let completion = Completion::new(move |outcome| done(conclude(outcome)));
+        thread_local! {
+            static IS_PROPOSING: Cell<bool> = const { Cell::new(false) };
+        }
+        let completion = Completion::new(move |outcome| {
+            let outcome = conclude(outcome);
+            if !IS_PROPOSING.get() {
+                done(outcome);
+            } else if let Ok(runtime) = Handle::try_current() {
+                // The caller may hold locks that `done` takes. Without a runtime, nobody is left to tell.
+                runtime.spawn(async move { done(outcome) });
+            }
+        });
         // If the queue is full or the replica has stopped the completion is dropped, which reports an unknown outcome.
-        // It never comes to that in practice: the queue is longer than any proposer's window.
+        IS_PROPOSING.set(true);
         send_now(self.0.raft.client_write_ff(Proposal(payload), Some(completion)));
+        IS_PROPOSING.set(false);
     }
 
     /// Whether this node may answer reads from its state without asking anyone.

@@ -43,7 +43,7 @@ use crate::{
     surplus::Surplus,
     timing::Timing,
     tombstone,
-    types::Raft,
+    types::{Raft, Vote},
     vote_record::VoteRecord,
     witness::{self, Witness},
 };
@@ -243,15 +243,7 @@ impl Host {
         let failed = |error: std::io::Error| OpenError::Restore(error.to_string());
         let log = self.log.group(shard.0);
         let snapshots = Shelf::new(self.snapshots.clone(), shard.0);
-        let (mut vote, mut record) = VoteRecord::load(&log).map_err(failed)?;
-        if record.has_leftovers {
-            // The process ended while an earlier replica was removed.
-            tombstone::bury(&self.log, &snapshots, shard.0).await.map_err(failed)?;
-            (vote, record) = VoteRecord::load(&log).map_err(failed)?;
-        }
-        if let Some(why) = self.snapshots.damage(shard.0) {
-            return Err(OpenError::Damaged(why));
-        }
+        let (vote, record) = self.last_vote(shard, &snapshots).await?;
         let record = Arc::new(record);
         let progress = Arc::new(Progress::new(log.clone(), self.limit.bytes));
         let lease = Arc::new(Lease::default());
@@ -308,6 +300,24 @@ impl Host {
             return Err(OpenError::ShuttingDown);
         }
         Ok(Group(replica))
+    }
+
+    /// The stored vote of a replica that can be opened.
+    async fn last_vote(
+        &self,
+        shard: ShardId,
+        snapshots: &Shelf,
+    ) -> Result<(Option<Vote>, VoteRecord), OpenError> {
+        let (log, failed) =
+            (self.log.group(shard.0), |error: std::io::Error| OpenError::Restore(error.to_string()));
+        if VoteRecord::load(&log).map_err(failed)?.1.has_leftovers {
+            // The process ended while an earlier replica was removed.
+            tombstone::bury(&self.log, snapshots, shard.0).await.map_err(failed)?;
+        }
+        match self.snapshots.damage(shard.0) {
+            Some(why) => Err(OpenError::Damaged(why)),
+            None => VoteRecord::load(&log).map_err(failed),
+        }
     }
 
     fn turn(&self, shard: ShardId) -> Arc<tokio::sync::Mutex<()>> {

@@ -40,7 +40,7 @@ pub(crate) fn call<'w>(words: impl IntoIterator<Item = &'w str>) -> Call {
 pub(crate) async fn start(router: &Arc<Router>) {
     let listener = listen(ADDRESS).await.expect("a host has one proxy");
     let options = ServerOptions {
-        identity: Identity::new("simulated", None),
+        identity: Identity::new("simulated", String::new()),
         settings: Settings::default(),
         cluster: Arc::new(RouterView::new(Arc::clone(router))),
         router: Arc::clone(router),

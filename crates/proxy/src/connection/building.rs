@@ -74,6 +74,8 @@ pub(super) struct Building {
     only_reads: bool,
     /// There while a command is taken that concerns only some of the shards.
     part: Option<Arc<Table>>,
+    /// The newest command is about all keys. After a move all shards execute it again, so the next command waits for its reply.
+    pub(super) is_barrier: bool,
     /// What replicas have answered already.
     pub(super) answered: Answered,
 }
@@ -130,6 +132,10 @@ impl OpenPart {
     }
 }
 
+fn is_about_all(route: Route) -> bool {
+    matches!(route, Route::AllShards | Route::RandomShard)
+}
+
 impl Building {
     pub(super) fn new(table: Arc<Table>) -> Building {
         let links = table.link_count();
@@ -145,6 +151,7 @@ impl Building {
             once: None,
             only_reads: false,
             part: None,
+            is_barrier: false,
             answered: Answered::default(),
         }
     }
@@ -237,6 +244,7 @@ impl Building {
         name: usize,
         account: &Account,
     ) {
+        self.is_barrier = is_about_all(command.spec().route);
         // What says of itself that it does not write is executed like what must not.
         let reads = command == EngineCommand::Eval && call.get(name).is_some_and(|text| says_it_reads(text));
         let executed = if reads { EngineCommand::EvalRo } else { command };
@@ -296,6 +304,7 @@ impl Building {
 
     /// Takes a transaction for a shard.
     pub(super) fn exec(&mut self, link: usize, prepared: &Prepared, terms: Terms) {
+        self.is_barrier = prepared.queued.iter().any(|queued| is_about_all(queued.command.spec().route));
         if terms.remembers {
             let (reads, scripts) = prepared.reads(None);
             self.remember(reads, scripts);

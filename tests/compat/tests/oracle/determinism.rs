@@ -75,6 +75,7 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     for at in 1..=ENTRIES {
         if at == UPGRADE_AT {
             logs.iter_mut().for_each(|log| log.format = Format::NEWEST);
+            logs[0].call_well_formed();
         }
         // No move begins before the upgrade, and a shard gets no commands before it has heard of the database.
         if at > UPGRADE_AT && random.random_bool(0.1) {

@@ -120,6 +120,7 @@ fn log_options(world: &World) -> LogOptions {
         segment_bytes: world.scenario.segment_bytes,
         cache_bytes: CACHE_BYTES,
         runner: Some(Arc::new(runner)),
+        ..LogOptions::default()
     }
 }
 

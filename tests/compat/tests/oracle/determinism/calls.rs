@@ -56,7 +56,6 @@ pub(super) const WELL_FORMED: &[&str] = &[
     "BZMPOP 0 1 z MIN",
     "ZADD z 1 a 2 b",
     "JSON.SET j $.n 4",
-    "XPENDING x g",
     "SWAPDB 0 2",
     "SCRIPT FLUSH",
     "FUNCTION FLUSH",
@@ -126,6 +125,9 @@ pub(super) const WELL_FORMED: &[&str] = &[
     "GETEX ms PX 60",
     "SPOP sp 2",
     "SADD sp a b c d e 1 2",
+    "HTTL h FIELDS 1 f",
+    "ZUNION 1 z",
+    "XPENDING x g",
 ];
 
 /// Fills a sorted set whose tree has several leaves, and whose scores do not follow the order of its members.

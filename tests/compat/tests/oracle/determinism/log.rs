@@ -426,6 +426,14 @@ impl Log {
         replies(&applied.sections[0]).first().map(|reply| reply.to_vec()).unwrap_or_default()
     }
 
+    /// Applies the well-formed calls in their order, in which each finds its keys.
+    pub(super) fn call_well_formed(&mut self) {
+        for call in WELL_FORMED {
+            let call = texts(&call.split(' ').collect::<Vec<_>>());
+            self.propose(&[record(0, Protocol::Resp2, &call).expect("a command of the engine")]);
+        }
+    }
+
     /// Makes a string of so many bytes, in pieces. It expires soon, because every entry costs a snapshot.
     pub(super) fn grow_large_value(&mut self, bytes: usize) {
         let (first, last) = ((bytes - 2).to_string(), (bytes - 1).to_string());
