@@ -90,6 +90,8 @@ struct Connection {
     passes: bool,
     /// The command at hand was held by a pause, and has counted for the limits of its database already.
     was_held: bool,
+    /// All commands before the one at hand are answered.
+    is_settled: bool,
     /// The command at hand is in the audit log, or refused because it cannot be.
     recorded: Option<Result<(), ReplyError>>,
     /// Until when commands wait for the users to be confirmed, if they are not.
@@ -141,6 +143,8 @@ enum Step {
     Move(Move),
     /// The command at hand has to be in the audit log first; it will be looked at again.
     Record(Record),
+    /// The command at hand has to wait for the replies to all before it; it will be looked at again.
+    Settle,
     /// The command at hand has to wait until the users are confirmed, at the latest until then.
     Confirm(Instant),
     /// There is no complete command.
@@ -167,6 +171,7 @@ impl Connection {
             backlog: Backlog::new(),
             passes: false,
             was_held: false,
+            is_settled: false,
             recorded: None,
             unconfirmed: None,
         }
@@ -281,6 +286,10 @@ impl Connection {
                     self.send().await;
                     self.recorded = Some(audit::write(&self.shared, record).await);
                 }
+                Step::Settle => {
+                    self.pass_barrier().await;
+                    (self.recorded, self.is_settled) = (Some(Ok(())), true);
+                }
                 Step::Watch(keys) => self.watch(reader, keys).await,
                 Step::Block(blocking) => {
                     if !self.block(reader, *blocking).await {
@@ -302,7 +311,7 @@ impl Connection {
         open
     }
 
-    /// Waits for the reply to a command that nothing may overtake.
+    /// Waits for all replies. A command about all keys must overtake nothing, and nothing may overtake it.
     async fn pass_barrier(&mut self) {
         self.building.is_barrier = false;
         self.send().await;
@@ -488,7 +497,7 @@ impl Connection {
         let (limits, mut terms) = (self.limits(), self.terms());
         // With records the command is at hand already, and has waited for the end of a pause.
         let recorded = self.recorded.take();
-        let is_new = recorded.is_none();
+        let (is_new, is_settled) = (recorded.is_none(), std::mem::take(&mut self.is_settled));
         let counts = is_new && !std::mem::take(&mut self.was_held);
         let is_paused = is_new && self.shared.observed.pause.is_on() && !std::mem::take(&mut self.passes);
         let unconfirmed = self.unconfirmed.filter(|_| is_new);
@@ -533,6 +542,9 @@ impl Connection {
             return first;
         }
         let step = match admitted {
+            Ok(call) if !is_settled && must_settle(session, building, output, call.command) => {
+                return Step::Settle;
+            }
             Ok(call) if session.transaction().is_some() && exec::queues(call.command) => {
                 exec::queue(session, shared, building, terms, &call, &words);
                 Step::Taken
@@ -620,6 +632,13 @@ fn first(
         }
         Err(refusal) => audit::before_refusal(session, shared, refusal, words).map(Step::Record),
     }
+}
+
+/// Whether a command about all keys has others before it that may yet be sent to another shard.
+fn must_settle(session: &Session, building: &Building, output: &Output, command: Command) -> bool {
+    matches!(command, Command::Engine(command) if building::is_about_all(command.spec().route))
+        && session.transaction().is_none()
+        && building.commands() + output.unfinished() > 0
 }
 
 /// Executes a call that was let through.

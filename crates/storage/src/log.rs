@@ -165,7 +165,10 @@ impl Log {
             }
             Some((segment, end)) => {
                 let capacity = segment.file.len().map_err(OpenError::io(&segment.path))?;
-                (Active { offset: end.offset, batch: end.batch, capacity, segment }, end.remains)
+                (
+                    Active { offset: end.offset, batch: end.batch, capacity, segment, grows: false },
+                    end.remains,
+                )
             }
         };
         usage.segments.entry(active.segment.stamp.generation).or_default().used = active.offset;

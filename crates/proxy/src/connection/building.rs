@@ -132,7 +132,7 @@ impl OpenPart {
     }
 }
 
-fn is_about_all(route: Route) -> bool {
+pub(super) fn is_about_all(route: Route) -> bool {
     matches!(route, Route::AllShards | Route::RandomShard)
 }
 

@@ -26,14 +26,14 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// Replaces the file, durably.
-    pub(super) fn write(self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+    /// Replaces the file. Unless `is_durable`, a power cut may bring an earlier one back.
+    pub(super) fn write(self, disk: &dyn Disk, directory: &Path, is_durable: bool) -> io::Result<()> {
         let numbers = [self.oldest.into(), self.newest.into(), self.length, self.used];
         let mut bytes = numbers.map(u64::to_le_bytes).as_flattened().to_vec();
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         let file = disk.open(&directory.join(FILE), true)?;
         file.write_at(&bytes, 0)?;
-        file.sync()
+        if is_durable { file.sync() } else { Ok(()) }
     }
 
     fn read(disk: &dyn Disk, directory: &Path) -> io::Result<Option<Head>> {

@@ -112,6 +112,8 @@ pub(super) struct Active {
     pub(super) batch: u32,
     /// What the file has room for without growing.
     pub(super) capacity: u64,
+    /// The file is only as long as its records.
+    pub(super) grows: bool,
 }
 
 impl Active {
@@ -210,6 +212,7 @@ impl Work for Writer {
                     self.counters.durable.store(self.active.mark().0, Release);
                     self.tell_appends();
                     self.account();
+                    self.note_growth();
                     self.retire();
                     self.spares.want(self.next_capacity());
                 }

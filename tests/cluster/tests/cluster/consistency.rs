@@ -1,17 +1,18 @@
 //! Replicas that differ are found, fenced and rebuilt. A debug build corrupts the replicas of a node with `CORRUPT_REPLICA`: they
 //! apply `corrupt-mE` in place of `corrupt-me`.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Setup, Value, until};
+use meridian_testkit::{Cluster, Setup, Value, binary, until};
 
 use crate::{WITHIN, is_debug_build, read_back, waiting::leader_of_data, write};
 
 /// Runs a command of the binary at a node. Returns its exit code and all that it has printed.
 fn run(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<(Option<i32>, String)> {
     let address = cluster.nodes()[node].listen().to_string();
-    let output = cluster.command(&[arguments, &["--address", &address]].concat())?;
+    // The cluster may have begun with the binary of a release.
+    let output = Command::new(binary()?).args(arguments).args(["--address", &address]).output()?;
     Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
 }
 

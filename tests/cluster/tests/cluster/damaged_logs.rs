@@ -110,7 +110,7 @@ fn a_single_node_refuses_a_log_whose_end_is_gone() {
         for round in 0..10 {
             write(&mut cluster.client(0)?, &format!("a{round}"), 50)?;
         }
-        cluster.node(0).stop(WITHIN)?;
+        cluster.node(0).kill();
         let path = segments(cluster.node(0).data())?.pop().context("the log has no segment")?;
         let whole = fs::read(&path)?;
         fs::write(&path, &whole[..written(&whole) / 2])?;

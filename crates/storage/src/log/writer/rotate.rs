@@ -46,13 +46,10 @@ impl Writer {
     /// Writes down which segments there are. Where that fails, the file must at least not name one that is about to go.
     /// Returns false if it may.
     pub(super) fn save_head(&self) -> bool {
-        let newest = self.active.generation();
-        let mut generations = self.usage.segments.keys().copied();
-        let oldest = generations.find(|generation| !self.usage.is_dead(*generation)).unwrap_or(newest);
         let written = self.active.segment.file.len().and_then(|length| {
             // A file that grows may be padded beyond what a sync has covered.
             let length = if length == self.active.capacity { length } else { 0 };
-            Head { oldest, newest, length, used: self.active.offset }.write(&*self.disk, &self.directory)
+            self.head(length).write(&*self.disk, &self.directory, true)
         });
         let Err(error) = written else { return true };
         tracing::warn!(%error, "the loss of a log segment may go unnoticed: the file that lists them was not written");
@@ -61,6 +58,22 @@ impl Writer {
             .and_then(|()| self.disk.sync_dir(&self.directory))
             .err()
             .is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
+    }
+
+    /// Writes down how far a segment has grown that was not made in its full length: nothing else would show its truncation.
+    pub(super) fn note_growth(&self) {
+        if self.active.grows
+            && let Err(error) = self.head(0).write(&*self.disk, &self.directory, false)
+        {
+            tracing::debug!(%error, "the length of the newest log segment was not written down");
+        }
+    }
+
+    fn head(&self, length: u64) -> Head {
+        let newest = self.active.generation();
+        let mut generations = self.usage.segments.keys().copied();
+        let oldest = generations.find(|generation| !self.usage.is_dead(*generation)).unwrap_or(newest);
+        Head { oldest, newest, length, used: self.active.offset }
     }
 
     /// Gives up the oldest segments, as long as nothing in them matters any more.
@@ -104,5 +117,5 @@ pub(in crate::log) fn begin_segment(
     disk.sync_dir(directory)?;
     let segment = Arc::new(Segment { path, stamp, file });
     segments.insert(segment.clone());
-    Ok(Active { segment, offset: SEGMENT_HEADER as u64, batch: 0, capacity })
+    Ok(Active { segment, offset: SEGMENT_HEADER as u64, batch: 0, capacity, grows: !zeroed })
 }
