@@ -635,7 +635,7 @@ fn first(
 }
 
 /// Whether a command about all keys has others before it that may yet be sent to another shard.
-fn must_settle(session: &Session, building: &Building, output: &Output, command: Command) -> bool {
+fn must_settle(session: &mut Session, building: &Building, output: &Output, command: Command) -> bool {
     matches!(command, Command::Engine(command) if building::is_about_all(command.spec().route))
         && session.transaction().is_none()
         && building.commands() + output.unfinished() > 0
