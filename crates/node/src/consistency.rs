@@ -51,7 +51,7 @@ const ROUTINE_CHECKS: usize = 2;
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const BACKOFF_LAST: Duration = Duration::from_secs(600);
 
-/// See the module.
+/// Runs the consistency checks of a node.
 pub struct Checker {
     cluster: ClusterId,
     node: NodeId,
@@ -66,7 +66,7 @@ pub struct Checker {
     routine: Semaphore,
 }
 
-/// What this node knows of the checks of one shard besides its verdict.
+/// The local state of the checks of one shard, besides its verdict.
 #[derive(Default)]
 struct Tracked {
     /// Held by the check or step that is under way.
@@ -99,7 +99,7 @@ enum StepKind {
     Sweep,
 }
 
-/// What the leader of a shard has to do next.
+/// The next task of the leader of a shard.
 enum Step {
     /// It is fenced itself.
     HandOver,
@@ -260,7 +260,7 @@ impl Checker {
         Arc::clone(self.tracked.lock().entry(shard).or_default())
     }
 
-    /// What this node knows of the checks of a shard. `None` before format 5.
+    /// The state of the checks of a shard on this node. `None` before format 5.
     pub fn status(&self, id: ShardId) -> Option<ConsistencyStatus> {
         let tracked = self.tracked(id);
         let progress = tracked.progress.lock();

@@ -24,7 +24,6 @@ impl Default for RdbWriter {
 }
 
 impl RdbWriter {
-
     /// The beginning of a file that is made at a time, in seconds since 1970: with the version of Redis, and libraries of functions.
     pub fn begin(&mut self, now_s: u64, version: &str, libraries: &[Bytes]) -> Vec<u8> {
         let mut out = HEAD.to_vec();

@@ -104,7 +104,7 @@ pub(super) enum ShardState {
     Diverged,
 }
 
-/// What the consistency checks of a shard have found.
+/// The result of the consistency checks of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Consistency {

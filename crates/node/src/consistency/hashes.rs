@@ -21,7 +21,7 @@ use crate::{
     shard::hashes::{HASHES_KEPT, Hashes},
 };
 
-/// What the other replicas of a shard have answered.
+/// The answers of the other replicas of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Polled {
     /// Those that are not fenced and whose hash differs, each with the index at which it does.

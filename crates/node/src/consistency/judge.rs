@@ -30,7 +30,7 @@ pub(super) enum Cause {
     },
 }
 
-/// What a check has found.
+/// The digests of one check, and its circumstances.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
     pub(super) leader: NodeId,

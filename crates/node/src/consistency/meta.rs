@@ -25,7 +25,7 @@ use crate::{VERSION, peers::within};
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What the leader of the meta group has found.
+/// The findings of the leader of the meta group.
 #[derive(Debug, Default)]
 pub(super) struct Compared {
     term: u64,

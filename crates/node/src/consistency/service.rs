@@ -35,7 +35,7 @@ const SUMS_PER_MESSAGE: usize = 4096;
 const MESSAGE_BYTES: usize = 64 << 20;
 
 impl Checker {
-    /// What other nodes and administrators call.
+    /// The gRPC service for other nodes and administrators.
     pub fn service(self: &Arc<Self>) -> ConsistencyServer<impl Consistency + use<>> {
         ConsistencyServer::new(Service(Arc::downgrade(self))).max_decoding_message_size(MESSAGE_BYTES)
     }

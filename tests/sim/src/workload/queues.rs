@@ -55,7 +55,11 @@ pub(crate) async fn blocking(mut producer: Client) {
             Ok(Value::Null) | Err(NoReply::NotApplied) => {}
             Ok(value) => {
                 let next = call([list.as_str(), &queued.pop_front().unwrap_or_default()]);
-                consumer.world.demand(same(&list, &value, &Value::Array(next.into_iter().map(Value::Bulk).collect())));
+                consumer.world.demand(same(
+                    &list,
+                    &value,
+                    &Value::Array(next.into_iter().map(Value::Bulk).collect()),
+                ));
             }
             Err(NoReply::Unknown) => (list, queued) = (producer.unique(), VecDeque::new()),
         }
