@@ -2,7 +2,7 @@
 //!
 //! Every second the leader compares [rolling hashes](hashes). A [full check](check) compares digests: daily, after an upgrade,
 //! when a replica is new, when hashes differ, and when an administrator asks. Its [verdict](judge) goes into the shard's log, so
-//! it fences replicas wherever they are, and the next leader goes on with a [rebuild](rebuild). The [meta group](meta) has no
+//! it fences replicas wherever they are, and the next leader goes on with a [rebuild]. The [meta group](meta) has no
 //! verdict. A replica that does not answer is *not compared*, never equal.
 
 mod check;

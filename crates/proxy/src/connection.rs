@@ -542,9 +542,7 @@ impl Connection {
             return first;
         }
         let step = match admitted {
-            Ok(call) if !is_settled && must_settle(session, building, output, call.command) => {
-                return Step::Settle;
-            }
+            Ok(call) if !is_settled && must_settle(session, building, output, &call) => return Step::Settle,
             Ok(call) if session.transaction().is_some() && exec::queues(call.command) => {
                 exec::queue(session, shared, building, terms, &call, &words);
                 Step::Taken
@@ -635,8 +633,8 @@ fn first(
 }
 
 /// Whether a command about all keys has others before it that may yet be sent to another shard.
-fn must_settle(session: &mut Session, building: &Building, output: &Output, command: Command) -> bool {
-    matches!(command, Command::Engine(command) if building::is_about_all(command.spec().route))
+fn must_settle(session: &mut Session, building: &Building, output: &Output, call: &Call<'_>) -> bool {
+    matches!(call.command, Command::Engine(command) if building::is_about_all(command.spec().route))
         && session.transaction().is_none()
         && building.commands() + output.unfinished() > 0
 }

@@ -188,7 +188,7 @@ mod timed {
             admin.call(&["CONFIG", "SET", "maxmemory", "200mb"])?;
             if crate::is_debug_build() {
                 // A unit of work takes several times as long in this build.
-                let work = "20000000";
+                let work = "10000000";
                 admin.call(&["CONFIG", "SET", "command-max-work", work, "script-max-instructions", work])?;
             }
             let mut neighbours = Vec::new();
