@@ -11,7 +11,7 @@ use crate::keyspace::Place;
 /// Odd, so that a multiplication by it loses no bit.
 const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// See the module.
+/// The rolling hash over the outcomes of log entries.
 #[derive(Debug, Default)]
 pub(crate) struct Chain {
     /// Between entries, 0 if the hash has not begun.

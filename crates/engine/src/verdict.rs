@@ -6,7 +6,7 @@ use meridian_topology::NodeId;
 
 use crate::snapshot::{CorruptSnapshot, Input, put_varint};
 
-/// See the module. Times are the shard's, in milliseconds since 1970; 0 stands for never.
+/// The result of the checks of a shard. Times are the shard's, in milliseconds since 1970; 0 stands for never.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// The state comes from entries of a format without a rolling hash, and not all replicas were found equal since.

@@ -10,7 +10,7 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use super::{Head, Record, Records, encode};
 use crate::EngineCommand;
 
-/// See the module.
+/// The idempotency key of a command, and how long its answer is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Once<'a> {
     /// The idempotency key.

@@ -146,7 +146,7 @@ impl State {
     }
 
     /// The shard has forgotten the session, or may have: starts another. `refused` is the first item that it has told so of.
-    /// What was sent before that, or in an earlier attempt, may have been executed: a large reply may still be on its way.
+    /// Parts that were sent before that, or in an earlier attempt, may have been executed: a large reply may still be on its way.
     pub(super) fn renew_session(&mut self, refused: usize, answers: &mut Answers) {
         for index in 0..self.items.len() {
             let item = &self.items[index];

@@ -14,7 +14,7 @@ use crate::OpenError;
 pub(super) const FILE: &str = "head";
 const BYTES: usize = 36;
 
-/// See the module.
+/// The segments that the log is known to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     /// The generations of the oldest segment that is needed, and of the newest.

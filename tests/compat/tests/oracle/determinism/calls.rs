@@ -1,6 +1,6 @@
 //! Calls that random arguments seldom produce.
 
-/// What a script or function does; its first key is `KEYS[1]`, its first argument `ARGV[1]`.
+/// Bodies of scripts and functions. The first key is `KEYS[1]`, the first argument `ARGV[1]`.
 pub(super) const BODIES: &[&str] = &[
     "return redis.call('incr', KEYS[1])",
     "local t, s = {}, '' for i = 1, 9 do t[{}] = i t[function() end] = -i end for _, v in pairs(t) do s = s .. v end return s",
