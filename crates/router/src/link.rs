@@ -151,6 +151,8 @@ pub(crate) enum Target {
 struct State {
     target: Option<(NodeId, Target)>,
     searching: bool,
+    /// When the last target was set.
+    found_at: Option<Instant>,
     attempt: u64,
     items: VecDeque<Item>,
     /// Ticket of the first item; those behind it count up.
@@ -254,6 +256,7 @@ impl Link {
             state: Mutex::new(State {
                 target: None,
                 searching: false,
+                found_at: None,
                 attempt: 1,
                 items: VecDeque::new(),
                 first_ticket: 0,
@@ -367,6 +370,11 @@ impl Link {
         (leader != 0).then_some(NodeId(leader))
     }
 
+    /// When the last target was set; `None` before the first.
+    pub(crate) fn found_at(&self) -> Option<Instant> {
+        self.state.lock().found_at
+    }
+
     /// Looks for the leader if it is not known, before somebody has something to send.
     pub(crate) fn seek(&self, hint: Option<NodeId>) {
         let mut state = self.state.lock();
@@ -381,6 +389,7 @@ impl Link {
         {
             let mut state = self.state.lock();
             state.searching = false;
+            state.found_at = Some(Instant::now());
             state.restart();
             if state.session_is_old() {
                 state.renew_session(0, &mut answers);

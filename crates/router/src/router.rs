@@ -549,6 +549,10 @@ impl PeerEvents for Router {
 }
 
 async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<NodeId>) {
+    // A leader may refuse a retry again at once, as with a full queue or before it has its lease.
+    if let Some(earliest) = link.found_at().map(|at| at + ROUND_FIRST).filter(|at| *at > Instant::now()) {
+        tokio::time::sleep_until(earliest).await;
+    }
     let mut pause = ROUND_FIRST;
     loop {
         let Some(held) = router.upgrade() else { return };
