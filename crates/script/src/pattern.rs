@@ -18,6 +18,8 @@ const CAPTURES_MAX: usize = 32;
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 /// Bytes that are looked at in the time of an instruction where there is no pattern.
 const BYTES_PER_STEP: usize = 16;
+/// The price of a search besides its steps: its arguments and results pass two functions.
+const CALL: usize = 100;
 
 type Guarded = (Function, Function, Function, Function);
 
@@ -68,6 +70,7 @@ fn wrong(lua: &Lua, name: Option<&str>, args: &MultiValue, position: usize, want
 
 /// Checks the arguments of `find`, `match`, `gmatch` or `gsub`, and charges for the search.
 pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -> mlua::Result<()> {
+    work::add_if_full_prices(CALL);
     let behind = (name == "gsub").then_some("gsub");
     let wrong = |position: usize, wanted: &str| wrong(lua, behind, args, position, wanted);
     let text = |position: usize| {
@@ -105,8 +108,10 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
             Search::First(first.max(0.0) as usize)
         }
     };
-    match steps(&text, &pattern, search, budget.left()) {
-        Ok(steps) => budget.charge(steps),
+    // Every step is taken twice: here, and by Lua.
+    let price = if work::has_full_prices() { 2 } else { 1 };
+    match steps(&text, &pattern, search, budget.left() / price) {
+        Ok(steps) => budget.charge(steps * price),
         Err(Refusal::Steps) => budget.charge(u64::MAX),
         Err(Refusal::Pattern(text)) => Err(problem(lua, behind, text)),
     }

@@ -36,7 +36,7 @@ unsafe extern "C" {
 /// What a call of a function of this crate takes for every value that it is given or gives.
 pub(crate) const VALUE: usize = 12;
 
-/// Earlier formats pay less for numbers as texts, for comparing texts, and for replies and results.
+/// Earlier formats pay less for numbers as texts, for comparing and searching texts, and for replies and results.
 const FORMAT_OF_FULL_PRICES: u8 = 5;
 /// To write a number in digits.
 pub(crate) const NUMBER: usize = 40;
@@ -67,6 +67,11 @@ pub(crate) fn begin() {
 
 thread_local! {
     static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the run belongs to an entry of a format with full prices.
+pub(crate) fn has_full_prices() -> bool {
+    FULL_PRICES.get()
 }
 
 /// Like [`spend`], for work that earlier formats do not count.

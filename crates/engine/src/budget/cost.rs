@@ -36,6 +36,10 @@ const SPARSE_BYTES_MAX: usize = 3000;
 const REGEX_STATES_MAX: usize = 50_000;
 /// Room for the reply of a read once replies have used up the budget.
 const SMALL_REPLY: usize = 1024;
+/// The bytes of an error that may have been formatted; the rest is copied.
+const ERROR_BYTES: usize = 1024;
+/// To turn a reply into a value of Lua, besides its bytes.
+const SCRIPT_REPLY: usize = 40;
 
 /// Whether a command takes no longer than reading its arguments and writing its reply.
 #[inline]
@@ -52,6 +56,7 @@ pub(crate) fn of_arguments(command: EngineCommand, args: Args<'_>) -> usize {
         Group::SortedSet | Group::Geo if spec.access == Access::Write => RANKED / 2,
         Group::SortedSet | Group::Geo => ELEMENT,
         Group::HyperLogLog => 100,
+        Group::Bitmap => ELEMENT,
         _ => ELEMENT / 2,
     };
     let floats = if spec.flags.contains(Flags::BLOCKING) || command == C::Zincrby { FLOAT } else { 0 };
@@ -206,13 +211,18 @@ fn of_data(meter: &Meter, reader: &Reader<'_>, command: C, args: Args<'_>) -> Re
             } else {
                 meter.reserve(whole.bytes)?
             }
-            whole.elements * ELEMENT + whole.bytes / 8
+            // The fields of a stream's entries are no elements, but are encoded one by one.
+            let is_stream = |record: &Record| matches!(record.value(), ValueRef::Stream(_));
+            let has_fields =
+                command == C::Dump && args.get(0).and_then(|key| reader.peek(key)).is_some_and(is_stream);
+            whole.elements * ELEMENT + if has_fields { whole.bytes } else { whole.bytes / 8 }
         }
         C::Lpos | C::Linsert | C::Lrem => {
             let list = first();
             list.elements * 2 + list.bytes / 64
         }
         C::Lindex | C::Lset | C::Lrange | C::Ltrim => first().bytes / 8192,
+        C::Lmove | C::Rpoplpush | C::Blmove | C::Brpoplpush => first().elements.min(PACKED_MAX) / 4,
         C::Lpop | C::Rpop => at_most(number(args.get(1))) * 4,
         C::Spop | C::Zpopmin | C::Zpopmax => at_most(number(args.get(1))) * RANKED,
         C::Zmpop | C::Bzmpop => {
@@ -272,7 +282,7 @@ fn of_stream(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
         C::Xtrim | C::Xadd if args.iter().take(8).any(looks_at_groups) => {
             // An approximate trim stops after a hundred nodes.
             let entries = if args.iter().take(8).any(|word| word == b"~") { 10_000 } else { usize::MAX };
-            entries.min(stream.len()).saturating_mul(groups) / 4
+            entries.min(stream.len()).saturating_mul(groups) / 4 + walk(StreamId::MIN)
         }
         C::Xdelex | C::Xackdel => args.len().saturating_mul(groups) * 4 + look_ups(),
         C::Xpending if args.iter().any(|word| word.eq_ignore_ascii_case(b"IDLE")) => pending() * 2,
@@ -413,25 +423,33 @@ pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
     if matches!(command, C::ExecuteAll | C::ExecuteOnce) || is_local(command) {
         return;
     }
-    let is_copy = reply.first() == Some(&b'$') && command.spec().group != Group::Json || command == C::Mget;
-    // Scores and coordinates are formatted.
-    let has_floats = matches!(command.spec().group, Group::SortedSet | Group::Geo);
-    meter.note(
-        (reply.len()
-            / if is_copy {
-                32
-            } else if has_floats {
-                1
-            } else {
-                4
-            }) as u64,
-    );
+    meter.note(of_reply(command, reply, is_kept) as u64);
     if is_kept {
         meter.replied.set(meter.replied.get().saturating_add(reply.len()));
     }
     if command == C::Xreadgroup {
         // Every entry that it returns becomes pending.
         meter.note_growth(reply.len());
+    }
+}
+
+#[inline]
+fn of_reply(command: C, reply: &[u8], is_kept: bool) -> usize {
+    let (group, bytes) = (command.spec().group, reply.len());
+    let is_bulk = reply.first() == Some(&b'$') || command == C::Mget;
+    let written = match group {
+        // Some errors quote a float with all its digits.
+        _ if reply.first() == Some(&b'-') => bytes / 4 + bytes.min(ERROR_BYTES) * 3,
+        Group::Json => bytes,
+        _ if is_bulk => bytes / 32,
+        // Scores and coordinates are formatted.
+        Group::SortedSet | Group::Geo => bytes,
+        _ => bytes / 4,
+    };
+    match (is_kept, is_bulk) {
+        (true, _) => written,
+        (false, true) => written + SCRIPT_REPLY,
+        (false, false) => written + SCRIPT_REPLY + bytes / 3,
     }
 }
 
