@@ -72,6 +72,13 @@ pub enum Route {
     Local,
 }
 
+impl Route {
+    /// Whether the command concerns all keys of the database, on whichever shard they are.
+    pub fn is_about_all(self) -> bool {
+        matches!(self, Route::AllShards | Route::RandomShard)
+    }
+}
+
 /// A scan's cursor holds the slot above so many bits, and in them the hash of the first key that is not yet scanned. It
 /// stays below 2^53: clients may keep it as a floating point number.
 pub const CURSOR_HASH_BITS: u32 = 32;

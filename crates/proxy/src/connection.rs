@@ -634,7 +634,7 @@ fn first(
 
 /// Whether a command about all keys has others before it that may yet be sent to another shard.
 fn must_settle(session: &mut Session, building: &Building, output: &Output, call: &Call<'_>) -> bool {
-    matches!(call.command, Command::Engine(command) if building::is_about_all(command.spec().route))
+    matches!(call.command, Command::Engine(command) if command.spec().route.is_about_all())
         && session.transaction().is_none()
         && building.commands() + output.unfinished() > 0
 }

@@ -30,6 +30,8 @@ const LINT: [&str; 7] = ["clippy", "--locked", "--workspace", "--all-targets", "
 
 /// Seeds of the simulation that the CI runs: in them every kind of fault occurs. `cargo xtask soak` runs more.
 const CI_SEEDS: u32 = 25;
+/// From this many seeds on, the longer build of the profile `soak` pays off.
+const SOAK_SEEDS: u32 = 300;
 
 /// What `cargo xtask ci` takes.
 #[derive(Args)]
@@ -122,10 +124,11 @@ pub(crate) fn sim(options: &SimOptions) -> Result<()> {
 }
 
 fn simulate(options: &SimOptions) -> Result<Command> {
+    let profile = if options.seeds >= SOAK_SEEDS { "soak" } else { "test" };
     let mut runner = if nextest()? {
-        in_sim(&["nextest", "run", "--locked", "--no-fail-fast"])?
+        in_sim(&["nextest", "run", "--locked", "--no-fail-fast", "--cargo-profile", profile])?
     } else {
-        in_sim(&["test", "--locked", "--no-fail-fast"])?
+        in_sim(&["test", "--locked", "--no-fail-fast", "--profile", profile])?
     };
     runner.env("MERIDIAN_SIM_SEEDS", options.seeds.to_string());
     runner.env("MERIDIAN_SIM_FIRST", options.first.to_string());

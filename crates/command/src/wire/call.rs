@@ -61,8 +61,7 @@ impl<'a> Record<'a> {
 
     /// Whether it is about a database as a whole: it is to be executed by every shard, or by one that is drawn among all.
     pub fn is_about_all(&self) -> bool {
-        self.inner()
-            .any(|record| matches!(record.head.command.spec().route, Route::AllShards | Route::RandomShard))
+        self.inner().any(|record| record.head.command.spec().route.is_about_all())
     }
 }
 

@@ -103,12 +103,20 @@ impl SortedSet {
 
     /// How many members `is_before` holds for. It must hold for all up to some rank, and for none from there on.
     pub(crate) fn rank_where(&self, is_before: impl Fn(f64, &[u8]) -> bool) -> usize {
-        match &self.0 {
+        let rank = match &self.0 {
             Body::Small(small) => {
                 small.iter().take_while(|(member, score)| is_before(*score, member)).count()
             }
-            Body::Large(large) => large.rank_where(is_before),
-        }
+            Body::Large(large) => large.rank_where(&is_before),
+        };
+        // Otherwise the rank would depend on the shape of the tree, which differs between replicas.
+        debug_assert!(
+            (0..self.len()).step_by(self.len() / 4 + 1).all(|at| {
+                self.at(at).is_some_and(|(member, score)| is_before(score, member) == (at < rank))
+            }),
+            "the predicate is not monotone"
+        );
+        rank
     }
 
     /// [`SortedSet::span`] for a large set whose scores differ, and bounds by bytes. It halves the ranks: a descent in the tree would end

@@ -132,10 +132,6 @@ impl OpenPart {
     }
 }
 
-pub(super) fn is_about_all(route: Route) -> bool {
-    matches!(route, Route::AllShards | Route::RandomShard)
-}
-
 impl Building {
     pub(super) fn new(table: Arc<Table>) -> Building {
         let links = table.link_count();
@@ -244,7 +240,7 @@ impl Building {
         name: usize,
         account: &Account,
     ) {
-        self.is_barrier = is_about_all(command.spec().route);
+        self.is_barrier = command.spec().route.is_about_all();
         // What says of itself that it does not write is executed like what must not.
         let reads = command == EngineCommand::Eval && call.get(name).is_some_and(|text| says_it_reads(text));
         let executed = if reads { EngineCommand::EvalRo } else { command };
@@ -304,7 +300,7 @@ impl Building {
 
     /// Takes a transaction for a shard.
     pub(super) fn exec(&mut self, link: usize, prepared: &Prepared, terms: Terms) {
-        self.is_barrier = prepared.queued.iter().any(|queued| is_about_all(queued.command.spec().route));
+        self.is_barrier = prepared.queued.iter().any(|queued| queued.command.spec().route.is_about_all());
         if terms.remembers {
             let (reads, scripts) = prepared.reads(None);
             self.remember(reads, scripts);
