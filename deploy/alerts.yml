@@ -21,6 +21,12 @@ groups:
         annotations:
           summary: "shard {{ $labels.shard }} lacks a copy"
 
+      - alert: MeridianBlocked
+        expr: meridian_blocked == 1
+        for: 5m
+        annotations:
+          summary: "the cluster cannot reach its desired state ({{ $labels.why }}): `meridian status` names the remedy"
+
       - alert: MeridianReplicaStopped
         expr: meridian_replica_stopped == 1
         for: 1m

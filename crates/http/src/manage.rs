@@ -297,19 +297,18 @@ pub fn shown(listed: &ListedDatabase) -> Value {
     })
 }
 
-/// What makes a database of this name with the limits and the placement of one that [`shown`] has shown, and how its users
-/// read.
+/// The change that makes a database of this name with the limits, placement and reads of one that [`shown`] has shown.
 ///
 /// # Errors
 /// If it is none, or has something that this version does not know.
-pub fn made_like(name: &str, shown: &Value) -> Result<(DatabaseChange, ReadLevel), String> {
+pub fn made_like(name: &str, shown: &Value) -> Result<DatabaseChange, String> {
     let said = |Failed(_, line): Failed| line.trim_start_matches("ERR ").to_owned();
     let wanted: NewDatabase = parse(shown.to_string().as_bytes()).map_err(said)?;
     let reads = wanted.reads.as_deref().map(read_level).transpose().map_err(said)?.unwrap_or_default();
     let limits = wanted.limits.over(&Limits::default()).map_err(said)?;
     let (placement, spread) = wanted.placement.over(&Placement::default(), 0).map_err(said)?;
     let (name, users) = (name.to_owned(), Vec::new());
-    Ok((DatabaseChange::Create { name, limits, users, placement, spread }, reads))
+    Ok(DatabaseChange::Create { name, limits, users, placement, spread, reads })
 }
 
 fn shown_credential(credential: &Credential, access: Access) -> Value {
@@ -446,23 +445,27 @@ fn made(credential: &Credential) -> Result<UserChange, Failed> {
     credential.change().map_err(bug)
 }
 
-/// Changes what is named of a database.
-async fn alter(shared: &Shared, name: &str, wanted: Altered) -> Result<(), Failed> {
-    let Altered { limits, placement, reads } = wanted;
-    let before = found(shared, name).await?.database;
-    let limits = limits.over(&before.limits)?;
-    if let Some(placement) = placement {
-        let (placement, spread) = placement.over(&before.placement, before.spread)?;
-        let set = DatabaseChange::SetPlacement { name: name.to_owned(), placement, spread };
-        shared.change_database(set).await?;
+/// Changes what is named of a database, on top of concurrent changes.
+async fn alter(shared: &Shared, name: &str, body: &[u8]) -> Result<(), Failed> {
+    for _ in 0..DatabaseChange::ATTEMPTS {
+        let Altered { limits, placement, reads } = altered(body)?;
+        let ListedDatabase { id, database: before, .. } = found(shared, name).await?;
+        let limits = Some(limits.over(&before.limits)?).filter(|limits| *limits != before.limits);
+        let placement =
+            placement.map(|placement| placement.over(&before.placement, before.spread)).transpose()?;
+        let change = DatabaseChange::Alter {
+            name: name.to_owned(),
+            seen: (id, before.revision),
+            limits,
+            reads,
+            placement,
+        };
+        match shared.change_database(change).await {
+            Err(ManageError::Conflict) => {}
+            changed => return Ok(changed?),
+        }
     }
-    if limits != before.limits {
-        shared.change_database(DatabaseChange::SetLimits { name: name.to_owned(), limits }).await?;
-    }
-    if let Some(reads) = reads {
-        shared.change_database(DatabaseChange::SetReads { name: name.to_owned(), reads }).await?;
-    }
-    Ok(())
+    Err(ManageError::Conflict.into())
 }
 
 async fn act(shared: &Shared, action: Action, [name, id]: [&str; 2], body: &[u8]) -> Result<Value, Failed> {
@@ -473,16 +476,14 @@ async fn act(shared: &Shared, action: Action, [name, id]: [&str; 2], body: &[u8]
         }
         Action::Create => {
             let NewDatabase { name, limits, placement, reads } = parse(body)?;
-            let reads = reads.as_deref().map(read_level).transpose()?;
+            let reads = reads.as_deref().map(read_level).transpose()?.unwrap_or_default();
             let (placement, spread) = placement.over(&Placement::default(), 0)?;
             let limits = limits.over(&Limits::default())?;
             let credentials = [Access::Full, Access::ReadOnly].map(|access| Credential::draw(&name, access));
             let users = credentials.iter().map(made).collect::<Result<_, _>>()?;
-            let create = DatabaseChange::Create { name: name.clone(), limits, users, placement, spread };
+            let create =
+                DatabaseChange::Create { name: name.clone(), limits, users, placement, spread, reads };
             shared.change_database(create).await?;
-            if let Some(reads) = reads {
-                shared.change_database(DatabaseChange::SetReads { name: name.clone(), reads }).await?;
-            }
             let [full, read_only] = &credentials;
             let mut value = shown(&found(shared, &name).await?);
             value["tokens"] =
@@ -491,7 +492,7 @@ async fn act(shared: &Shared, action: Action, [name, id]: [&str; 2], body: &[u8]
         }
         Action::Show => Ok(shown(&found(shared, name).await?)),
         Action::Alter => {
-            alter(shared, name, altered(body)?).await?;
+            alter(shared, name, body).await?;
             Ok(shown(&found(shared, name).await?))
         }
         Action::Drop => {
@@ -590,9 +591,15 @@ mod tests {
             today: Traffic::default(),
         };
         let Database { limits, placement, spread, reads, .. } = database;
-        let create =
-            DatabaseChange::Create { name: "copy".to_owned(), limits, users: Vec::new(), placement, spread };
-        assert_eq!(made_like("copy", &shown(&listed)), Ok((create, reads)));
+        let create = DatabaseChange::Create {
+            name: "copy".to_owned(),
+            limits,
+            users: Vec::new(),
+            placement,
+            spread,
+            reads,
+        };
+        assert_eq!(made_like("copy", &shown(&listed)), Ok(create));
         assert!(made_like("copy", &json!({ "name": "shop", "limits": { "wishes": 3 } })).is_err());
     }
 

@@ -1,15 +1,23 @@
 //! Calls to the admin service of a process, with answers that a person understands.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use meridian_proto::admin::{
-    ChangeDatabaseRequest, ListNodesRequest, StatusRequest, StatusResponse,
-    admin_service_client::AdminServiceClient,
+use meridian_meta::plan::{self, Stalls};
+use meridian_proto::{
+    admin::{
+        ChangeDatabaseRequest, ChangeDatabaseResponse, ListNodesRequest, Review, StatusRequest,
+        StatusResponse, admin_service_client::AdminServiceClient, change_database_request::Change,
+    },
+    convert::bytes_of_u128,
 };
-use meridian_router::{TOO_EARLY, unconfirmed};
-use meridian_rt::net::{Bearer, Channel, Dialer};
+use meridian_router::{ManageError, TOO_EARLY, unconfirmed};
+use meridian_rt::{
+    net::{Bearer, Channel, Dialer},
+    random,
+};
 use meridian_topology::{AdminRole, ClusterMap, DatabaseChange, Format, NodeId};
-use tonic::{Response, Status};
+use tokio::time::Instant;
+use tonic::{Code, Response, Status};
 
 use crate::{failure::Failure, output, process, tls::Access};
 
@@ -19,6 +27,10 @@ const MESSAGE_BYTES: usize = 64 << 20;
 const CHANGE: Duration = Duration::from_secs(10);
 /// How long processes may take to confirm it.
 const SPREAD: Duration = Duration::from_secs(2);
+/// How long the meta group may take to elect a leader.
+const FAILOVER: Duration = Duration::from_secs(4);
+/// Backoff before a change is retried, while the meta group elects a leader.
+const RETRY: Duration = Duration::from_millis(200);
 
 /// The cluster that a command is for.
 #[derive(Debug, clap::Args)]
@@ -86,6 +98,36 @@ impl Admin {
         Ok(answer.map_err(|status| process::failed(&self.address, &status))?.into_inner())
     }
 
+    /// The same for a question to the leader of the meta group, which is repeated while the node says that it reaches none.
+    pub(crate) async fn ask_leader<T, F>(
+        &self,
+        limit: Duration,
+        call: impl Fn(AdminServiceClient<Channel>) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let until = Instant::now() + FAILOVER.min(limit / 2);
+        // An error with a source is one of this connection: the node has not answered at all.
+        let is_passed_on = |status: &Status| may_pass(status) && std::error::Error::source(status).is_none();
+        let attempts = |client: AdminServiceClient<Channel>| async move {
+            loop {
+                match call(client.clone()).await {
+                    Err(status) if is_passed_on(&status) && Instant::now() < until => {
+                        tokio::time::sleep(RETRY).await
+                    }
+                    Err(status) if is_passed_on(&status) && process::is_silence(&status) => {
+                        return Err(Status::failed_precondition(
+                            "this node reaches no leader of the meta group",
+                        ));
+                    }
+                    answer => return answer,
+                }
+            }
+        };
+        self.call(limit, attempts).await
+    }
+
     /// Fails unless this command's credential has the role.
     pub(crate) async fn require(&self, role: AdminRole, limit: Duration) -> Result<(), Failure> {
         let mut request = tonic::Request::new(ListNodesRequest::default());
@@ -95,6 +137,11 @@ impl Admin {
 
     /// Makes a change, and waits until every process that can be reached knows of it. Notes and returns the others.
     pub(crate) async fn change(&self, change: DatabaseChange) -> Result<Vec<String>, Failure> {
+        self.try_change(change).await?.ok_or_else(|| Failure::running(ManageError::Conflict))
+    }
+
+    /// The same; `None` if somebody else has changed its subject meanwhile.
+    pub(crate) async fn try_change(&self, change: DatabaseChange) -> Result<Option<Vec<String>>, Failure> {
         // Before the change, which may revoke the credential of this command.
         let (map, _) = self.nodes(CHANGE).await?;
         if change.needs_access_format() && map.format < Format::ACCESS {
@@ -103,18 +150,41 @@ impl Admin {
         if let DatabaseChange::Users { database, changes } = &change {
             map.check_users(*database, changes).map_err(Failure::running)?;
         }
-        let request = ChangeDatabaseRequest { change: Some(change.into()), ..Default::default() };
-        let changed =
-            self.call(CHANGE, |mut client| async move { client.change_database(request).await }).await?;
-        if changed.conflict {
-            return Err(Failure::running("it was changed by somebody else meanwhile: try again"));
+        let mut epoch = 0;
+        for change in change.for_format(map.format) {
+            let changed = self.send_change(change.into(), map.format).await?;
+            if changed.conflict {
+                return Ok(None);
+            }
+            epoch = changed.epoch;
         }
-        let behind =
-            unconfirmed(&map, |node| self.dialer.channel(&node.address).ok(), changed.epoch, SPREAD).await;
+        let behind = unconfirmed(&map, |node| self.dialer.channel(&node.address).ok(), epoch, SPREAD).await;
         for process in &behind {
             output::note(&format!("{process} does not answer: it hears of the change when it is back"));
         }
-        Ok(behind)
+        Ok(Some(behind))
+    }
+
+    /// Sends a change, and retries it through a failover where the cluster's format recognises a retry.
+    pub(crate) async fn send_change(
+        &self,
+        change: Change,
+        format: Format,
+    ) -> Result<ChangeDatabaseResponse, Failure> {
+        let id = bytes_of_u128(random::next_u128());
+        let request = ChangeDatabaseRequest { change: Some(change), request: id, ..Default::default() };
+        let retries_until = (format >= Format::CONVERGENCE).then(|| Instant::now() + CHANGE - SPREAD);
+        let may_retry =
+            |status: &Status| may_pass(status) && retries_until.is_some_and(|until| Instant::now() < until);
+        let attempts = |mut client: AdminServiceClient<Channel>| async move {
+            loop {
+                match client.change_database(request.clone()).await {
+                    Err(status) if may_retry(&status) => tokio::time::sleep(RETRY).await,
+                    answer => return answer,
+                }
+            }
+        };
+        self.call(CHANGE, attempts).await
     }
 
     /// Makes a change that takes a credential away. It has succeeded only once all processes have confirmed it.
@@ -140,8 +210,16 @@ impl Admin {
 
     /// The map as the leader of the meta group has it, and how it sees the nodes.
     pub(crate) async fn nodes(&self, limit: Duration) -> Result<(ClusterMap, Vec<Seen>), Failure> {
-        let request = ListNodesRequest::default();
-        let answer = self.call(limit, |mut client| async move { client.list_nodes(request).await }).await?;
+        self.survey(limit).await.map(|survey| (survey.map, survey.seen))
+    }
+
+    /// The same with its review of the cluster.
+    pub(crate) async fn survey(&self, limit: Duration) -> Result<Survey, Failure> {
+        let answer =
+            self.ask_leader(limit, |mut client| async move {
+                client.list_nodes(ListNodesRequest::default()).await
+            })
+            .await?;
         let map = answer
             .map
             .ok_or_else(|| Failure::running(format!("{} does not know the cluster yet", self.address)))?;
@@ -151,7 +229,42 @@ impl Admin {
             unreached: node.unreached,
             lost: node.lost,
         });
-        Ok((ClusterMap::try_from(map).map_err(Failure::running)?, seen.collect()))
+        Ok(Survey {
+            map: ClusterMap::try_from(map).map_err(Failure::running)?,
+            seen: seen.collect(),
+            review: answer.review,
+        })
+    }
+}
+
+/// Whether an error may pass with a failover.
+fn may_pass(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
+}
+
+/// The cluster as the leader of the meta group sees it.
+pub(crate) struct Survey {
+    pub(crate) map: ClusterMap,
+    pub(crate) seen: Vec<Seen>,
+    /// None from a leader that is new, or of an earlier version.
+    pub(crate) review: Option<Review>,
+}
+
+impl Survey {
+    /// The nodes that report and can be called.
+    pub(crate) fn present(&self) -> BTreeSet<NodeId> {
+        self.seen
+            .iter()
+            .filter(|seen| seen.silent_for.is_zero() && !seen.unreached)
+            .map(|seen| seen.node)
+            .collect()
+    }
+
+    /// The review of the leader, or else one that knows of no other faults than silent nodes.
+    pub(crate) fn review(&self) -> Review {
+        let own =
+            || plan::with_view(&self.map, &self.present(), |view| plan::review(view, &Stalls::default()));
+        self.review.clone().unwrap_or_else(|| own().describe(&self.map))
     }
 }
 

@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use meridian_http::checked_eviction;
 use meridian_proto::admin::ListDatabasesRequest;
+use meridian_router::ManageError;
 use meridian_topology::{AllowList, DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel};
 
 use crate::{
@@ -44,6 +45,8 @@ enum Verb {
     Explain(explain::Arguments),
     /// Delete a database with all of its data, for good
     Drop(DropArguments),
+    /// Serve a database again without the keys that were on shards which have lost all copies
+    AcceptLoss(LossArguments),
     /// Have a database go to another shard while it is used
     #[command(hide = true)]
     Move(relocate::MoveArguments),
@@ -160,6 +163,14 @@ struct DropArguments {
     target: Target,
 }
 
+#[derive(Debug, clap::Args)]
+struct LossArguments {
+    /// Name of the database
+    name: String,
+    #[command(flatten)]
+    target: Target,
+}
+
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     process::run_client(async {
         match &arguments.verb {
@@ -169,12 +180,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
                 output::print(&show::all(&listed, arguments.json)?)
             }
             Verb::Show(arguments) => {
-                let found = find(&arguments.target.admin()?, &arguments.name).await?;
-                output::print(&show::one(&found, arguments.json)?)
+                let admin = arguments.target.admin()?;
+                let found = find(&admin, &arguments.name).await?;
+                output::print(&show::one(&found, &admin.survey(ANSWER).await?, arguments.json)?)
             }
             Verb::Alter(arguments) => alter(arguments).await,
             Verb::Explain(arguments) => explain::run(arguments).await,
             Verb::Drop(arguments) => delete(arguments).await,
+            Verb::AcceptLoss(arguments) => accept_loss(arguments).await,
             Verb::Move(arguments) => relocate::run(arguments).await,
             Verb::Env(arguments) => credentials::env(arguments, false).await,
             Verb::Token(arguments) => credentials::run(arguments).await,
@@ -190,39 +203,66 @@ async fn create(arguments: &ChangeArguments) -> Result<(), Failure> {
     if arguments.dry_run {
         return explain::dry_run(&admin, name, (&placement, spread)).await;
     }
-    let create = DatabaseChange::Create { name: name.clone(), limits, users: Vec::new(), placement, spread };
-    admin.change(create).await?;
-    if let Some(reads) = arguments.reads {
-        admin.change(DatabaseChange::SetReads { name: name.clone(), reads }).await?;
-    }
-    placement::settle(&admin, name).await?;
+    let reads = arguments.reads.unwrap_or_default();
+    admin
+        .change(DatabaseChange::Create {
+            name: name.clone(),
+            limits,
+            users: Vec::new(),
+            placement,
+            spread,
+            reads,
+        })
+        .await?;
+    placement::settle(&admin, name, "the database is created, but").await?;
     output::print(&format!("created. `meridian db env {name}` prints what an application needs\n"))
 }
 
 async fn alter(arguments: &ChangeArguments) -> Result<(), Failure> {
-    let admin = arguments.target.admin()?;
-    let (name, before) = (&arguments.name, find(&admin, &arguments.name).await?.database);
-    let limits = arguments.limits.over(&before.limits)?;
-    let reads = arguments.reads.filter(|reads| *reads != before.reads);
-    let (placement, spread) = arguments.placement.over(&before.placement, before.spread);
-    if arguments.dry_run {
-        return explain::dry_run(&admin, name, (&placement, spread)).await;
+    const UNFINISHED: &str = "the change is recorded, but";
+    let (admin, name) = (arguments.target.admin()?, &arguments.name);
+    for _ in 0..DatabaseChange::ATTEMPTS {
+        let ListedDatabase { id, database: before, .. } = find(&admin, name).await?;
+        let limits = Some(arguments.limits.over(&before.limits)?).filter(|limits| *limits != before.limits);
+        let reads = arguments.reads.filter(|reads| *reads != before.reads);
+        let (placement, spread) = arguments.placement.over(&before.placement, before.spread);
+        if arguments.dry_run {
+            return explain::dry_run(&admin, name, (&placement, spread)).await;
+        }
+        let placement =
+            (placement != before.placement || spread != before.spread).then_some((placement, spread));
+        let changes = limits.is_some() || reads.is_some() || placement.is_some();
+        let change = DatabaseChange::Alter {
+            name: name.clone(),
+            seen: (id, before.revision),
+            limits,
+            reads,
+            placement,
+        };
+        if changes && admin.try_change(change).await?.is_none() {
+            continue;
+        }
+        // Also if an earlier command has asked for the same, and was blocked.
+        if arguments.placement.is_given() {
+            placement::settle(&admin, name, UNFINISHED).await?;
+        }
+        return output::print(if changes { "changed\n" } else { "nothing to change\n" });
     }
-    let moves = placement != before.placement || spread != before.spread;
-    if limits == before.limits && reads.is_none() && !moves {
-        return output::print("nothing to change\n");
+    Err(Failure::running(ManageError::Conflict))
+}
+
+async fn accept_loss(arguments: &LossArguments) -> Result<(), Failure> {
+    let (admin, name) = (arguments.target.admin()?, &arguments.name);
+    let shards = find(&admin, name).await?.database.slots.shards();
+    let (map, _) = admin.nodes(ANSWER).await?;
+    if !shards.into_iter().any(|shard| map.is_abandoned(shard)) {
+        return Err(Failure::running(format!(
+            "the database \"{name}\" has no shard that `meridian recover` has found without a copy: nothing was changed"
+        )));
     }
-    if limits != before.limits {
-        admin.change(DatabaseChange::SetLimits { name: name.clone(), limits }).await?;
-    }
-    if let Some(reads) = reads {
-        admin.change(DatabaseChange::SetReads { name: name.clone(), reads }).await?;
-    }
-    if moves {
-        admin.change(DatabaseChange::SetPlacement { name: name.clone(), placement, spread }).await?;
-        placement::settle(&admin, name).await?;
-    }
-    output::print("changed\n")
+    admin.change(DatabaseChange::AcceptLoss { name: name.clone() }).await?;
+    placement::settle(&admin, name, "the loss is accepted, but").await?;
+    output::print("the database serves again, without the lost keys\n")
 }
 
 async fn delete(arguments: &DropArguments) -> Result<(), Failure> {
@@ -239,8 +279,11 @@ async fn delete(arguments: &DropArguments) -> Result<(), Failure> {
 }
 
 async fn list(admin: &Admin) -> Result<Vec<ListedDatabase>, Failure> {
-    let request = ListDatabasesRequest::default();
-    let listed = admin.call(ANSWER, |mut client| async move { client.list_databases(request).await }).await?;
+    let listed = admin
+        .ask_leader(ANSWER, |mut client| async move {
+            client.list_databases(ListDatabasesRequest::default()).await
+        })
+        .await?;
     listed.try_into().map_err(Failure::running)
 }
 

@@ -13,6 +13,8 @@ pub(crate) struct Failure {
 enum Kind {
     Usage,
     Running,
+    /// The cluster cannot reach the desired state by itself.
+    Blocked,
     /// There is somebody, but no TLS with them, or nothing without.
     NoTls,
 }
@@ -26,6 +28,11 @@ impl Failure {
     /// It failed after it had started.
     pub(crate) fn running(line: impl fmt::Display) -> Failure {
         Failure { line: one_line(&line), kind: Kind::Running }
+    }
+
+    /// The cluster cannot reach the desired state without an operator.
+    pub(crate) fn blocked(line: impl fmt::Display) -> Failure {
+        Failure { line: one_line(&line), kind: Kind::Blocked }
     }
 
     /// Somebody is there who cannot be spoken to, as one side has TLS and the other has none, or does not accept it.
@@ -47,6 +54,7 @@ impl Failure {
     pub(crate) fn code(&self) -> ExitCode {
         match self.kind {
             Kind::Usage => ExitCode::from(2),
+            Kind::Blocked => ExitCode::from(3),
             Kind::Running | Kind::NoTls => ExitCode::from(1),
         }
     }

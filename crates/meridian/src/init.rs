@@ -6,16 +6,26 @@ use meridian_proto::{
     admin::{InitRequest, InitResponse, admin_service_client::AdminServiceClient},
     convert::u128_of_bytes,
 };
-use meridian_topology::ClusterId;
+use meridian_router::unconfirmed;
+use meridian_topology::{ClusterId, ClusterMap};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::{config::Span, failure::Failure, output, process, tls::Access};
+use crate::{
+    admin::Admin,
+    config::Span,
+    converge::{self, Scope},
+    failure::Failure,
+    output, process,
+    tls::Access,
+};
 
 /// How long the node may take to answer.
 const ANSWER: Duration = Duration::from_secs(15);
 /// How often they are asked meanwhile.
 const LOOK: Duration = Duration::from_millis(250);
+/// How long nodes that are up may take to join.
+const JOINING: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -43,7 +53,7 @@ fn replication(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Asks the node, as soon as it runs, and prints the id of the cluster.
+/// Asks the node, as soon as it runs, prints the id of the cluster, and waits until it is usable.
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     process::run_client(async {
         let channel = arguments.access.dialer()?.channel(&arguments.address);
@@ -57,7 +67,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             let answer = tokio::time::timeout(ANSWER, client.init(request)).await;
             let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("")));
             let status = match answer {
-                Ok(answer) => return output::print(&report(&answer.into_inner())),
+                Ok(answer) => {
+                    let answer = answer.into_inner();
+                    output::print(&report(&answer))?;
+                    return if answer.existed {
+                        Ok(())
+                    } else {
+                        wait_until_usable(arguments, answer.nodes_up).await
+                    };
+                }
                 Err(status) => status,
             };
             let failure = process::failed(&arguments.address, &status);
@@ -72,6 +90,39 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             tokio::time::sleep(LOOK).await;
         }
     })
+}
+
+/// Waits until the nodes that were up have joined, and all of them know that every shard has its voters and a leader.
+async fn wait_until_usable(arguments: &Arguments, nodes_up: u32) -> Result<(), Failure> {
+    const UNFINISHED: &str = "the cluster is created, but";
+    let admin = Admin::at(&arguments.address, &arguments.access.dialer()?)?;
+    let (mut formed, joins_until) = (ClusterMap::default(), Instant::now() + JOINING);
+    let usable =
+        converge::wait(&admin, (UNFINISHED, Some(arguments.wait.0.max(2 * JOINING))), |map, review| {
+            let scope = Scope { shards: map.shards.keys().copied().collect(), database: None };
+            let have_joined = map.nodes.len() >= nodes_up as usize || Instant::now() >= joins_until;
+            let is_done = have_joined && scope.is_settled(review);
+            formed = map.clone();
+            Ok((scope, is_done))
+        });
+    if !usable.await? {
+        return Err(Failure::blocked(format!(
+            "{UNFINISHED} its shards are not ready after {}: see `meridian status`",
+            arguments.wait
+        )));
+    }
+    if formed.nodes.len() < nodes_up as usize {
+        let joined = formed.nodes.len();
+        return Err(Failure::blocked(format!(
+            "{UNFINISHED} only {joined} of the {nodes_up} nodes that are up have joined. Their logs say why; each needs `join`"
+        )));
+    }
+    for process in
+        unconfirmed(&formed, |node| admin.dialer().channel(&node.address).ok(), formed.epoch.0, ANSWER).await
+    {
+        output::note(&format!("warning: {process} does not answer"));
+    }
+    Ok(())
 }
 
 /// `cluster ID:` begins the line whatever has happened: scripts take the id from there.

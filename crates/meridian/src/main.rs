@@ -14,6 +14,7 @@ mod check;
 mod cli;
 mod complaint;
 mod config;
+mod converge;
 mod db;
 mod dev;
 mod drill;

@@ -1,22 +1,27 @@
 //! `meridian node`: lists nodes, drains them and removes them from the cluster.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
+use meridian_meta::plan;
 use meridian_proto::{admin::SetNodeStateRequest, meta};
-use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId};
+use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId, Survive};
 use serde::Serialize;
 use tabled::builder::Builder;
 
 use crate::{
     admin::{Seen, Target},
+    converge::{self, Scope},
     failure::Failure,
-    output, process,
+    output::{self, shard_name as name},
+    process,
 };
 
 /// How long the cluster may take to answer.
 const ANSWER: Duration = Duration::from_secs(10);
-/// How often it is asked how far it is.
-const LOOK: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -56,6 +61,9 @@ struct NodesArguments {
     /// Return at once instead of waiting for the end
     #[arg(long)]
     no_wait: bool,
+    /// Do not ask on a terminal, even if shards are left with fewer copies or survive less
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -133,8 +141,11 @@ fn state(wanted: NodeState, seen: Option<&Seen>, replicas: usize) -> String {
 }
 
 async fn change(arguments: &NodesArguments, wanted: NodeState) -> Result<(), Failure> {
-    let mut admin = arguments.target.admin()?;
+    let admin = arguments.target.admin()?;
     let state = if arguments.undo { NodeState::Active } else { wanted };
+    if !arguments.undo {
+        confirm(arguments, wanted, &admin.nodes(ANSWER).await?.0)?;
+    }
     let request = SetNodeStateRequest {
         nodes: arguments.nodes.clone(),
         state: meta::NodeState::from(state).into(),
@@ -145,28 +156,75 @@ async fn change(arguments: &NodesArguments, wanted: NodeState) -> Result<(), Fai
         return Ok(());
     }
     let mut told = None;
-    let mut others: Vec<String> = Vec::new();
-    loop {
-        // Who is asked may be among those who go, and so may the leader of the meta group.
-        let answer = admin.nodes(ANSWER).await;
-        if answer.is_err()
-            && let Some(other) = others.pop()
-        {
-            admin = admin.to(&other)?;
+    let done = converge::wait(&admin, ("the nodes are marked, but", None), |map, _| {
+        let Some(shards) = left(map, &arguments.nodes, wanted) else { return Ok((Scope::default(), true)) };
+        if told.as_ref() != Some(&shards) {
+            output::print(&progress(&shards))?;
         }
-        if let Ok((map, _)) = answer {
-            let stay = map.nodes.values().filter(|node| node.state == NodeState::Active);
-            others = stay.map(|node| node.address.clone()).collect();
-            let Some(shards) = left(&map, &arguments.nodes, wanted) else {
-                return output::print(if wanted == NodeState::Leaving { "removed\n" } else { "drained\n" });
-            };
-            if told.as_ref() != Some(&shards) {
-                output::print(&progress(&shards))?;
-                told = Some(shards);
-            }
-        }
-        tokio::time::sleep(LOOK).await;
+        Ok((Scope { shards: told.insert(shards).iter().copied().collect(), database: None }, false))
+    });
+    done.await?;
+    output::print(if wanted == NodeState::Leaving { "removed\n" } else { "drained\n" })
+}
+
+/// Names the nodes, and what the cluster loses with them. On a terminal, asks whether that is meant.
+fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> Result<(), Failure> {
+    let verb = if wanted == NodeState::Leaving { "removing" } else { "draining" };
+    let mut after = map.clone();
+    for node in after.nodes.values_mut().filter(|node| arguments.nodes.contains(&node.id.0)) {
+        output::note(&format!("{verb} node {} at {}", node.id, node.address));
+        node.state = wanted;
     }
+    // The cluster refuses to be left without nodes.
+    let Some(loss) = loss(map, &after).filter(|_| !after.regions().is_empty()) else { return Ok(()) };
+    output::note(&format!("warning: {loss}"));
+    if arguments.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    output::note("go on? [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(Failure::running)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::running("nothing was changed")),
+    }
+}
+
+/// The first shard that would survive less in the map `after` than in `before`, with all active nodes up.
+fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
+    let planned = |map: &ClusterMap| {
+        let active: BTreeSet<NodeId> =
+            map.nodes.keys().copied().filter(|node| map.is_active(*node)).collect();
+        plan::with_view(map, &active, plan::wanted)
+    };
+    let (old, new) = (planned(before), planned(after));
+    // Data shards first: they mean more to the reader than the meta group.
+    let mut losses = new.iter().rev().filter_map(|(shard, new)| {
+        let (old, placement) = (&old.get(shard)?.voters, &before.shards.get(shard)?.placement);
+        let critical = after.critical_region(new.voters.iter().copied());
+        let was_safe =
+            placement.survive == Survive::Region && before.critical_region(old.iter().copied()).is_none();
+        let is_at_home =
+            |node: &NodeId| before.nodes.get(node).map(|node| &node.region) == placement.home.as_ref();
+        let loss = match (critical, &placement.home) {
+            (Some((region, _)), _) if was_safe => {
+                format!("will not survive the loss of region {region} any more")
+            }
+            _ if new.voters.len() < old.len() => {
+                format!("will have {} of its {} copies", new.voters.len(), old.len())
+            }
+            (_, Some(home)) if old.iter().any(is_at_home) && !new.voters.iter().any(is_at_home) => {
+                format!("will have no copy in its home region {home}")
+            }
+            _ => return None,
+        };
+        Some(format!("{} {loss}", name(*shard)))
+    });
+    let first = losses.next()?;
+    Some(match losses.count() {
+        0 => first,
+        more => format!("{first}; {more} more shards are affected"),
+    })
 }
 
 /// The shards that still have replicas on these nodes; `None` if nothing is left to do.
@@ -182,10 +240,7 @@ fn progress(shards: &[ShardId]) -> String {
     match shards {
         [] => "no data is left there\n".to_owned(),
         shards => {
-            let names = shards.iter().map(|shard| match *shard {
-                ShardId::META => "meta".to_owned(),
-                shard => format!("shard {shard}"),
-            });
+            let names = shards.iter().copied().map(name);
             format!("still to move: {}\n", names.collect::<Vec<_>>().join(", "))
         }
     }

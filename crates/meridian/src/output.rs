@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use meridian_command::quotes::printable;
+use meridian_topology::ShardId;
 use tabled::{
     builder::Builder,
     settings::{Padding, Style},
@@ -39,6 +40,11 @@ pub(crate) fn columns(table: Builder) -> String {
         rows.map(|row| row.into_iter().map(|cell| printable(cell.as_bytes()))).collect::<Builder>().build();
     table.with(Style::empty()).with(Padding::new(0, 2, 0, 0));
     table.to_string().lines().map(|line| line.trim_end().to_owned() + "\n").collect()
+}
+
+/// `shard 2`, or `meta`.
+pub(crate) fn shard_name(shard: ShardId) -> String {
+    if shard == ShardId::META { "meta".to_owned() } else { format!("shard {shard}") }
 }
 
 /// A number of bytes for people: the two or three first digits are enough to look at.

@@ -100,6 +100,11 @@ pub(crate) fn cannot_listen(address: SocketAddr, error: &io::Error) -> Failure {
     }
 }
 
+/// Whether the error says only that a connection has failed.
+pub(crate) fn is_silence(status: &Status) -> bool {
+    ["tcp connect error", "transport error"].iter().any(|words| status.message().contains(words))
+}
+
 /// What to tell the user when a process has refused a call or did not answer.
 pub(crate) fn failed(address: &str, status: &Status) -> Failure {
     match status.code() {

@@ -5,18 +5,25 @@
 
 mod assess;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
+use meridian_meta::plan::ways_out_of_loss;
 use meridian_proto::{
-    admin::{GoOnAloneRequest, ListReplicasRequest, SetNodeStateRequest},
+    admin::{GoOnAloneRequest, ListReplicasRequest, SetNodeStateRequest, change_database_request::Change},
     convert::bytes_of_u128,
     meta,
 };
-use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
+use meridian_topology::{ClusterId, ClusterMap, Format, NodeId, ShardId};
 use tokio::time::Instant;
 
-use crate::{admin::Admin, failure::Failure, output, process, tls::Access};
-use assess::{Held, Stopped, list, name, stopped};
+use crate::{
+    admin::Admin,
+    failure::Failure,
+    output::{self, shard_name as name},
+    process,
+    tls::Access,
+};
+use assess::{Held, Stopped, list, stopped};
 
 /// How long a node may take to answer.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -150,11 +157,9 @@ impl Rest {
                 tokio::time::sleep(LOOK).await;
                 continue;
             }
-            return match stopped.iter().find(|group| !group.is_explained()) {
-                Some(group) => Err(Failure::running(format!(
-                    "{} has no leader although a majority of its replicas survives; the logs of these nodes say why",
-                    name(group.shard)
-                ))),
+            // The other groups can be recovered only by way of the meta group.
+            return match stopped.iter().find(|group| group.shard == ShardId::META && !group.is_explained()) {
+                Some(meta) => Err(Failure::running(meta)),
                 None => Ok(stopped),
             };
         }
@@ -184,33 +189,74 @@ impl Rest {
         let lost: Vec<u64> = known.map(|node| node.0).collect();
         let state = meta::NodeState::Lost.into();
         let request = SetNodeStateRequest { cluster: bytes_of_u128(self.map.cluster.0), nodes: lost, state };
-        let (_, any) = &self.nodes[0];
         if !request.nodes.is_empty() {
-            self.within("the lost nodes cannot be removed", || async {
-                any.call(ANSWER, |mut client| {
-                    let request = request.clone();
-                    async move { client.set_node_state(request).await }
-                })
-                .await
+            self.at_any_node("the lost nodes cannot be removed", async |admin| {
+                // The recovered meta group may have lost the entry by which a node had joined.
+                let (map, mut request) = (admin.survey(ANSWER).await?.map, request.clone());
+                request.nodes.retain(|node| map.nodes.contains_key(&NodeId(*node)));
+                admin.call(ANSWER, |mut client| async move { client.set_node_state(request).await }).await
             })
             .await?;
         }
-        for group in stopped.iter().filter(|group| group.shard != ShardId::META && !group.left.is_empty()) {
+        let (explained, unexplained): (Vec<&Stopped>, Vec<&Stopped>) =
+            stopped.iter().partition(|group| group.is_explained());
+        let (dead, alive): (Vec<&Stopped>, Vec<&Stopped>) =
+            explained.into_iter().partition(|group| group.left.is_empty());
+        for group in alive.iter().filter(|group| group.shard != ShardId::META) {
             self.go_on_alone(group).await?;
         }
-        let recovered = |held: &Held| {
-            let without = assess::stopped(&self.map, held, &self.lost);
-            without.iter().all(|group| group.left.is_empty())
-        };
         self.within("not every shard has a leader yet", || async {
-            if recovered(&self.held().await?) {
-                Ok(())
-            } else {
-                Err(Failure::running("the election is under way"))
+            let without = assess::stopped(&self.map, &self.held().await?, &self.lost);
+            match without.iter().any(|group| alive.iter().any(|recovered| recovered.shard == group.shard)) {
+                true => Err(Failure::running("the election is under way")),
+                false => Ok(()),
             }
         })
         .await?;
-        output::print("Every surviving shard has a leader. The lost nodes are refused if they come back.\n")
+        self.abandon(dead.iter().map(|group| group.shard).collect()).await?;
+        match unexplained.first() {
+            Some(group) => Err(Failure::blocked(format!("the other shards are recovered, but not {group}"))),
+            None => output::print(
+                "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
+            ),
+        }
+    }
+
+    /// Has the cluster give up shards that have no copy left, and names the way out for their databases.
+    async fn abandon(&self, shards: BTreeSet<ShardId>) -> Result<(), Failure> {
+        if shards.is_empty() {
+            return Ok(());
+        }
+        let abandon = meta::AbandonShards { shards: shards.iter().map(|shard| shard.0).collect() };
+        // The format may have to rise first, now that the lost nodes do not hold it back.
+        self.at_any_node("the shards without a copy cannot be abandoned", async |admin| {
+            admin.send_change(Change::Abandon(abandon.clone()), Format::FIRST).await
+        })
+        .await?;
+        for database in self.map.databases.values().filter(|database| !database.dropped) {
+            let name = &database.name;
+            if database.slots.shards().iter().any(|shard| shards.contains(shard)) {
+                output::print(&format!(
+                    "database {name}: its lost keys get errors. {}\n",
+                    ways_out_of_loss(name)
+                ))?;
+            } else if database.moving.as_ref().is_some_and(|moving| shards.contains(&moving.to)) {
+                output::print(&format!(
+                    "database {name}: its move is cancelled; writes that only the target had are lost\n"
+                ))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks one surviving node after the other: any of them may not know yet who leads the meta group.
+    async fn at_any_node<T>(
+        &self,
+        what: &str,
+        ask: impl AsyncFn(&Admin) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let turn = Cell::new(0);
+        self.within(what, || ask(&self.nodes[turn.replace(turn.get() + 1) % self.nodes.len()].1)).await
     }
 
     async fn go_on_alone(&self, group: &Stopped) -> Result<(), Failure> {

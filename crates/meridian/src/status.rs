@@ -44,6 +44,9 @@ pub(crate) struct Arguments {
     /// Repeat every second
     #[arg(long)]
     watch: bool,
+    /// Exit with 3 if the cluster has a blocker or reduced redundancy
+    #[arg(long, conflicts_with = "watch")]
+    strict: bool,
 }
 
 /// Prints the status once, or until a signal ends it.
@@ -58,7 +61,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
                 Ok(view) if !arguments.watch => {
                     let view = after_failover(&known, &dialer, view).await;
                     show(arguments, &view)?;
-                    return judge(&view);
+                    judge(&view)?;
+                    let shortfall = view.shortfall().filter(|_| arguments.strict);
+                    return shortfall.map_or(Ok(()), |line| Err(Failure::blocked(line)));
                 }
                 Ok(view) => {
                     show(arguments, &view)?;

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use meridian_proto::{
-    admin::{ClusterTime, NodeClocks, ReportRequest},
+    admin::{self, ClusterTime, NodeClocks, ReportRequest},
     convert,
     meta::{
         self, BeginMove, Command, DatabaseLoad, ForgetDatabase, GiveUpMove, GroupRecord, RaiseFormat,
@@ -13,8 +14,8 @@ use meridian_proto::{
 use meridian_raft::{Group, ProposeError};
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, DATABASES, DatabaseId, Epoch, Format, NodeId, NodeState, ShardId,
-    SlotRange, UserChange,
+    ChangeDatabaseError, ClusterMap, DATABASES, DatabaseId, Epoch, Format, NodeId, NodeState, Placement,
+    ShardId, SlotRange, UserChange,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -22,11 +23,11 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use crate::{
     clocks::{Clocks, Now},
-    driver,
+    driver::{self, Overdue},
     loads::Loads,
     machine::{Answer, Machine},
-    plan::{self, Members},
-    presence::{Presence, Said, Seen},
+    plan::{self, Members, Stalls},
+    presence::{PRESENCE, Presence, Said, Seen},
     state::{Applied, Refused, Usage, would_change},
 };
 
@@ -63,6 +64,9 @@ pub enum Error {
     /// These nodes run a version that cannot read the command.
     #[error("earlier versions know nothing of this, and these nodes run one: {}", list(.0))]
     OlderNodes(Vec<NodeId>),
+    /// A database would be put on a shard that cannot serve it.
+    #[error("shard {0} has no quorum: `meridian status` names the remedy")]
+    NoQuorum(ShardId),
     /// The state refused it.
     #[error(transparent)]
     Refused(#[from] Refused),
@@ -72,6 +76,7 @@ pub enum Error {
 fn needed_format(kind: &Kind) -> Format {
     match kind {
         Kind::ChangeAdministrators(_) => Format::ACCESS,
+        Kind::AlterDatabase(_) | Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Format::CONVERGENCE,
         Kind::SetPlacement(_) | Kind::SetDatabaseReads(_) => Format::REGIONS,
         Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => Format::REGIONS,
         _ => DATABASES,
@@ -93,6 +98,7 @@ pub(crate) struct Shared {
     pub(crate) group: Group,
     pub(crate) presence: Mutex<Presence>,
     pub(crate) presence_changed: Notify,
+    pub(crate) overdue: Mutex<Overdue>,
     clocks: Mutex<Clocks>,
     pub(crate) loads: Mutex<Loads>,
     /// A shard that has had too much to do for so long gives a database away; `None`: never.
@@ -116,6 +122,7 @@ impl Control {
             group,
             presence,
             presence_changed: Notify::new(),
+            overdue: Mutex::default(),
             clocks: Mutex::default(),
             loads: Mutex::default(),
             rebalance_after,
@@ -162,16 +169,28 @@ impl Control {
         if !leadership.ready {
             return Err(Error::NotLeader(leadership.leader));
         }
+        // A leader that is cut off from its followers must not keep the nodes from finding its successor.
+        if !self.shared.group.can_propose() {
+            return Err(Error::NotLeader(None));
+        }
         let (node, nodes) = (NodeId(report.node), self.shared.machine.map().borrow().nodes.len());
         let is_overloaded = self.shared.loads.lock().note(&report, Instant::now());
         let verdict = self.shared.clocks.lock().note(leadership.term, nodes, node, report.clocks, received);
         let said = Said {
             generation: report.generation,
             format: Format::from(report.format),
-            draining: report.draining,
+            stopping: report.draining && !report.disk_full && !verdict.wrong,
+            disk_full: report.disk_full,
+            wrong_clock: verdict.wrong,
             epoch: Epoch(report.epoch),
             open: report.open,
             forgetful: report.forgetful,
+            stopped: report.stopped,
+            stalled_moves: report
+                .stalled_moves
+                .into_iter()
+                .map(|one| (DatabaseId(one.database), one.reason))
+                .collect(),
         };
         let is_news = {
             let (mut presence, now) = (self.shared.presence.lock(), Instant::now());
@@ -188,12 +207,20 @@ impl Control {
         Ok(self.shared.clocks.lock().answer(verdict, received, clock::steady_micros()))
     }
 
-    /// Makes, changes or drops a database.
+    /// Whether a node that reports cannot be called, and is to lead nothing.
+    pub fn is_unreachable(&self, node: NodeId) -> bool {
+        self.shared.presence.lock().is_unreachable(node, Instant::now())
+    }
+
+    /// Makes, changes or drops a database. A retry with the same `request` id gets the first answer.
     ///
     /// # Errors
     /// As [`Control::propose`], and if a node could not read the command.
-    pub async fn change_database(&self, kind: Kind) -> Result<Applied, Error> {
+    pub async fn change_database(&self, kind: Kind, request: Bytes) -> Result<Applied, Error> {
         self.check_leads()?;
+        if let Some(answer) = self.shared.machine.answered(&request) {
+            return Ok(answer);
+        }
         let map = Arc::clone(&self.shared.machine.map().borrow());
         let needed = needed_format(&kind);
         if map.format < needed && map.epoch > Epoch(0) {
@@ -203,12 +230,41 @@ impl Control {
             let changes: Vec<UserChange> = change.changes.iter().cloned().map(Into::into).collect();
             map.check_users(DatabaseId(change.database), &changes).map_err(Refused::from)?;
         }
-        self.propose(self.with_founders(kind, &map)).await
+        self.check_placement(&kind, &map)?;
+        self.shared.propose_once(self.with_founders(kind, &map), request).await
     }
 
-    /// Names the nodes on which new shards of a database begin, if it needs any.
+    /// Refuses placements that the state accepts, because earlier versions did or because it knows nothing of silent nodes.
+    fn check_placement(&self, kind: &Kind, map: &ClusterMap) -> Result<(), Error> {
+        let placement = match kind {
+            Kind::CreateDatabase(create) => &create.placement,
+            Kind::SetPlacement(set)
+            | Kind::AlterDatabase(meta::AlterDatabase { placement: Some(set), .. }) => &set.placement,
+            _ => return Ok(()),
+        };
+        let placement = placement.clone().map(Placement::from).unwrap_or_default();
+        placement.check_consistent().map_err(|error| Refused::Databases(error.into()))?;
+        match kind {
+            Kind::CreateDatabase(create) if create.spread == 0 => {
+                map.shared_shard(&placement).map_or(Ok(()), |shard| self.check_quorum(map, shard))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_quorum(&self, map: &ClusterMap, shard: ShardId) -> Result<(), Error> {
+        let seen = self.shared.presence.lock().seen(map, Instant::now());
+        let voters: Vec<NodeId> = map.shards.get(&shard).into_iter().flat_map(|info| info.voters()).collect();
+        let silent = voters
+            .iter()
+            .filter(|node| seen.get(node).is_none_or(|seen| seen.unreached || seen.silent_for >= PRESENCE))
+            .count();
+        if silent > 0 && 2 * silent >= voters.len() { Err(Error::NoQuorum(shard)) } else { Ok(()) }
+    }
+
+    /// In format 4, names the nodes on which new shards of a database begin, if it needs any.
     fn with_founders(&self, kind: Kind, map: &ClusterMap) -> Kind {
-        if map.format < Format::REGIONS {
+        if map.format != Format::REGIONS {
             return kind;
         }
         let present = self.shared.presence.lock().present(map, Instant::now());
@@ -254,6 +310,7 @@ impl Control {
         if map.format < Format::CONSISTENCY {
             return Err(Error::OlderNodes(self.shared.presence.lock().older(&map, Format::CONSISTENCY)));
         }
+        self.check_quorum(&map, to)?;
         // The map says whose they are.
         let runs = convert::runs_of(runs, ShardId::META);
         self.propose(Kind::BeginMove(BeginMove { database, to: to.0, runs })).await
@@ -333,6 +390,19 @@ impl Control {
         Ok(self.shared.presence.lock().seen(&map, Instant::now()))
     }
 
+    /// How this map differs from its desired state. `None` where the meta group is not led, or only since a moment.
+    pub fn review(&self, map: &ClusterMap) -> Option<admin::Review> {
+        self.check_leads().ok().filter(|()| self.shared.group.can_propose())?;
+        let now = Instant::now();
+        let present = {
+            let presence = self.shared.presence.lock();
+            presence.has_judged(map, now).then(|| presence.present(map, now))?
+        };
+        let stalls =
+            Stalls { shards: self.shared.overdue.lock().stalled(now), moves: present.stalled_moves.clone() };
+        Some(plan::review(&present.view(map, &BTreeMap::new()), &stalls).describe(map))
+    }
+
     fn check_leads(&self) -> Result<(), Error> {
         let leadership = self.shared.group.leadership();
         let leadership = leadership.borrow();
@@ -342,8 +412,13 @@ impl Control {
 
 impl Shared {
     pub(crate) async fn propose(&self, kind: Kind) -> Result<Applied, Error> {
+        self.propose_once(kind, Bytes::new()).await
+    }
+
+    /// The same with a request id, if it is not empty.
+    async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<Applied, Error> {
         let format = self.machine.map().borrow().format.0;
-        let command = Command { time_ms: clock::wall_ms(), kind: Some(kind), format };
+        let command = Command { time_ms: clock::wall_ms(), kind: Some(kind), format, request };
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<meridian_raft::Reply, ProposeError>| {
             // The proposer may have gone away.

@@ -4,6 +4,10 @@
 //! side by side, one at a time for every shard. A step that failed is planned anew after a pause that grows. Another
 //! leader of the meta group may repeat what this one has begun; every step allows that.
 
+mod handover;
+mod refusals;
+mod stalls;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -13,8 +17,8 @@ use std::{
 use meridian_proto::{
     convert::runs_of,
     meta::{
-        AddShard, BeginMove, GroupRecord, PlaceReplicas, Placing, RaiseFormat, RemoveNode, RemoveShards,
-        command::Kind,
+        AddShard, BeginMove, FoundShards, GroupRecord, PlaceReplicas, Placing, RaiseFormat, RemoveNode,
+        RemoveShards, command::Kind,
     },
 };
 use meridian_rt::clock::Instant;
@@ -23,10 +27,13 @@ use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
     control::{Asked, Error, Leaders, Shared},
-    plan::{self, Members, SlotStep, Step, View},
+    plan::{self, Assessment, Members, Next, SlotStep, Step, View},
     presence::Present,
     state::Refused,
 };
+use handover::Handover;
+use refusals::Refusals;
+pub(crate) use stalls::Overdue;
 
 /// Steps under way at once; more would only wait for the same disks.
 const STEPS_AT_ONCE: usize = 32;
@@ -38,16 +45,21 @@ const PAUSE_LAST: Duration = Duration::from_secs(10);
 const UNUSED: Duration = Duration::from_secs(60);
 /// How long a leader that was moved may take to report before the shard is planned anew.
 const SETTLE: Duration = Duration::from_secs(2);
+/// A step that fails after so long has run out of time while it made progress.
+const CATCH_UP: Duration = Duration::from_secs(30);
 
 /// Drives in every term in which this replica leads.
 pub(crate) async fn run(shared: &Shared, leaders: Arc<dyn Leaders>) {
     let mut leadership = shared.group.leadership();
+    let mut handover = Handover::default();
     loop {
         let Ok(term) = leadership.wait_for(|leadership| leadership.ready).await.map(|now| now.term) else {
             return;
         };
         tracing::info!(term, "leading the meta group");
         shared.presence.lock().begin_to_lead(Instant::now());
+        *shared.overdue.lock() = Overdue::default();
+        handover.begin_to_lead();
         let driver = Driver {
             shared,
             leaders: Arc::clone(&leaders),
@@ -57,6 +69,8 @@ pub(crate) async fn run(shared: &Shared, leaders: Arc<dyn Leaders>) {
             asked: JoinSet::new(),
             lost: BTreeSet::new(),
             unused: BTreeMap::new(),
+            refusals: Refusals::default(),
+            handover: &mut handover,
         };
         if driver.lead(&mut leadership).await.is_none() {
             return;
@@ -78,6 +92,8 @@ struct Driver<'a> {
     lost: BTreeSet<NodeId>,
     /// Shards that no database uses, and since when.
     unused: BTreeMap<ShardId, Instant>,
+    refusals: Refusals,
+    handover: &'a mut Handover,
 }
 
 /// A shard for which a step is under way or was taken lately.
@@ -87,6 +103,8 @@ struct Pending {
     moving_to: Option<NodeId>,
     until: Instant,
     failures: u32,
+    /// Why the last attempt has failed, unless it has only run out of time.
+    error: Option<String>,
 }
 
 struct Done {
@@ -129,7 +147,8 @@ impl Driver<'_> {
         let now = Instant::now();
         let map = Arc::clone(&self.shared.machine.map().borrow());
         self.raise_format(&map).await?;
-        let Present { nodes: present, open, forgetful, lost, slow, until } = self.look(&map, now);
+        let present = self.look(&map, now);
+        let handover = self.handover.look(self.shared, now).await;
         self.shards.retain(|shard, pending| {
             let arrived = pending.moving_to.is_some()
                 && map.shards.get(shard).is_some_and(|info| info.leader_hint == pending.moving_to);
@@ -142,23 +161,35 @@ impl Driver<'_> {
             .filter(|(_, pending)| waits(pending))
             .map(|(shard, pending)| (*shard, pending.moving_to))
             .collect();
-        let view = View {
-            map: &map,
-            present: &present,
-            open: &open,
-            forgetful: &forgetful,
-            lost: &lost,
-            slow: &slow,
-            busy: &busy,
-        };
-        let steps = plan::plan(&view);
-        self.move_databases(&view).await?;
-        let mut placings = Vec::new();
+        let view = present.view(&map, &busy);
+        let assessment = plan::assess(&view);
+        let error = |shard| self.shards.get(&shard)?.error.clone();
+        self.shared.overdue.lock().note(&assessment, error, now);
+        let retry = self.move_databases(&view, &assessment, now).await?;
+        self.take_steps(plan::steps(&view, &assessment)).await?;
+        self.take_out(&map).await?;
+        let removal = self.remove_shards(&map, now).await?;
+        let overload = self.relieve_shards(&view, now).await?;
+        let pauses = self.shards.values().filter(|pending| !pending.running && pending.until > now);
+        let others = [present.until, handover, retry, removal, overload].into_iter().flatten();
+        Ok(pauses.map(|pending| pending.until).chain(others).min())
+    }
+
+    async fn take_steps(&mut self, steps: Vec<Step>) -> Result<(), Error> {
+        let (mut foundings, mut placings) = (Vec::new(), Vec::new());
         for step in steps {
             match step {
+                Step::Found { shard, voters } => {
+                    foundings.push(Placing {
+                        shard: shard.0,
+                        nodes: voters.into_iter().map(|node| node.0).collect(),
+                    });
+                }
                 Step::Place { shard, nodes } => {
-                    let nodes = nodes.into_iter().map(|node| node.0).collect();
-                    placings.push(Placing { shard: shard.0, nodes });
+                    placings.push(Placing {
+                        shard: shard.0,
+                        nodes: nodes.into_iter().map(|node| node.0).collect(),
+                    });
                 }
                 Step::ChangeVoters { shard, leader, voters, readers } => {
                     let (term, members) = (self.term, Members { voters, readers });
@@ -169,40 +200,37 @@ impl Driver<'_> {
                 }
             }
         }
+        if !foundings.is_empty() {
+            tracing::info!(shards = foundings.len(), "founding shards");
+            self.shared.propose(Kind::FoundShards(FoundShards { placings: foundings })).await?;
+        }
         if !placings.is_empty() {
             tracing::info!(shards = placings.len(), "placing replicas");
             self.shared.propose(Kind::PlaceReplicas(PlaceReplicas { placings })).await?;
         }
-        self.take_out(&map).await?;
-        let removal = self.remove_shards(&map, now).await?;
-        let overload = self.relieve_shards(&view, now).await?;
-        let pauses = self.shards.values().filter(|pending| !pending.running && pending.until > now);
-        Ok(pauses.map(|pending| pending.until).chain(until).chain(removal).chain(overload).min())
+        Ok(())
     }
 
     /// Goes on with what is wished of databases: makes their shards, and moves slots there once those have their replicas: what they
-    /// take over is acknowledged from then on.
-    async fn move_databases(&self, view: &View<'_>) -> Result<(), Error> {
-        // Replicas of earlier formats may decide differently about the end of a move.
-        if view.map.format < Format::CONSISTENCY {
-            return Ok(());
-        }
-        for id in view.map.databases.keys() {
-            let kind = match plan::next_slots(view.map, *id) {
-                Some(SlotStep::Move { to, runs }) if plan::is_complete(view, to) => {
+    /// take over is acknowledged from then on. Returns when a refused move is retried.
+    async fn move_databases(
+        &mut self,
+        view: &View<'_>,
+        shards: &Assessment,
+        now: Instant,
+    ) -> Result<Option<Instant>, Error> {
+        let backoffs = self.refusals.backoffs(view.map, now);
+        for id in view.map.databases.keys().filter(|id| !backoffs.contains_key(id)) {
+            let kind = match plan::next_move(view, shards, *id) {
+                Next::Step(SlotStep::Move { to, runs }) => {
                     // The map says whose they are.
                     let runs = runs_of(&runs, ShardId::META);
                     Kind::BeginMove(BeginMove { database: id.0, to: to.0, runs })
                 }
-                Some(SlotStep::Make) => {
-                    let shard = view.map.databases[id].slots.shards().first().copied();
-                    let beside = shard.and_then(|shard| view.map.shards.get(&shard));
-                    let placement = beside.map(|info| info.placement.clone()).unwrap_or_default();
-                    let founders =
-                        plan::founders(view, &placement, 1).into_iter().map(|node| node.0).collect();
-                    Kind::AddShard(AddShard { database: id.0, founders, leaves: 0 })
+                Next::Step(SlotStep::Make) => {
+                    Kind::AddShard(AddShard { database: id.0, ..AddShard::default() })
                 }
-                _ => continue,
+                Next::Done | Next::Waiting(_) | Next::Blocked(_) => continue,
             };
             match self.shared.propose(kind).await {
                 // It was dropped meanwhile, or moves already, or there are too many shards.
@@ -210,14 +238,16 @@ impl Driver<'_> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(())
+        Ok(backoffs.into_values().min())
     }
 
     /// Has a database leave a shard that has had too much to do for too long, one at a time in the whole cluster. When the next one
     /// may have to.
     async fn relieve_shards(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, Error> {
         let Some(after) = self.shared.rebalance_after else { return Ok(None) };
-        let is_moving = |database: &Database| database.moving.is_some() || database.next.is_some();
+        let is_moving = |database: &Database| {
+            database.moving.is_some() || database.next.is_some() && database.refusal.is_none()
+        };
         if view.map.format < Format::CONSISTENCY
             || view.map.databases.values().any(|database| is_moving(database))
         {
@@ -241,10 +271,7 @@ impl Driver<'_> {
                 continue;
             };
             tracing::info!(%shard, database = %id, ?excess, "a shard is overloaded: one of its databases gets a shard of its own");
-            let placement =
-                view.map.shards.get(&shard).map(|info| info.placement.clone()).unwrap_or_default();
-            let founders = plan::founders(view, &placement, 1).into_iter().map(|node| node.0).collect();
-            let add = AddShard { database: id.0, founders, leaves: shard.0 };
+            let add = AddShard { database: id.0, founders: Vec::new(), leaves: shard.0 };
             match self.shared.propose(Kind::AddShard(add)).await {
                 Ok(_) => break,
                 Err(Error::Refused(why)) => tracing::warn!(%shard, %why, "it stays overloaded"),
@@ -320,8 +347,14 @@ impl Driver<'_> {
     /// Lets everybody write what everybody reads by now.
     async fn raise_format(&self, map: &ClusterMap) -> Result<(), Error> {
         let common = self.shared.presence.lock().common_format(map);
-        // The two shards of a move number its changes by one format.
-        let is_moving = map.databases.values().any(|database| database.moving.is_some());
+        // The two shards of a move number its changes by one format. A move with a shard that is gone never goes on.
+        let is_gone = |shard| {
+            map.shards
+                .get(&shard)
+                .is_none_or(|info| info.replicas.keys().all(|node| map.has_dismissed(*node)))
+        };
+        let mut moves = map.databases.values().filter_map(|database| database.moving.as_ref());
+        let is_moving = moves.any(|moving| !is_gone(moving.from) && !is_gone(moving.to));
         if common <= map.format || map.epoch == Epoch(0) || is_moving {
             return Ok(());
         }
@@ -339,8 +372,10 @@ impl Driver<'_> {
             return;
         }
         let asked = ask(&*self.leaders);
-        let failures = self.shards.get(&shard).map_or(0, |pending| pending.failures);
-        self.shards.insert(shard, Pending { running: true, moving_to, until: Instant::now(), failures });
+        let (failures, error) =
+            self.shards.remove(&shard).map_or((0, None), |pending| (pending.failures, pending.error));
+        self.shards
+            .insert(shard, Pending { running: true, moving_to, until: Instant::now(), failures, error });
         self.jobs.spawn(async move { Done { shard, result: asked.await } });
     }
 
@@ -367,7 +402,7 @@ impl Driver<'_> {
         pending.running = false;
         match done.result {
             Ok(record) => {
-                pending.failures = 0;
+                (pending.failures, pending.error) = (0, None);
                 if pending.moving_to.is_some() {
                     pending.until = Instant::now() + SETTLE;
                 }
@@ -375,6 +410,8 @@ impl Driver<'_> {
             }
             Err(error) => {
                 pending.moving_to = None;
+                // A large replica takes several attempts to catch up.
+                pending.error = (pending.until.elapsed() < CATCH_UP).then(|| error.clone());
                 let pause = PAUSE_FIRST.saturating_mul(1 << pending.failures.min(10)).min(PAUSE_LAST);
                 pending.until = Instant::now() + pause;
                 pending.failures += 1;

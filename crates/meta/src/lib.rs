@@ -9,6 +9,8 @@
 
 mod clocks;
 pub mod control;
+#[cfg(test)]
+mod convergence;
 mod driver;
 mod loads;
 pub mod machine;

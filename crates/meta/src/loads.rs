@@ -140,8 +140,9 @@ impl Loads {
     /// Dropped databases whose shards hold nothing of them any more.
     pub(crate) fn gone(&mut self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
         self.held.retain(|(database, _), _| map.databases.contains_key(&DatabaseId(*database)));
-        let is_gone =
-            |id: DatabaseId, shard: u32| self.held.get(&(id.0, shard)).is_some_and(|held| held.gone);
+        let is_gone = |id: DatabaseId, shard: u32| {
+            map.is_abandoned(ShardId(shard)) || self.held.get(&(id.0, shard)).is_some_and(|held| held.gone)
+        };
         // One that is on its way is freed where it ends.
         let dropped =
             map.databases.iter().filter(|(_, database)| database.dropped && database.moving.is_none());

@@ -54,6 +54,11 @@ impl Machine {
         (index > 0).then(|| (index, state.encode()))
     }
 
+    /// The answer to an earlier command with this request id.
+    pub(crate) fn answered(&self, request: &[u8]) -> Option<Applied> {
+        self.state.lock().answered(request)
+    }
+
     /// Looks at what the users of databases have used.
     pub(crate) fn look_at_usage<R>(&self, look: impl FnOnce(&Usage) -> R) -> R {
         look(self.state.lock().usage())

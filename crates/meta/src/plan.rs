@@ -1,9 +1,9 @@
-//! Names the next steps from the map as it is to the map as it should be. Pure.
+//! For every difference between the actual and the desired state, names the next step or the blocker ([`Next`]). Pure.
 //!
 //! Every shard is to have as many voters as its placement or the cluster's replication asks for and the nodes allow: an odd
 //! number, or two on two nodes. Where they are follows from the placement; without one they are spread over as many regions
 //! as possible, then zones, then evenly over nodes. Regions that the placement names for reads get a replica without a vote.
-//! Leaders are at home, and spread evenly over the voters there. A shard takes one step at a time: make room for a replica,
+//! Leaders are at home, and spread evenly over the voters there. A shard takes one step at a time: be founded, make room for a replica,
 //! change the voters, move the leader. Each step is one that a failed or repeated attempt does not hurt, and the steps end:
 //! nothing moves unless the result is strictly better.
 //!
@@ -14,6 +14,10 @@
 //! whoever is to be replaced stays until somebody else can take its place.
 
 mod balance;
+mod blockers;
+mod founding;
+mod moves;
+mod review;
 mod slots;
 mod spread;
 
@@ -21,15 +25,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
+pub use blockers::{Blocker, Cause, Problem, Subject, ways_out_of_loss};
+pub use moves::next_move;
+pub use review::{Review, Stalls, review};
 pub use slots::{SlotStep, next_slots};
+pub use spread::voters_among;
 
 /// What the planner sees.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// The map, with the roles and leaders that were last heard of.
     pub map: &'a ClusterMap,
-    /// Nodes that are alive and not on their way out.
+    /// Nodes that report, can be called, and are not stopping. They are asked for steps, and count for quorums.
     pub present: &'a BTreeSet<NodeId>,
+    /// Nodes that report and have a fault.
+    pub troubles: &'a BTreeMap<NodeId, Trouble>,
+    /// Replicas that have stopped by an error.
+    pub stopped: &'a BTreeSet<(NodeId, ShardId)>,
     /// Replicas that are open, where they were placed.
     pub open: &'a BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost what they had confirmed: they vote for nobody until their group has gone on without them.
@@ -43,7 +55,60 @@ pub struct View<'a> {
     pub busy: &'a BTreeMap<ShardId, Option<NodeId>>,
 }
 
+/// The fault of a node that reports. None of them is given leaders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// It keeps its replicas, and gets new ones.
+    WrongClock,
+    /// It keeps its replicas, and gets no new ones.
+    DiskFull,
+    /// Since `replace_after`: other nodes take over its replicas.
+    DiskFullForLong,
+    /// It cannot be called at its address, and is not present.
+    Unreachable,
+}
+
 impl View<'_> {
+    fn may_lead(&self, node: NodeId) -> bool {
+        self.present.contains(&node) && !self.troubles.contains_key(&node)
+    }
+
+    fn may_get_replicas(&self, node: NodeId) -> bool {
+        self.present.contains(&node) && matches!(self.troubles.get(&node), None | Some(Trouble::WrongClock))
+    }
+
+    /// Why a node's replica is no working copy, if it is none.
+    fn fault(&self, node: NodeId, shard: ShardId) -> Option<Cause> {
+        let has_stopped = self.stopped.contains(&(node, shard)) || self.forgetful.contains(&(node, shard));
+        (has_stopped || !self.present.contains(&node))
+            .then(|| self.unfit(node).unwrap_or(Cause::Stopped(node)))
+    }
+
+    /// Why a node gets no replicas, if it gets none.
+    fn unfit(&self, node: NodeId) -> Option<Cause> {
+        match self.troubles.get(&node) {
+            Some(Trouble::Unreachable) => Some(Cause::Unreachable(node)),
+            _ if !self.present.contains(&node) => Some(Cause::Silent(node)),
+            Some(Trouble::DiskFull | Trouble::DiskFullForLong) => Some(Cause::DiskFull(node)),
+            Some(Trouble::WrongClock) | None => None,
+        }
+    }
+
+    /// The voters of a shard that work.
+    fn copies(&self, shard: ShardId) -> impl Iterator<Item = NodeId> + Clone {
+        self.map.shards[&shard].voters().filter(move |node| self.fault(*node, shard).is_none())
+    }
+
+    /// Why a shard does not have `wanted` working voters: one of them, a node that could be one, or the size of the cluster.
+    fn shortage(&self, shard: ShardId, wanted: usize) -> Cause {
+        let active = || self.map.nodes.keys().copied().filter(|node| self.map.is_active(*node));
+        let of_voter = self.map.shards[&shard].voters().find_map(|node| self.fault(node, shard));
+        let of_other = || active().find_map(|node| self.unfit(node).or_else(|| self.fault(node, shard)));
+        of_voter
+            .or_else(of_other)
+            .unwrap_or_else(|| Cause::TooFewNodes(wanted.saturating_sub(active().count()).max(1)))
+    }
+
     /// Whether a majority of these nodes can agree on something in the shard now.
     fn can_decide(&self, shard: ShardId, voters: &BTreeSet<NodeId>) -> bool {
         let alive = |node: &&NodeId| {
@@ -63,6 +128,13 @@ impl View<'_> {
 /// A step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
+    /// Meta writes down the first voters of a shard.
+    Found {
+        /// The shard, which has no replicas.
+        shard: ShardId,
+        /// A majority of them is present.
+        voters: BTreeSet<NodeId>,
+    },
     /// Meta writes down that these nodes are to open a replica of the shard.
     Place {
         /// The shard.
@@ -96,9 +168,10 @@ impl Step {
     /// The shard that it is about.
     pub fn shard(&self) -> ShardId {
         match self {
-            Step::Place { shard, .. } | Step::ChangeVoters { shard, .. } | Step::MoveLeader { shard, .. } => {
-                *shard
-            }
+            Step::Found { shard, .. }
+            | Step::Place { shard, .. }
+            | Step::ChangeVoters { shard, .. }
+            | Step::MoveLeader { shard, .. } => *shard,
         }
     }
 }
@@ -112,22 +185,45 @@ pub struct Members {
     pub readers: BTreeSet<NodeId>,
 }
 
+/// The way from the actual state of a shard or a database to its desired one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Next<S> {
+    /// No step would improve it.
+    Done,
+    /// This step comes next.
+    Step(S),
+    /// An event is due by itself, which the text names.
+    Waiting(&'static str),
+    /// It needs an operator.
+    Blocked(Problem),
+}
+
+/// The way ahead of every shard.
+pub type Assessment = BTreeMap<ShardId, Next<Step>>;
+
+/// Compares the members of every shard with those that it is to have.
+pub fn assess(view: &View<'_>) -> Assessment {
+    let wanted = spread::wanted(view);
+    let next = |shard: ShardId| match wanted.get(&shard) {
+        None => Next::Blocked(Problem::DataLost),
+        Some(members) => next_of_shard(view, shard, members),
+    };
+    view.map.shards.keys().map(|shard| (*shard, next(*shard))).collect()
+}
+
 /// The next steps, at most one for every shard.
 pub fn plan(view: &View<'_>) -> Vec<Step> {
-    let wanted = spread::wanted(view);
-    let mut steps = Vec::new();
-    let mut unsettled = BTreeSet::new();
-    for (shard, members) in &wanted {
-        if settled(view, *shard, members) {
-            continue;
-        }
-        unsettled.insert(*shard);
-        if !view.busy.contains_key(shard) {
-            steps.extend(step_towards(view, *shard, members));
-        }
-    }
-    steps.extend(balance::leaders(view, &unsettled));
-    steps
+    steps(view, &assess(view))
+}
+
+/// The steps of an assessment for shards that are not busy, and moves of leaders.
+pub fn steps(view: &View<'_>, assessment: &Assessment) -> Vec<Step> {
+    let due = assessment.iter().filter_map(|(shard, next)| match next {
+        Next::Step(step) if !view.busy.contains_key(shard) => Some(step.clone()),
+        _ => None,
+    });
+    let unsettled = assessment.iter().filter(|(_, next)| matches!(next, Next::Step(_) | Next::Waiting(_)));
+    due.chain(balance::leaders(view, &unsettled.map(|(shard, _)| *shard).collect())).collect()
 }
 
 /// Looks at a map where nothing is under way and these nodes have all replicas open that were placed on them.
@@ -137,6 +233,8 @@ pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnO
     look(&View {
         map,
         present,
+        troubles: &BTreeMap::new(),
+        stopped: &BTreeSet::new(),
         open: &replicas.filter(|(node, _)| present.contains(node)).collect(),
         forgetful: &BTreeSet::new(),
         lost: &BTreeSet::new(),
@@ -150,7 +248,7 @@ pub fn is_carried_out(map: &ClusterMap) -> bool {
     with_view(map, &map.nodes.keys().copied().collect(), |view| plan(view).is_empty())
 }
 
-/// The nodes on which so many new shards with a placement begin: at home, if there is one, and the least loaded.
+/// The nodes on which so many new shards with a placement begin in format 4: at home, if there is one, and the least loaded.
 pub fn founders(view: &View<'_>, placement: &Placement, count: u32) -> Vec<NodeId> {
     let held =
         |node: &NodeId| view.map.shards.values().filter(|info| info.replicas.contains_key(node)).count();
@@ -164,12 +262,6 @@ pub fn founders(view: &View<'_>, placement: &Placement, count: u32) -> Vec<NodeI
     let at_home = nodes.iter().filter(|node| !is_away(node)).count();
     nodes.truncate(at_home.max(1).min(usize::try_from(count).unwrap_or(usize::MAX)));
     nodes
-}
-
-/// Whether a shard has a leader and all of its replicas.
-pub fn is_complete(view: &View<'_>, shard: ShardId) -> bool {
-    let is_led = view.map.shards.get(&shard).is_some_and(|info| info.leader_hint.is_some());
-    is_led && wanted(view).get(&shard).is_some_and(|members| settled(view, shard, members))
 }
 
 /// Who is to have replicas of every shard.
@@ -187,40 +279,74 @@ fn settled(view: &View<'_>, shard: ShardId, wanted: &Members) -> bool {
         })
 }
 
-fn step_towards(view: &View<'_>, shard: ShardId, wanted: &Members) -> Option<Step> {
+fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<Step> {
     let info = &view.map.shards[&shard];
-    let missing: Vec<NodeId> = wanted
-        .voters
-        .union(&wanted.readers)
-        .filter(|node| !info.replicas.contains_key(node))
-        .copied()
-        .collect();
-    if !missing.is_empty() {
-        return Some(Step::Place { shard, nodes: missing });
+    if info.replicas.is_empty() {
+        return founding::next(view, shard, wanted);
     }
-    let leader = info.leader_hint.filter(|leader| view.present.contains(leader))?;
+    // Every first voter may bootstrap the group, so all maps until its first leader have to name the same ones.
+    let is_founded = info.leader_term > 0;
+    let missing = wanted.voters.union(&wanted.readers).filter(|node| !info.replicas.contains_key(node));
+    let missing: Vec<NodeId> = missing.copied().collect();
+    if is_founded && !missing.is_empty() {
+        return Next::Step(Step::Place { shard, nodes: missing });
+    }
+    match info.leader_hint.filter(|leader| is_founded && view.present.contains(leader)) {
+        None => match review::quorum_problem(view, shard) {
+            Some(problem) => Next::Blocked(problem),
+            None => founding::without_room(view, shard).map_or(Next::Waiting("an election"), Next::Blocked),
+        },
+        Some(_) if settled(view, shard, wanted) => Next::Done,
+        Some(leader) => change_members(view, shard, leader, wanted),
+    }
+}
+
+fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Members) -> Next<Step> {
+    let info = &view.map.shards[&shard];
     let votes = |node: &NodeId| info.replicas.get(node) == Some(&ReplicaRole::Voter);
-    if !wanted.voters.iter().all(|node| votes(node) || view.open.contains(&(*node, shard))) {
-        // The leader could not reach the new replica yet.
-        return None;
-    }
+    let is_open = |node: &NodeId| view.open.contains(&(*node, shard));
+    // A node opens a replica only after it has saved the map, which a full disk may prevent.
+    let obstacle =
+        |node: &NodeId| view.fault(*node, shard).or_else(|| view.unfit(*node).filter(|_| !is_open(node)));
+    let held_up = || match wanted.voters.iter().find_map(obstacle) {
+        Some(cause) => Next::Blocked(Problem::CannotChange(cause)),
+        None if wanted.voters.is_empty() => Next::Blocked(Problem::CannotChange(view.shortage(shard, 1))),
+        None => Next::Waiting("a replica to be opened"),
+    };
     let (mut voters, mut readers) = (wanted.voters.clone(), wanted.readers.clone());
+    let late: BTreeSet<NodeId> =
+        voters.iter().copied().filter(|node| !votes(node) && !is_open(node)).collect();
+    if !late.is_empty() {
+        // A node with a fault does not keep the others from becoming copies. Its replica follows without a vote meanwhile.
+        voters = &voters - &late;
+        readers.extend(&late);
+        let grows = voters.len() > info.voters().count() && voters.contains(&leader);
+        let is_allowed = voters.len() != 2 || voters_among(view.map, 2) == 2;
+        if !grows || !is_allowed || late.iter().any(|node| obstacle(node).is_none()) {
+            return held_up();
+        }
+    }
     if !voters.contains(&leader) {
         // The leader goes last, after it has handed over.
-        let can_lead = |node: &&NodeId| view.present.contains(node) && view.open.contains(&(**node, shard));
-        let successors = || voters.iter().filter(can_lead);
-        let at_home = successors().find(|node| view.is_at_home(shard, **node));
-        if let Some(target) = at_home.or_else(|| successors().next()).filter(|_| voters.iter().all(votes)) {
-            return Some(Step::MoveLeader { shard, leader, target: *target });
+        let successors = voters.iter().filter(|node| view.present.contains(node) && is_open(node));
+        let best = successors.min_by_key(|node| (!view.may_lead(**node), !view.is_at_home(shard, **node)));
+        if let Some(target) = best.filter(|_| voters.iter().all(votes)) {
+            return Next::Step(Step::MoveLeader { shard, leader, target: *target });
         }
         voters.insert(leader);
         readers.remove(&leader);
-        if info.replicas.len() == voters.len() && voters.iter().all(votes) {
-            // Nobody can take over yet.
-            return None;
+        let is_reader = |node: &NodeId| info.replicas.get(node) == Some(&ReplicaRole::Learner);
+        let is_unchanged =
+            info.replicas.len() == voters.len() + readers.len() && readers.iter().all(is_reader);
+        if (info.replicas.len() == voters.len() || is_unchanged) && voters.iter().all(votes) {
+            return held_up();
         }
     }
-    view.can_decide(shard, &voters).then_some(Step::ChangeVoters { shard, leader, voters, readers })
+    if view.can_decide(shard, &voters) {
+        Next::Step(Step::ChangeVoters { shard, leader, voters, readers })
+    } else {
+        held_up()
+    }
 }
 
 #[cfg(test)]

@@ -8,16 +8,19 @@ use std::{
 };
 
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, Epoch, Format, NodeId, NodeInfo, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, Epoch, Format, NodeId, NodeInfo, ShardId};
 
+use crate::plan::{Trouble, View};
 use disks::Disks;
 
 /// A node that has not reported for so long is not counted on; three reports may be lost.
 pub(crate) const PRESENCE: Duration = Duration::from_millis(3500);
 
 /// How often a node that reports is asked at its address whether it is there, and how often one that was not.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const ASK_AGAIN: Duration = Duration::from_secs(3);
 const ASK_AGAIN_UNREACHED: Duration = Duration::from_secs(1);
+/// After so many failed calls in a row, a node that was reached before is unreachable; after one more it hands over.
+const FAILED_CALLS: u32 = 2;
 
 /// What this replica of meta has heard of the nodes.
 #[derive(Default)]
@@ -37,25 +40,34 @@ struct Heard {
     /// Whether it is there where it says that it is; `None`: not known yet.
     reached: Option<bool>,
     asked_at: Option<Instant>,
+    /// Calls in a row that have failed.
+    failed_calls: u32,
+    /// Since when its disk is full.
+    full_since: Option<Instant>,
     /// When it was last heard while it could be reached.
     counted_at: Option<Instant>,
 }
 
 /// What a node says of itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Said {
     /// The number of its start.
     pub(crate) generation: u64,
     /// The newest format that it reads.
     pub(crate) format: Format,
-    /// It is on its way out.
-    pub(crate) draining: bool,
+    pub(crate) stopping: bool,
+    pub(crate) disk_full: bool,
+    pub(crate) wrong_clock: bool,
     /// The map that it carries out.
     pub(crate) epoch: Epoch,
     /// The shards of which it has a replica open.
     pub(crate) open: Vec<u32>,
     /// The shards whose replica there has lost what it had confirmed.
     pub(crate) forgetful: Vec<u32>,
+    /// The shards whose replica there has stopped by an error.
+    pub(crate) stopped: Vec<u32>,
+    /// Moves whose steps keep failing there, with the last error.
+    pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
 }
 
 /// What can be counted on.
@@ -63,6 +75,9 @@ pub(crate) struct Said {
 pub(crate) struct Present {
     /// Nodes that are alive, can be reached, and stay.
     pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) troubles: BTreeMap<NodeId, Trouble>,
+    pub(crate) stopped: BTreeSet<(NodeId, ShardId)>,
+    pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
     /// Replicas that they have open, and close only if a later map no longer places them there.
     pub(crate) open: BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost what they had confirmed.
@@ -73,6 +88,17 @@ pub(crate) struct Present {
     pub(crate) slow: BTreeSet<NodeId>,
     /// When any of this changes if nobody reports.
     pub(crate) until: Option<Instant>,
+}
+
+impl Present {
+    pub(crate) fn view<'a>(
+        &'a self,
+        map: &'a ClusterMap,
+        busy: &'a BTreeMap<ShardId, Option<NodeId>>,
+    ) -> View<'a> {
+        let Present { nodes: present, troubles, stopped, open, forgetful, lost, slow, .. } = self;
+        View { map, present, troubles, stopped, open, forgetful, lost, slow, busy }
+    }
 }
 
 /// How a node looks to the leader of the meta group.
@@ -104,8 +130,11 @@ impl Presence {
         let known = before.filter(|heard| heard.said.generation == said.generation);
         let reached = known.as_ref().and_then(|heard| heard.reached);
         let counted_at = known.as_ref().and_then(|heard| heard.counted_at);
+        let full_since = known.as_ref().and_then(|heard| heard.full_since).unwrap_or(now);
         let heard = Heard {
             at: now,
+            failed_calls: known.as_ref().map_or(0, |heard| heard.failed_calls),
+            full_since: said.disk_full.then_some(full_since),
             said,
             reached,
             asked_at: known.and_then(|heard| heard.asked_at),
@@ -141,7 +170,25 @@ impl Presence {
         if reached {
             heard.counted_at = Some(heard.at);
         }
+        heard.failed_calls = if reached { 0 } else { heard.failed_calls.saturating_add(1) };
+        let reached = reached || heard.reached == Some(true) && heard.failed_calls < FAILED_CALLS;
         heard.reached.replace(reached) != Some(reached)
+    }
+
+    /// Whether a node is to hand over because it cannot be called. If most cannot, the fault is rather the caller's.
+    pub(crate) fn is_unreachable(&self, node: NodeId, now: Instant) -> bool {
+        let reporting = self.nodes.values().filter(|heard| heard.is_there(now));
+        let (failed, reached): (Vec<&Heard>, Vec<&Heard>) =
+            reporting.partition(|heard| heard.failed_calls > 0);
+        failed.len() <= reached.len()
+            && self.nodes.get(&node).is_some_and(|heard| heard.failed_calls > FAILED_CALLS)
+    }
+
+    /// Whether this leader can tell the silent nodes from those that it has not heard of yet.
+    pub(crate) fn has_judged(&self, map: &ClusterMap, now: Instant) -> bool {
+        let is_known =
+            |node| self.nodes.get(node).is_some_and(|heard| heard.is_there(now) && heard.reached.is_some());
+        self.leads_since.is_some_and(|since| now >= since + PRESENCE || map.nodes.keys().all(is_known))
     }
 
     /// Whether a node reports, wherever it is.
@@ -149,14 +196,17 @@ impl Presence {
         self.nodes.get(&node).is_some_and(|heard| heard.is_there(now))
     }
 
-    /// The newest format that all nodes of the map read.
+    /// The newest format that all nodes of the map read, but for those that are declared lost.
     pub(crate) fn common_format(&self, map: &ClusterMap) -> Format {
-        map.nodes.values().map(|node| self.format(node)).min().unwrap_or_default()
+        let nodes = map.nodes.values().filter(|node| !map.has_dismissed(node.id));
+        nodes.map(|node| self.format(node)).min().unwrap_or_default()
     }
 
     /// The nodes of the map that do not read `format`.
     pub(crate) fn older(&self, map: &ClusterMap, format: Format) -> Vec<NodeId> {
-        map.nodes.values().filter(|node| self.format(node) < format).map(|node| node.id).collect()
+        let older =
+            map.nodes.values().filter(|node| !map.has_dismissed(node.id) && self.format(node) < format);
+        older.map(|node| node.id).collect()
     }
 
     fn format(&self, node: &NodeInfo) -> Format {
@@ -178,14 +228,27 @@ impl Presence {
                 continue;
             }
             until.extend([heard.at + PRESENCE].into_iter().chain(heard.ask_at()));
-            if said.draining || heard.reached != Some(true) {
+            let overdue_at = heard.full_since.zip(self.replace_after).map(|(since, after)| since + after);
+            until.extend(overdue_at.filter(|at| *at > now));
+            present.troubles.extend(
+                heard.trouble(overdue_at.is_some_and(|at| at <= now)).map(|trouble| (*node, trouble)),
+            );
+            if said.stopping || heard.reached != Some(true) {
                 continue;
             }
+            present.stopped.extend(said.stopped.iter().map(|shard| (*node, ShardId(*shard))));
+            present.stalled_moves.extend(said.stalled_moves.clone());
             present.nodes.insert(*node);
             // A node from which a replica was taken and to which it was given back may not have heard of either, and is
-            // to remove it yet: what that replica acknowledged would be lost.
-            let stays =
-                |shard: &ShardId| map.shards.get(shard).is_some_and(|info| info.placed_at <= said.epoch);
+            // to remove it yet: what that replica acknowledged would be lost. A voter had heard before it got its vote, and
+            // counts even if its full disk keeps it from saving later maps.
+            let stays = |shard: &ShardId| {
+                let info = map.shards.get(shard);
+                info.is_some_and(|info| {
+                    info.placed_at <= said.epoch
+                        || said.disk_full && info.voters().any(|voter| voter == *node)
+                })
+            };
             let open = said.open.iter().map(|shard| ShardId(*shard)).filter(stays);
             present.open.extend(open.map(|shard| (*node, shard)));
         }
@@ -243,9 +306,19 @@ impl Heard {
         now < self.at + PRESENCE
     }
 
+    /// Its worst fault. `is_overdue`: a full disk has lasted for `replace_after`.
+    fn trouble(&self, is_overdue: bool) -> Option<Trouble> {
+        match self.said {
+            _ if self.reached == Some(false) => Some(Trouble::Unreachable),
+            Said { disk_full: true, .. } if is_overdue => Some(Trouble::DiskFullForLong),
+            Said { disk_full: true, .. } => Some(Trouble::DiskFull),
+            Said { wrong_clock, .. } => wrong_clock.then_some(Trouble::WrongClock),
+        }
+    }
+
     /// When it is to be asked again; `None`: at once.
     fn ask_at(&self) -> Option<Instant> {
-        let pause = if self.reached == Some(false) { ASK_AGAIN_UNREACHED } else { ASK_AGAIN };
+        let pause = if self.failed_calls > 0 { ASK_AGAIN_UNREACHED } else { ASK_AGAIN };
         self.asked_at.map(|at| at + pause)
     }
 }

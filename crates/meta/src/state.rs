@@ -6,7 +6,10 @@
 
 mod access;
 mod databases;
+mod losses;
 mod nodes;
+mod reconcile;
+mod requests;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -22,6 +25,8 @@ use meridian_topology::{
 };
 use prost::Message;
 
+pub(crate) use databases::shard_limit;
+use requests::Requests;
 pub(crate) use usage::Uses;
 pub use usage::{Usage, Used};
 
@@ -48,6 +53,7 @@ pub struct State {
     tokens: BTreeMap<u128, NodeId>,
     time_ms: u64,
     usage: Usage,
+    requests: Requests,
 }
 
 /// What a command has done.
@@ -115,6 +121,9 @@ pub enum Refused {
          for itself"
     )]
     SharesShard(String),
+    /// Only a shard that has lost its quorum for good is abandoned.
+    #[error("shard {0} is not abandoned: most of its voters were not declared lost")]
+    NotLost(ShardId),
     /// It was decided by another map than there is now.
     #[error("the map has changed meanwhile")]
     MapChanged,
@@ -145,6 +154,7 @@ impl Default for State {
             tokens: BTreeMap::new(),
             time_ms: 0,
             usage: Usage::default(),
+            requests: Requests::default(),
         }
     }
 }
@@ -160,6 +170,17 @@ impl State {
         &self.usage
     }
 
+    /// The answer to an earlier command with this request id.
+    pub(crate) fn answered(&self, request: &[u8]) -> Option<Applied> {
+        let epoch = self.requests.epoch_of(u128_of_bytes(request)?)?;
+        Some(Applied { epoch, changed: false, node: None })
+    }
+
+    /// Whether the rules of [`Format::CONVERGENCE`] hold.
+    fn converges(&self) -> bool {
+        self.map.format >= Format::CONVERGENCE
+    }
+
     /// Executes a command.
     ///
     /// # Errors
@@ -169,6 +190,9 @@ impl State {
         let initialises = matches!(kind, Kind::Initialise(_));
         if !initialises && self.map.epoch == Epoch(0) {
             return Err(Refused::NotInitialised);
+        }
+        if let Some(answer) = self.answered(&command.request) {
+            return Ok(answer);
         }
         let before = self.map.clone();
         let time_ms = self.time_ms.max(command.time_ms);
@@ -185,8 +209,12 @@ impl State {
         self.time_ms = time_ms;
         let changed = self.map != before;
         if changed {
+            self.reconcile(&before);
             self.map.epoch = self.next_epoch(&before);
             self.note_new_replicas(&before);
+        }
+        if let Some(request) = u128_of_bytes(&command.request).filter(|_| self.converges()) {
+            self.requests.add(request, self.map.epoch);
         }
         Ok(Applied { epoch: self.map.epoch, changed, node })
     }
@@ -195,61 +223,39 @@ impl State {
     fn change_map(&mut self, kind: Kind, time_ms: u64) -> Result<(), Refused> {
         match kind {
             Kind::Initialise(_) | Kind::AddNode(_) | Kind::AnnounceNode(_) => {}
-            Kind::PlaceReplicas(command) => {
-                self.place_replicas(&command)?;
-            }
-            Kind::RecordGroups(command) => {
-                self.record_groups(&command)?;
-            }
+            Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
+            Kind::RecordGroups(command) => self.record_groups(&command)?,
             Kind::ChangeUsers(command) => {
                 let changes = command.changes.into_iter().map(Into::into).collect();
                 self.map.change_users(DatabaseId(command.database), changes)?;
             }
-            Kind::RaiseFormat(command) => {
-                self.raise_format(command)?;
-            }
-            Kind::SetNodeState(command) => {
-                self.set_node_state(&command)?;
-            }
-            Kind::RemoveNode(command) => {
-                self.remove_node(NodeId(command.node))?;
-            }
-            Kind::CreateDatabase(command) => {
-                self.create_database(command)?;
-            }
-            Kind::SetDatabaseLimits(command) => {
-                self.set_limits(command)?;
-            }
+            Kind::RaiseFormat(command) => self.raise_format(command)?,
+            Kind::SetNodeState(command) => self.set_node_state(&command)?,
+            Kind::RemoveNode(command) => self.remove_node(NodeId(command.node))?,
+            Kind::CreateDatabase(command) => self.create_database(command)?,
+            Kind::SetDatabaseLimits(command) => self.set_limits(command)?,
             Kind::SetDatabaseReads(command) => {
                 let reads = command.reads.map(Into::into).unwrap_or_default();
                 self.map.set_reads(&command.name, reads)?;
             }
-            Kind::SetPlacement(command) => {
-                self.set_placement(command)?;
-            }
-            Kind::DropDatabase(command) => {
-                self.map.drop_database(&command.name)?;
-            }
-            Kind::ForgetDatabase(command) => {
-                self.forget_database(DatabaseId(command.database));
-            }
+            Kind::SetPlacement(command) => self.set_placement(command)?,
+            Kind::DropDatabase(command) => _ = self.map.drop_database(&command.name)?,
+            Kind::ForgetDatabase(command) => self.forget_database(DatabaseId(command.database)),
             Kind::BeginMove(command) => {
                 let runs: Option<Vec<SlotRange>> = command.runs.into_iter().map(range_of).collect();
                 let runs = runs.ok_or(Refused::Invalid("a run of slots is none"))?;
                 self.map.begin_move(DatabaseId(command.database), ShardId(command.to), &runs)?;
             }
-            Kind::EndMove(command) => {
-                self.end_move(command);
-            }
-            Kind::AddShard(command) => {
-                self.add_shard(&command)?;
-            }
+            Kind::EndMove(command) => self.end_move(&command),
+            Kind::AddShard(command) => self.add_shard(&command)?,
             Kind::RemoveShards(command) => {
-                self.remove_shards(command.shards.into_iter().map(ShardId).collect());
+                self.remove_shards(command.shards.into_iter().map(ShardId).collect())
             }
-            Kind::GiveUpMove(command) => {
-                self.map.give_up_move(DatabaseId(command.database))?;
-            }
+            Kind::GiveUpMove(command) => self.give_up(DatabaseId(command.database))?,
+            Kind::FoundShards(command) => self.found_shards(&command)?,
+            Kind::AlterDatabase(command) => self.alter_database(command)?,
+            Kind::AbandonShards(command) => self.abandon_shards(&command)?,
+            Kind::AcceptLoss(command) => self.accept_loss(&command.name)?,
             Kind::RecordUsage(command) => {
                 self.usage.record(command.processes, time_ms);
                 self.usage.record_uses(command.uses, &self.map);
@@ -296,7 +302,9 @@ impl State {
         self.map.hash_seed = seed;
         self.map.replication = command.replication;
         self.map.shards.insert(ShardId::META, alone.clone());
-        self.map.shards.extend(shards.into_iter().map(|shard| (shard, alone.clone())));
+        self.map.expected_nodes = command.nodes;
+        let first = if command.nodes > 0 { ShardInfo::default() } else { alone };
+        self.map.shards.extend(shards.into_iter().map(|shard| (shard, first.clone())));
         let database = Database::new("default", slots);
         self.map.databases.insert(DatabaseId::DEFAULT, database.into());
         Ok(node)
@@ -381,6 +389,22 @@ impl State {
         Ok(())
     }
 
+    /// A shard is founded once: every map in which it has replicas and no leader yet names the same voters.
+    fn found_shards(&mut self, command: &meta::FoundShards) -> Result<(), Refused> {
+        for placing in &command.placings {
+            self.check(placing.shard, &placing.nodes)?;
+        }
+        for placing in &command.placings {
+            let shard = self.map.shards.get_mut(&ShardId(placing.shard));
+            if let Some(shard) = shard.filter(|shard| shard.replicas.is_empty() && !shard.abandoned) {
+                shard.replicas =
+                    placing.nodes.iter().map(|node| (NodeId(*node), ReplicaRole::Voter)).collect();
+                self.map.expected_nodes = 0;
+            }
+        }
+        Ok(())
+    }
+
     fn record_groups(&mut self, command: &meta::RecordGroups) -> Result<(), Refused> {
         for group in &command.groups {
             self.check(group.shard, &group.voters)?;
@@ -426,6 +450,7 @@ impl State {
             time_ms: self.time_ms,
             next_database: self.next_database,
             usage: Some((&self.usage).into()),
+            requests: self.requests.encode(),
         };
         snapshot.encode_to_vec()
     }
@@ -452,13 +477,14 @@ impl State {
             tokens,
             time_ms: snapshot.time_ms,
             usage: snapshot.usage.map(Usage::from).unwrap_or_default(),
+            requests: Requests::decode(&snapshot.requests).ok_or(DecodeError::Token)?,
         })
     }
 }
 
 /// Takes over what a leader says of its group, unless a later leader is known.
 fn record(shard: &mut ShardInfo, group: &meta::GroupRecord) {
-    if group.term < shard.leader_term {
+    if group.term < shard.leader_term || shard.abandoned {
         return;
     }
     shard.leader_hint = Some(NodeId(group.leader));
@@ -502,7 +528,7 @@ pub enum DecodeError {
     /// The map is missing.
     #[error("the snapshot of the cluster map holds no map")]
     NoMap,
-    /// A token has the wrong length.
+    /// A token or a request id has the wrong length.
     #[error("the snapshot of the cluster map holds an invalid token")]
     Token,
 }

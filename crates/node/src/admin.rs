@@ -84,7 +84,7 @@ fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
 fn refused(error: control::Error) -> Status {
     match error {
         control::Error::NotLeader(_) | control::Error::Unknown => Status::unavailable(error.to_string()),
-        control::Error::Refused(_) | control::Error::OlderNodes(_) => {
+        control::Error::Refused(_) | control::Error::OlderNodes(_) | control::Error::NoQuorum(_) => {
             Status::failed_precondition(error.to_string())
         }
     }
@@ -101,9 +101,12 @@ impl AdminService for Admin {
                 .await?;
         }
         Ok(Response::new(match made {
-            Ok((cluster, node)) => {
-                InitResponse { cluster: bytes_of_u128(cluster.0), node: node.0, ..InitResponse::default() }
-            }
+            Ok((cluster, node, nodes_up)) => InitResponse {
+                cluster: bytes_of_u128(cluster.0),
+                node: node.0,
+                nodes_up,
+                ..InitResponse::default()
+            },
             Err(InitError::Member(cluster)) => {
                 let map =
                     self.0.member.borrow().as_ref().map(|member| member.known.map()).unwrap_or_default();
@@ -114,6 +117,7 @@ impl AdminService for Admin {
                     existed: true,
                     shards: shards.try_into().unwrap_or(u32::MAX),
                     replication: map.replication,
+                    nodes_up: 0,
                 }
             }
             Err(error @ InitError::Undecided(_)) => return Err(Status::unavailable(error.to_string())),
@@ -142,9 +146,7 @@ impl AdminService for Admin {
                 Ok(Response::new(JoinResponse { node: node.0, map: Some(map) }))
             }
             // The one who joins knows one address only: forward.
-            Err(control::Error::NotLeader(leader)) => {
-                member.meta_leader_elsewhere(leader)?.join(request).await
-            }
+            Err(control::Error::NotLeader(_)) => member.meta_leader_elsewhere()?.join(request).await,
             Err(error) => Err(refused(error)),
         }
     }

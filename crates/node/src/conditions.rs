@@ -134,9 +134,13 @@ impl Conditions {
     pub(crate) fn judge(&self, answered: &[NodeId], map: &ClusterMap, now: Instant) {
         let mut heard = self.heard.lock();
         heard.at.extend(answered.iter().chain([&self.node]).map(|node| (*node, now)));
-        let silent = heard.silent(map, now);
+        let mut silent = heard.silent(map, now);
         drop(heard);
-        let disk_full = self.known.borrow().disk_full.clone();
+        let ClusterCondition { silent: before, disk_full } = self.known.borrow().clone();
+        // The last leader has known of their silence for longer than this node.
+        let stays_silent =
+            |node: &NodeId| *node != self.node && !answered.contains(node) && map.nodes.contains_key(node);
+        silent.extend(before.into_iter().filter(stays_silent));
         self.set(ClusterCondition { silent, disk_full });
     }
 

@@ -27,11 +27,33 @@ const ANSWER: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(50);
 
 /// This process makes the cluster. Held until the cluster is there.
-pub(crate) struct Founding<'a>(&'a Mutex<Option<u128>>);
+pub(crate) struct Founding<'a> {
+    shown: &'a Mutex<Option<u128>>,
+    pub(crate) nodes: Named,
+}
+
+/// The nodes that `join` names, and this one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Named {
+    pub(crate) all: u32,
+    /// Those that have answered.
+    pub(crate) up: u32,
+}
+
+impl Named {
+    fn of(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> Named {
+        let is_other = |answer: &&Option<StatusResponse>| {
+            answer.as_ref().is_none_or(|status| status.founding != bytes_of_u128(own))
+        };
+        let others = answers.iter().map(|(_, answer)| answer).filter(is_other);
+        let with_this = |others: usize| u32::try_from(others + 1).unwrap_or(u32::MAX);
+        Named { all: with_this(others.clone().count()), up: with_this(others.flatten().count()) }
+    }
+}
 
 impl Drop for Founding<'_> {
     fn drop(&mut self) {
-        *self.0.lock() = None;
+        *self.shown.lock() = None;
     }
 }
 
@@ -42,12 +64,12 @@ impl Drop for Founding<'_> {
 /// cluster.
 pub(crate) async fn begin(process: &Process) -> Result<Founding<'_>, InitError> {
     let join = &process.options.join;
+    let mut founding = Founding { shown: &process.founding, nodes: Named { all: 1, up: 1 } };
     if join.is_empty() {
-        return Ok(Founding(&process.founding));
+        return Ok(founding);
     }
     let own = random::next_u128();
     *process.founding.lock() = Some(own);
-    let founding = Founding(&process.founding);
     let peers = Peers::new(Arc::new(Known::new(ClusterMap::default())), process.options.dialer.clone());
     let peers = &peers;
     loop {
@@ -55,7 +77,9 @@ pub(crate) async fn begin(process: &Process) -> Result<Founding<'_>, InitError> 
             let status = async { within(ANSWER, peers.at(address)?.status(StatusRequest {})).await };
             (address.as_str(), status.await.ok())
         }));
-        match judge(own, &answers.await)? {
+        let answers = answers.await;
+        founding.nodes = Named::of(own, &answers);
+        match judge(own, &answers)? {
             true => return Ok(founding),
             false => tokio::time::sleep(LOOK).await,
         }

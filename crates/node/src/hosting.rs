@@ -4,6 +4,8 @@
 //! removed only when a later map no longer places it here; the driver takes a replica out of the map after its group has
 //! voted it out.
 
+mod bootstrap;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -13,11 +15,11 @@ use std::{
 
 use futures_util::{StreamExt, stream};
 use meridian_meta::{Control, Leaders, Machine};
-use meridian_raft::{BootstrapError, Group, Host, OpenError};
+use meridian_raft::{Group, Host, OpenError};
 use meridian_router::local::Replicas;
 use meridian_rt::{blocking, clock::Instant};
 use meridian_storage::{Log, LogPosition, Snapshots};
-use meridian_topology::{ClusterMap, Epoch, NodeId, NodeInfo, ReplicaRole, ShardId, ShardInfo};
+use meridian_topology::{ClusterMap, DatabaseId, Epoch, NodeId, NodeInfo, ShardId, ShardInfo};
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, task::AbortHandle};
 
@@ -56,6 +58,10 @@ pub(crate) struct Hosting {
     pub(crate) revivals: Arc<Revivals>,
     /// Replicas that have to be built anew from the others, as one with a damaged snapshot. They are reported as forgetful.
     pub(crate) unfit: Mutex<BTreeSet<ShardId>>,
+    /// Moves to shards that are led here whose steps keep failing, with the last error.
+    pub(crate) stalled_moves: Mutex<BTreeMap<DatabaseId, String>>,
+    /// The leader of the meta group says that it cannot call this node.
+    pub(crate) unreachable: watch::Sender<bool>,
     /// For how long a node may be silent before others take over what it holds, where this one leads meta; `None`: for ever.
     pub(crate) replace_after: Option<Duration>,
     /// For how long a shard may have too much to do before one of its databases moves away; `None`: for ever.
@@ -78,15 +84,6 @@ struct Saved {
     map: Arc<ClusterMap>,
     /// Before that a map that only differs in its databases is not saved.
     next: Instant,
-}
-
-/// Why a replica is not open.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    #[error(transparent)]
-    Bootstrap(BootstrapError),
 }
 
 impl Hosting {
@@ -120,8 +117,8 @@ impl Hosting {
     }
 
     async fn take_over(self: &Arc<Self>, map: &Arc<ClusterMap>, saved: &mut Saved) -> bool {
-        let mut done = true;
-        let mut map = map;
+        let fallback;
+        let (mut done, mut map) = (true, map);
         let is_due = match Worth::of(&saved.map, map) {
             Worth::Now => true,
             Worth::Soon => Instant::now() >= saved.next,
@@ -134,9 +131,13 @@ impl Hosting {
                 Ok(()) => saved.map = Arc::clone(map),
                 Err(error) => {
                     tracing::error!(%error, "the cluster map cannot be saved");
-                    // What was placed here before can be served all the same, from a full disk too.
-                    done = false;
-                    map = &saved.map;
+                    // Their groups have voted these replicas out, and removing them may make the room.
+                    self.close_unplaced(map).await;
+                    // The other replicas that were placed here before can be served all the same, from a full disk too.
+                    let mut kept = ClusterMap::clone(&saved.map);
+                    kept.shards.retain(|shard, _| self.placed(map, *shard) || map.has_dismissed(self.node));
+                    (done, fallback) = (false, Arc::new(kept));
+                    map = &fallback;
                 }
             }
         }
@@ -150,33 +151,38 @@ impl Hosting {
             !opened.is_empty()
         });
         for (shard, error) in opened.into_iter().filter_map(Result::err) {
-            if matches!(error, Error::Open(OpenError::Damaged(_))) && has_other_voters(map, shard, self.node)
-            {
+            if matches!(error, OpenError::Damaged(_)) && has_other_voters(map, shard, self.node) {
                 tracing::error!(%shard, %error, "a replica cannot be opened: it is built anew from the others");
                 self.unfit.lock().insert(shard);
                 continue;
             }
             done = false;
-            if !matches!(error, Error::Open(OpenError::ShuttingDown)) {
+            if !matches!(error, OpenError::ShuttingDown) {
                 tracing::error!(%shard, %error, "a replica cannot be opened");
             }
         }
         self.tell_homes(map);
-        if map.epoch > Epoch(0) {
-            let mut held: BTreeSet<ShardId> = self.groups.read().keys().copied().collect();
-            held.extend(self.unfit.lock().iter());
-            for shard in held.into_iter().filter(|shard| !self.placed(map, *shard)) {
-                self.close(shard).await;
-            }
-        }
+        self.close_unplaced(map).await;
         done
+    }
+
+    /// Removes the replicas that a map does not place here.
+    async fn close_unplaced(&self, map: &ClusterMap) {
+        if map.epoch == Epoch(0) || map.has_dismissed(self.node) {
+            return;
+        }
+        let mut held: BTreeSet<ShardId> = self.groups.read().keys().copied().collect();
+        held.extend(self.unfit.lock().iter());
+        for shard in held.into_iter().filter(|shard| !self.placed(map, *shard)) {
+            self.close(shard).await;
+        }
     }
 
     /// Opens the replicas that the map places here and that are not open, side by side.
     ///
     /// Each has a thread of its own: to replay its log takes a processor for as long as it lasts. Those with the least to
     /// replay come first, the meta group mostly among them, and serve while the others are still at it.
-    async fn open_missing(self: &Arc<Self>, map: &Arc<ClusterMap>) -> Vec<Result<(), (ShardId, Error)>> {
+    async fn open_missing(self: &Arc<Self>, map: &Arc<ClusterMap>) -> Vec<Result<(), (ShardId, OpenError)>> {
         let open =
             |shard: &ShardId| self.groups.read().contains_key(shard) || self.unfit.lock().contains(shard);
         let missing = map.shards.keys().copied().filter(|shard| self.placed(map, *shard) && !open(shard));
@@ -206,9 +212,14 @@ impl Hosting {
         self.log.group(shard.0).bytes() + snapshot
     }
 
-    async fn open(&self, map: &ClusterMap, shard: ShardId, info: &ShardInfo) -> Result<(), Error> {
-        let group = if shard == ShardId::META {
-            self.open_meta().await?
+    async fn open(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        shard: ShardId,
+        info: &ShardInfo,
+    ) -> Result<(), OpenError> {
+        if shard == ShardId::META {
+            self.open_meta().await?;
         } else {
             let (memory, clock) = (Arc::clone(self.shards.memory()), Arc::clone(self.shards.clock()));
             let state = ShardState::new(shard, map.hash_seed, memory, clock);
@@ -219,25 +230,13 @@ impl Hosting {
             let started = Shard::start(shard, self.node, state, group.clone(), hub, format);
             tokio::spawn(databases::follow(Arc::downgrade(&started), self.known.watch()));
             self.shards.insert(started);
-            self.watch(shard, group.clone());
-            group
-        };
-        tracing::debug!(%shard, "replica opened");
-        if self.founds(info) {
-            match group.bootstrap([self.node].into()).await {
-                // A restart, and the map has not heard of the group's leader yet.
-                Ok(()) | Err(BootstrapError::NotEmpty) => {}
-                Err(error) => return Err(Error::Bootstrap(error)),
+            self.watch(shard, group);
+            if info.leader_term == 0 {
+                self.tasks.spawn("bootstrap", bootstrap::run(Arc::clone(self), shard));
             }
         }
+        tracing::debug!(%shard, "replica opened");
         Ok(())
-    }
-
-    /// Whether the group begins with this replica: it has never had a leader, and nobody else has one.
-    fn founds(&self, info: &ShardInfo) -> bool {
-        info.leader_term == 0
-            && info.replicas.len() == 1
-            && info.replicas.get(&self.node) == Some(&ReplicaRole::Voter)
     }
 
     /// Opens the meta group's replica, if it is not open.
@@ -318,7 +317,7 @@ impl Hosting {
     }
 
     /// Makes the replica here the only voter of its group: for when the majority is gone for ever.
-    pub(crate) async fn go_on_alone(&self, log: &Log, shard: ShardId) -> io::Result<LogPosition> {
+    pub(crate) async fn go_on_alone(self: &Arc<Self>, log: &Log, shard: ShardId) -> io::Result<LogPosition> {
         let _turn = self.turn.lock().await;
         let map = self.known.map();
         let info = map.shards.get(&shard).filter(|info| info.replicas.contains_key(&self.node));

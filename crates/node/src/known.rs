@@ -51,10 +51,15 @@ impl Known {
         self.is_fresh.send_if_modified(|is_fresh| !std::mem::replace(is_fresh, true));
     }
 
-    /// Returns once that is so, or after `patience`.
+    /// Returns once that is so.
+    pub(crate) async fn until_fresh(&self) {
+        // The sender lives as long as this.
+        let _ = self.is_fresh.subscribe().wait_for(|is_fresh| *is_fresh).await;
+    }
+
+    /// The same, or after `patience`.
     pub(crate) async fn fresh(&self, patience: Duration) {
-        let mut is_fresh = self.is_fresh.subscribe();
-        if tokio::time::timeout(patience, is_fresh.wait_for(|is_fresh| *is_fresh)).await.is_err() {
+        if tokio::time::timeout(patience, self.until_fresh()).await.is_err() {
             tracing::warn!("the cluster does not tell its map: going on with the one that was saved here");
         }
     }

@@ -2,7 +2,7 @@
 
 mod announce;
 mod disk_space;
-mod wrong_clock;
+mod handover;
 
 use std::{
     collections::BTreeMap,
@@ -14,6 +14,7 @@ use std::{
 };
 
 use meridian_meta::{Control, control};
+use meridian_proto::admin::Review;
 use meridian_raft::{Applying, Host, HostOptions};
 use meridian_rt::{blocking, clock, disk::Disk};
 use meridian_storage::{Completions, DataDir, Log, LogOptions, Snapshots};
@@ -126,6 +127,8 @@ impl Member {
             opened: watch::Sender::new(Epoch(0)),
             revivals: Arc::default(),
             unfit: Mutex::default(),
+            stalled_moves: Mutex::default(),
+            unreachable: watch::Sender::new(false),
             replace_after: options.replace_after,
             rebalance_after: options.rebalance_after,
             turn: tokio::sync::Mutex::default(),
@@ -180,7 +183,7 @@ impl Member {
             .spawn("newest map", async move { newest::follow(&known, &peers, Asker::Node(this)).await });
         self.tasks.spawn("disk", disk_space::watch(Arc::clone(self)));
         self.tasks.spawn("losses", losses::watch(self.hosting.conditions.watch(), self.known.watch()));
-        self.tasks.spawn("clock", wrong_clock::watch(Arc::clone(self)));
+        self.tasks.spawn("handover", handover::watch(Arc::clone(self)));
         self.tasks.spawn("announcer", announce::run(Arc::clone(self), options.join.clone()));
         self.tasks.spawn("moves", moves::run(Arc::downgrade(self)));
         self.tasks.spawn("consistency", Arc::clone(&self.checker).run());
@@ -265,10 +268,21 @@ impl Member {
         self.hosting.control.borrow().clone()
     }
 
-    /// Who leads the meta group, as far as this node knows.
+    /// Who leads the meta group, as far as this node knows. A replica that was placed here again begins with an old vote.
     pub(crate) fn meta_leader(&self) -> Option<NodeId> {
-        let here = self.hosting.group(ShardId::META).and_then(|group| group.leadership().borrow().leader);
-        here.or_else(|| self.known.map().shards.get(&ShardId::META)?.leader_hint)
+        let here = self.hosting.group(ShardId::META).map(|group| *group.leadership().borrow());
+        let here = here.and_then(|here| Some((here.term, here.leader?)));
+        let map = self.known.map();
+        let in_map =
+            map.shards.get(&ShardId::META).and_then(|meta| Some((meta.leader_term, meta.leader_hint?)));
+        here.max(in_map).map(|(_, leader)| leader)
+    }
+
+    /// How the cluster differs from its desired state, if this node leads the meta group and has heard of the others.
+    pub fn review(&self) -> Option<Review> {
+        let control = self.control()?;
+        let map = Arc::clone(&control.map().borrow());
+        control.review(&map)
     }
 
     pub(crate) fn is_draining(&self) -> bool {

@@ -11,7 +11,7 @@ mod asking;
 pub(crate) mod service;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -20,7 +20,7 @@ use meridian_engine::{Arrival, MoveOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, Format, Move, ShardId, slot_count};
+use meridian_topology::{ClusterMap, DatabaseId, Format, Move, ShardId, slot_count};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -41,6 +41,8 @@ const BYTES_PER_SECOND: u64 = 32 << 20;
 const CHANGES_KEPT: u64 = 20_000;
 /// So often the other shard may have too many changes left to close the database.
 const CLOSES_MAX: u32 = 100;
+/// A move whose steps have failed for so long is reported as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Takes over what the map says, and frees what was handed over, as long as there is the member.
 pub(crate) async fn run(member: Weak<Member>) {
@@ -51,6 +53,7 @@ pub(crate) async fn run(member: Weak<Member>) {
     };
     let mut under_way = JoinSet::new();
     let mut busy: BTreeMap<ShardId, tokio::task::Id> = BTreeMap::new();
+    let mut reopened = BTreeSet::new();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         leading.mark_unchanged();
@@ -58,6 +61,7 @@ pub(crate) async fn run(member: Weak<Member>) {
         let mut is_done = true;
         for shard in held.shards.all().into_iter().filter(|shard| shard.leads().is_ok()) {
             is_done &= shard.drop_moved(&map).await;
+            is_done &= reopen(&shard, &map, &mut reopened).await;
             let mut moves =
                 map.databases.iter().filter_map(|(id, database)| Some((*id, database.moving.clone()?)));
             let next = moves.find(|(_, next)| next.to == shard.id());
@@ -80,6 +84,25 @@ pub(crate) async fn run(member: Weak<Member>) {
     }
 }
 
+/// Has a shard serve its slots at the versions that the meta group has decided. Returns whether all of that is `done`.
+async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, DatabaseId, u64)>) -> bool {
+    let mut is_done = true;
+    for (id, database) in &map.databases {
+        let Some(&version) = database.reopened.get(&shard.id()) else { continue };
+        if done.contains(&(shard.id(), *id, version)) {
+            continue;
+        }
+        match shard.order(*id, MoveOrder::Reopen { version }).await {
+            Ok(_) => drop(done.insert((shard.id(), *id, version))),
+            Err(error) => {
+                tracing::debug!(shard = %shard.id(), database = %id, %error, "not reopened yet");
+                is_done = false;
+            }
+        }
+    }
+    is_done
+}
+
 /// A move, as the leader of the shard that is to have the database sees it.
 struct Taking {
     member: Arc<Member>,
@@ -93,6 +116,8 @@ struct Taking {
     told: Option<u64>,
     /// How often it had too much left to close the database.
     closes: u32,
+    /// Why this leader has refused the slots; empty if it has not.
+    refusal: &'static str,
 }
 
 /// Goes on with a move until it is over for the cluster map, or another node leads the shard.
@@ -108,13 +133,21 @@ async fn take_over(
     tracing::info!(%database, version, %from, %to, slots, "taking slots of a database over");
     let stopped = member.tasks.stopped();
     let source = Source::new(&member, from);
-    let mut taking = Taking { member, shard, database, under_way, joins, source, told: None, closes: 0 };
+    let mut taking =
+        Taking { member, shard, database, under_way, joins, source, told: None, closes: 0, refusal: "" };
+    let hosting = Arc::clone(&taking.member.hosting);
     let over = async {
-        let mut pause = PAUSE_FIRST;
+        let (mut pause, mut progress_at) = (PAUSE_FIRST, Instant::now());
         while taking.goes_on() {
             match taking.step().await {
-                Ok(()) => pause = PAUSE_FIRST,
+                Ok(()) => {
+                    (pause, progress_at) = (PAUSE_FIRST, Instant::now());
+                    hosting.stalled_moves.lock().remove(&database);
+                }
                 Err(status) => {
+                    if progress_at.elapsed() >= STALLED_AFTER {
+                        hosting.stalled_moves.lock().insert(database, status.message().to_owned());
+                    }
                     tracing::debug!(%database, version, reason = status.message(), "a step of a move has failed");
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(PAUSE_LAST);
@@ -126,6 +159,7 @@ async fn take_over(
         () = stopped => {}
         () = over => {}
     }
+    hosting.stalled_moves.lock().remove(&database);
 }
 
 impl Taking {
@@ -147,12 +181,17 @@ impl Taking {
         }
     }
 
+    /// Whether this node has reached `maxmemory`. A new shard may not know that setting yet, so all replicas are asked.
+    fn is_memory_full(&self) -> bool {
+        self.member.shards.all().iter().any(|shard| shard.has_no_room())
+    }
+
     /// Does what is to be done next.
     async fn step(&mut self) -> Result<(), Status> {
         let Move { version, from, ref runs, given_up, .. } = self.under_way;
         let (runs, joins) = (runs.clone(), self.joins);
         match self.shard.arrival(self.database, version) {
-            Arrival::Unknown if !given_up && !self.shard.is_memory_full() => {
+            Arrival::Unknown if !given_up && !self.is_memory_full() => {
                 let expected = self.order(MoveOrder::Expect { version, from, runs, joins }).await;
                 // Stray keys may be in the way. They are removed in a format that does not come while this move lasts.
                 let is_refused =
@@ -164,10 +203,15 @@ impl Taking {
                 self.copy(position, have, is_whole).await
             }
             Arrival::Unknown | Arrival::Coming { .. } => {
+                if !given_up {
+                    self.refusal = "the node that leads the target shard has reached `maxmemory`";
+                }
                 self.order(MoveOrder::Refuse { version, from, runs, joins }).await.map(drop)
             }
             Arrival::Refused => {
-                self.source.ask(ReopenRequest { r#move: Some(self.moving()) }).await?;
+                if !self.member.known.map().is_abandoned(from) {
+                    self.source.ask(ReopenRequest { r#move: Some(self.moving()) }).await?;
+                }
                 self.end(false).await
             }
             Arrival::Arrived => self.end(true).await,
@@ -225,7 +269,8 @@ impl Taking {
                     database = %self.database, left_bytes = closed.left_bytes,
                     "slots of a database stay where they are: they change faster than they can be copied"
                 );
-                self.under_way.given_up = true;
+                (self.under_way.given_up, self.refusal) =
+                    (true, "its keys change faster than they can be copied");
             }
             return Ok(false);
         }
@@ -237,11 +282,12 @@ impl Taking {
 
     /// Has the cluster map say what this shard's log has decided.
     async fn end(&self, arrived: bool) -> Result<(), Status> {
-        service::end(&self.member, EndRequest { r#move: Some(self.moving()), arrived }).await?;
+        let refusal = self.refusal.to_owned();
+        service::end(&self.member, EndRequest { r#move: Some(self.moving()), arrived, refusal }).await?;
         // The map comes by itself; until then there is nothing to do.
         let mut maps = self.member.known.watch();
         let (database, version) = (self.database, self.under_way.version);
-        let is_over = |map: &Arc<meridian_topology::ClusterMap>| {
+        let is_over = |map: &Arc<ClusterMap>| {
             map.databases.get(&database).is_none_or(|database| database.version >= version)
         };
         let heard = tokio::time::timeout(RETRY, maps.wait_for(is_over)).await;

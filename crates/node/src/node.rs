@@ -47,7 +47,8 @@ use crate::{
     cache::MapCache,
     copies,
     drills::{Breakable, Faults},
-    durable, exec, founding,
+    durable, exec,
+    founding::{self, Named},
     gate::{Door, Gate, Guarded},
     guard::Guard,
     known::Known,
@@ -66,7 +67,7 @@ const ADMIN_PREFIX: &str = "/meridian.admin.v1.AdminService/";
 const EXEC_PREFIX: &str = "/meridian.exec.v1.ExecService/";
 /// Pause between attempts to join: first, and at most.
 const JOIN_FIRST: Duration = Duration::from_millis(50);
-const JOIN_LAST: Duration = Duration::from_secs(1);
+const JOIN_LAST: Duration = Duration::from_millis(400);
 /// How long the cluster may take to take a node in.
 const JOIN_ANSWER: Duration = Duration::from_secs(5);
 /// How long a new meta group may take to elect its only voter.
@@ -275,7 +276,10 @@ impl Node {
         shards: u32,
         replication: u32,
     ) -> BoxFuture<'_, Result<(ClusterId, NodeId), InitError>> {
-        self.process.init(shards, replication).boxed()
+        self.process
+            .init(shards, replication)
+            .map(|made| made.map(|(cluster, node, _)| (cluster, node)))
+            .boxed()
     }
 
     /// The process's part in a cluster, once it has one.
@@ -335,11 +339,15 @@ async fn serve(gate: Guarded, listener: TcpListener, dialer: Dialer, stop: Cance
 }
 
 impl Process {
-    /// See [`Node::init`].
-    pub(crate) async fn init(&self, shards: u32, replication: u32) -> Result<(ClusterId, NodeId), InitError> {
+    /// See [`Node::init`]. Also returns how many of the nodes in `join` are up, this one included.
+    pub(crate) async fn init(
+        &self,
+        shards: u32,
+        replication: u32,
+    ) -> Result<(ClusterId, NodeId, u32), InitError> {
         let _becoming = self.becoming.lock().await;
         let existing = self.member.borrow().clone();
-        let (member, _founding) = match existing {
+        let (member, founding) = match existing {
             Some(member) => (member, None),
             None => {
                 let founding = founding::begin(self).await?;
@@ -363,7 +371,11 @@ impl Process {
             .map_err(|_| refused(&"the process stops"))?;
         let control = member.control().ok_or_else(|| refused(&"the process stops"))?;
         let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
+        // An attempt that is resumed asks nobody. Its list may name this node too.
+        let listed = u32::try_from(self.options.join.len().max(1)).unwrap_or(u32::MAX);
+        let nodes = founding.as_ref().map_or(Named { all: listed, up: 1 }, |founding| founding.nodes);
         let command = meta::Initialise {
+            nodes: nodes.all,
             cluster: bytes_of_u128(member.cluster.0),
             hash_seed: bytes_of_u128(random::next_u128()),
             shards,
@@ -376,7 +388,7 @@ impl Process {
         match control.propose(Kind::Initialise(command)).await {
             Ok(_) => {
                 tracing::info!(cluster = %member.cluster, shards, replication, "cluster initialised");
-                Ok((member.cluster, member.id))
+                Ok((member.cluster, member.id, nodes.up))
             }
             Err(control::Error::Refused(Refused::AlreadyInitialised)) => {
                 Err(InitError::Member(member.cluster))
@@ -446,13 +458,15 @@ impl Process {
         let mut pause = JOIN_FIRST;
         let mut told = String::new();
         let mut is_first_round = true;
+        // One for all attempts: with another generation each of them would change the map.
+        let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
         loop {
             for address in &self.options.join {
                 let _becoming = self.becoming.lock().await;
                 if self.member.borrow().is_some() {
                     return;
                 }
-                match self.join_through(&peers, address).await {
+                match self.join_through(&peers, address, node.clone()).await {
                     Ok(()) => return,
                     // Said once for every reason: the others may take a while to start.
                     Err(status) if status.message() != told => {
@@ -470,7 +484,7 @@ impl Process {
         }
     }
 
-    async fn join_through(&self, peers: &Peers, address: &str) -> Result<(), Status> {
+    async fn join_through(&self, peers: &Peers, address: &str, node: meta::Node) -> Result<(), Status> {
         let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
         if let Some((cluster, node)) = self.identity() {
             // Taken in already; only the rest has failed.
@@ -478,7 +492,6 @@ impl Process {
             return became.map(|_| ()).map_err(|error| internal(&error));
         }
         let token = self.token().map_err(|error| internal(&error))?;
-        let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
         let request = JoinRequest { node: Some(node), token: bytes_of_u128(token) };
         let answer = within(JOIN_ANSWER, peers.at(address)?.join(request)).await?;
         let map = answer.map.ok_or_else(|| internal(&"the answer holds no map"))?;

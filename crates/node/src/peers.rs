@@ -46,6 +46,17 @@ impl Peers {
         self.at(&node.address)
     }
 
+    /// The admin service at `host:port`, over a new connection: an old one tells nothing of a firewall that refuses new ones.
+    pub(crate) fn anew(&self, address: &str) -> Result<Client, Status> {
+        Ok(AdminServiceClient::new(self.dial(address)?))
+    }
+
+    fn dial(&self, address: &str) -> Result<Channel, Status> {
+        self.dialer
+            .channel(address)
+            .map_err(|error| Status::invalid_argument(format!("address {address:?}: {error}")))
+    }
+
     /// Where a node is, as far as is known.
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.known.map().nodes.get(&node).map(|node| node.address.clone())
@@ -77,9 +88,7 @@ impl Peers {
         let channel = match channels.get(address) {
             Some(channel) => channel.clone(),
             None => {
-                let made = self.dialer.channel(address);
-                let channel =
-                    made.map_err(|error| Status::invalid_argument(format!("address {address:?}: {error}")))?;
+                let channel = self.dial(address)?;
                 // Nodes that have moved leave their old address behind.
                 let map = self.known.map();
                 channels.retain(|address, _| map.nodes.values().any(|node| node.address == *address));

@@ -16,6 +16,7 @@ use meridian_proto::{
     meta::GroupRecord,
 };
 use meridian_raft::{Group, GroupStatus, Leadership, MembershipError, Role};
+use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
@@ -34,6 +35,8 @@ const CHANGE: Duration = Duration::from_secs(60);
 const TRANSFER: Duration = Duration::from_secs(10);
 /// How long a node may take to say that it is there.
 const REACH: Duration = Duration::from_secs(2);
+/// How long new voters wait for each other, and for how long one may not answer the leader.
+const STRAGGLER: Duration = Duration::from_secs(5);
 /// A new replica becomes a voter when it lacks no more than so many entries, and has restored its state.
 const LAG_MAX: u64 = 256;
 /// How often a new replica's progress is looked at: first, and at most.
@@ -102,16 +105,30 @@ impl Fences {
     }
 }
 
-/// Waits until every one of `voters` may vote.
+/// Waits until every one of `voters` may vote. A straggler does not keep the others from becoming copies meanwhile.
 async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Status> {
-    let mut pause = LOOK_FIRST;
+    let (mut pause, begun) = (LOOK_FIRST, Instant::now());
     loop {
         let status = group.status();
         if status.role != Role::Leader {
             return Err(Status::unavailable("the leadership was lost"));
         }
-        if voters.iter().all(|voter| may_vote(&status, *voter)) {
+        let (ready, late): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+            voters.iter().partition(|voter| may_vote(&status, **voter));
+        if late.is_empty() {
             return Ok(());
+        }
+        let is_silent =
+            |node: &&NodeId| status.silent_for.get(node).is_none_or(|silent| *silent >= STRAGGLER);
+        if let Some(silent) = late.iter().find(is_silent).filter(|_| begun.elapsed() >= STRAGGLER) {
+            let mut new = ready.difference(&status.voters);
+            let grows = ready.len() > status.voters.len() && ready.is_superset(&status.voters);
+            if grows && !new.any(|node| is_silent(&node)) {
+                group.change_voters(ready).await.map_err(|error| Status::unavailable(error.to_string()))?;
+            }
+            return Err(Status::unavailable(format!(
+                "the replica on node {silent} does not answer the leader"
+            )));
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LOOK_LAST);
@@ -227,7 +244,7 @@ impl Leaders for Messenger {
             return Box::pin(async { Ok(()) });
         }
         let address = self.peers.address(node).unwrap_or_default();
-        let client = self.peers.node(node);
+        let client = self.peers.anew(&address);
         let request = AwaitEpochRequest {
             cluster: bytes_of_u128(self.cluster.0),
             epoch: 0,

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_meta::control::{Control, Error, REPORT_INTERVAL};
 use meridian_proto::{
-    admin::{HeldDatabase, ReportRequest, ReportResponse},
+    admin::{HeldDatabase, ReportRequest, ReportResponse, StalledMove},
     convert::bytes_of_u128,
     meta::{ClusterMap, GroupRecord},
 };
@@ -60,7 +60,10 @@ impl Reported {
     }
 
     fn news(&self, held: &[HeldDatabase]) -> Vec<HeldDatabase> {
-        held.iter().filter(|one| self.held.get(&(one.database, one.shard)) != Some(*one)).copied().collect()
+        // The end of a dropped database is repeated until the map shows it: a late report of an earlier leader may undo it.
+        let is_news =
+            |one: &&HeldDatabase| one.gone || self.held.get(&(one.database, one.shard)) != Some(*one);
+        held.iter().filter(is_news).copied().collect()
     }
 }
 
@@ -125,6 +128,7 @@ impl Reporter {
                     self.clock().take(sent, answer.time.as_ref());
                     self.take(answer.map);
                     self.hosting.known.note_fresh();
+                    self.note_unreachable(answer.unreachable);
                     let map = self.hosting.known.map();
                     self.hosting.conditions.take(answer.conditions, &map, Instant::now());
                     return Some(node);
@@ -147,6 +151,14 @@ impl Reporter {
         }
     }
 
+    fn note_unreachable(&self, unreachable: bool) {
+        if self.hosting.unreachable.send_replace(unreachable) != unreachable && unreachable {
+            tracing::warn!(
+                "other nodes cannot call this one at the address that it advertises: it hands over what it leads"
+            );
+        }
+    }
+
     fn clock(&self) -> &NodeClock {
         self.hosting.shards.clock()
     }
@@ -157,7 +169,7 @@ impl Reporter {
         let leading = self.hosting.leading.borrow().clone();
         let groups = leading.keys().filter_map(|shard| Some((*shard, self.hosting.group(*shard)?)));
         // What has stopped is not counted on.
-        let (mut open, unfit) = (Vec::new(), self.hosting.unfit.lock().clone());
+        let (mut open, mut stopped, unfit) = (Vec::new(), Vec::new(), self.hosting.unfit.lock().clone());
         let mut forgetful: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
         for (shard, group) in &*self.hosting.groups.read() {
             let status = group.status();
@@ -171,17 +183,23 @@ impl Reporter {
                 forgetful.push(shard.0);
             } else if status.failure.is_none() {
                 open.push(shard.0);
+            } else {
+                stopped.push(shard.0);
             }
         }
+        let stalled = self.hosting.stalled_moves.lock().clone().into_iter();
         ReportRequest {
             cluster: bytes_of_u128(self.cluster.0),
             node: self.hosting.node.0,
             generation: self.generation,
-            // Whose clock is wrong is treated alike: it is given no leaders and keeps its replicas.
             draining: *self.draining.borrow() || self.clock().standing().borrow().wrong,
             groups: groups.map(|(shard, group)| record(self.hosting.node, shard, &group)).collect(),
             open,
             forgetful,
+            stopped,
+            stalled_moves: stalled
+                .map(|(database, reason)| StalledMove { database: database.0, reason })
+                .collect(),
             epoch,
             format: Format::NEWEST.0,
             disk_full: self.hosting.conditions.is_disk_full_here(),
@@ -237,7 +255,7 @@ pub(crate) async fn answer(
     conditions: &Conditions,
     report: ReportRequest,
 ) -> Result<Response<ReportResponse>, Status> {
-    let epoch = report.epoch;
+    let (epoch, unreachable) = (report.epoch, control.is_unreachable(NodeId(report.node)));
     let leadership = *control.group().leadership().borrow();
     if leadership.ready {
         conditions.note(leadership.term, &report, Instant::now());
@@ -249,7 +267,15 @@ pub(crate) async fn answer(
             let loads = control.loads(true);
             let map = (map.epoch.0 > epoch).then(|| ClusterMap::from(&*map));
             let time = Some(time);
-            Ok(Response::new(ReportResponse { leader: 0, accepted: true, map, conditions, time, loads }))
+            Ok(Response::new(ReportResponse {
+                leader: 0,
+                accepted: true,
+                map,
+                conditions,
+                time,
+                loads,
+                unreachable,
+            }))
         }
         Err(Error::NotLeader(leader)) => Ok(not_here(leader, clock)),
         Err(error) => Err(Status::unavailable(error.to_string())),

@@ -89,6 +89,11 @@ impl std::fmt::Debug for Shard {
 }
 
 impl Shard {
+    /// Whether the node is over `maxmemory` and this replica has nothing to evict, whether it leads or not.
+    pub(crate) fn has_no_room(&self) -> bool {
+        self.state.is_memory_full()
+    }
+
     /// Puts a queue in front of a replica of `node`. Its task ends when the last handle is dropped. Entries are written in
     /// `format`, as it rises.
     pub fn start(

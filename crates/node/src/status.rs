@@ -64,6 +64,7 @@ pub(crate) fn of(process: &Process) -> StatusResponse {
         };
         status.round_trips = times.map(time).collect();
         status.salvage = member.checker.salvage_files();
+        status.review = member.review();
         status.map = Some(meta::ClusterMap::from(&*member.known.map()));
         let groups = member.hosting.groups.read().clone();
         status.replicas = groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();

@@ -1,9 +1,9 @@
 //! Whether this process can serve its clients now: for load balancers, and for those who look after it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use meridian_rt::clock::Instant;
-use meridian_topology::Epoch;
+use meridian_topology::ShardId;
 use tokio::sync::Mutex;
 
 use crate::Shared;
@@ -21,8 +21,8 @@ const FRESH: Duration = Duration::from_millis(500);
 pub(crate) struct Readiness(Mutex<Option<(Instant, Result<(), String>)>>);
 
 impl Shared {
-    /// Whether clients can use all of their data through this process: it has a cluster map, and of every shard a leader
-    /// answers that a majority follows.
+    /// Whether this process serves clients as well as any other: it reaches the leader of every shard that has slots, but for
+    /// those that no node can serve. Taking it out of a load balancer would not help with these.
     ///
     /// # Errors
     /// Says in a few words why not.
@@ -43,17 +43,25 @@ impl Shared {
 
     async fn reach_leaders(&self) -> Result<(), String> {
         let map = self.router.map();
-        // The first is the meta group, which clients do not need.
-        if map.epoch == Epoch(0) || map.shards.len() <= 1 {
+        let databases = map.databases.values().filter(|database| !database.dropped);
+        let mut needed: BTreeSet<ShardId> = databases.flat_map(|database| database.slots.shards()).collect();
+        needed.retain(|shard| map.shards.get(shard).is_some_and(|info| info.leader_term > 0));
+        if needed.is_empty() {
             return Err("the cluster has no shards yet".to_owned());
         }
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let missing = self.router.without_leader().await;
+            let mut missing = self.router.without_leader().await;
+            missing.retain(|shard| needed.contains(shard) && !map.is_abandoned(*shard));
+            let is_late = Instant::now() >= deadline;
+            // Without an answer this process may be the one that is cut off.
+            if is_late && let Ok(Ok(down)) = tokio::time::timeout(PATIENCE, self.router.shards_down()).await {
+                missing.retain(|shard| !down.contains(shard));
+            }
             if missing.is_empty() {
                 return Ok(());
             }
-            if Instant::now() >= deadline {
+            if is_late {
                 let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
                 return Err(format!("no leader answers for these shards: {}", missing.join(", ")));
             }

@@ -423,8 +423,24 @@ impl Group {
     /// # Errors
     /// If this node does not lead, a change is under way, or a new voter is not a learner.
     pub fn change_voters(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>> {
-        let voters = voters.into_iter().map(|voter| voter.0).collect();
-        self.change(ChangeMembers::ReplaceAllVoters(voters), false).boxed()
+        let voters: BTreeSet<u64> = voters.into_iter().map(|voter| voter.0).collect();
+        let newest = self.0.with_metrics(|metrics| {
+            metrics.membership_config.membership().get_joint_config().last().cloned()
+        });
+        let own = self.0.node.0;
+        async move {
+            match newest
+                .filter(|newest| *newest != voters && !newest.contains(&own) && !voters.contains(&own))
+            {
+                // The first step would vote this leader out, and the second is not its to take. It ends the earlier change.
+                Some(newest) => {
+                    self.change(ChangeMembers::ReplaceAllVoters(newest), false).await?;
+                    Err(MembershipError::NotLeader { leader: None })
+                }
+                None => self.change(ChangeMembers::ReplaceAllVoters(voters), false).await,
+            }
+        }
+        .boxed()
     }
 
     /// Removes a replica that has no vote. Nobody tells it: its node closes it.

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use meridian_proto::{
-    admin::{ChangeDatabaseRequest, ListDatabasesRequest, admin_service_client::AdminServiceClient},
+    admin::{
+        ChangeDatabaseRequest, ListDatabasesRequest, ListNodesRequest,
+        admin_service_client::AdminServiceClient, blocker::Subject,
+    },
     convert::bytes_of_u128,
 };
-use meridian_rt::net::Channel;
+use meridian_rt::{clock::Instant, net::Channel, random};
 use meridian_topology::{DatabaseChange, Format, ListedDatabase, NodeId, ShardId};
 use tonic::{Code, Response, Status};
 
@@ -14,6 +17,8 @@ use crate::Router;
 
 /// How long the leader of the meta group may take to answer, through another node perhaps.
 const ANSWER: Duration = Duration::from_secs(5);
+/// Backoff before all nodes are asked again, while the meta group elects a leader.
+const RETRY: Duration = Duration::from_millis(200);
 /// The list of thousands of databases fits.
 const MESSAGE_BYTES: usize = 64 << 20;
 
@@ -26,8 +31,8 @@ pub enum ManageError {
     /// The request is refused, for this reason.
     #[error("{0}")]
     Refused(String),
-    /// A user was changed by somebody else meanwhile.
-    #[error("a user was changed by somebody else meanwhile: try again")]
+    /// A user or the database was changed by somebody else meanwhile.
+    #[error("it was changed by somebody else meanwhile: try again")]
     Conflict,
     /// No node answers that could pass it on. A change may or may not have been made.
     #[error("the cluster does not answer in time: {0}")]
@@ -43,13 +48,31 @@ impl Router {
         if change.needs_access_format() && self.map().format < Format::ACCESS {
             return Err(ManageError::Refused(TOO_EARLY.to_owned()));
         }
-        let cluster = bytes_of_u128(self.map().cluster.0);
-        let request = ChangeDatabaseRequest { cluster, change: Some(change.into()) };
+        for change in change.for_format(self.map().format) {
+            self.send_change(change).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_change(&self, change: DatabaseChange) -> Result<(), ManageError> {
+        let (cluster, id) = (bytes_of_u128(self.map().cluster.0), bytes_of_u128(random::next_u128()));
+        let request = ChangeDatabaseRequest { cluster, change: Some(change.into()), request: id };
         let call = |mut client: Client| {
             let request = request.clone();
             async move { client.change_database(request).await }
         };
-        let answer = self.ask_admin(call).await?;
+        // Earlier formats would take a retry for a new request.
+        let retries_until = (self.map().format >= Format::CONVERGENCE).then(|| Instant::now() + ANSWER);
+        let answer = loop {
+            match self.ask_admin(call).await {
+                Err(ManageError::Unreachable(_))
+                    if retries_until.is_some_and(|until| Instant::now() < until) =>
+                {
+                    tokio::time::sleep(RETRY).await;
+                }
+                answer => break answer?,
+            }
+        };
         if answer.conflict {
             return Err(ManageError::Conflict);
         }
@@ -74,6 +97,24 @@ impl Router {
         };
         let listed = self.ask_admin(call).await?;
         listed.try_into().map_err(|error| ManageError::Unreachable(format!("{error}")))
+    }
+
+    /// The shards that no node can serve, as the leader of the meta group says.
+    ///
+    /// # Errors
+    /// If it does not answer.
+    pub async fn shards_down(&self) -> Result<Vec<ShardId>, ManageError> {
+        let cluster = bytes_of_u128(self.map().cluster.0);
+        let call = |mut client: Client| {
+            let request = ListNodesRequest { cluster: cluster.clone() };
+            async move { client.list_nodes(request).await }
+        };
+        let blockers = self.ask_admin(call).await?.review.unwrap_or_default().blockers;
+        let down = blockers.into_iter().filter_map(|blocker| match blocker.subject {
+            Some(Subject::Shard(shard)) if blocker.shard_is_down => Some(ShardId(shard)),
+            _ => None,
+        });
+        Ok(down.collect())
     }
 
     /// Asks the leader of the meta group, or whoever can pass the question on.

@@ -584,6 +584,11 @@ impl Link {
             }
             Outcome::Elsewhere(place) => self.send_away(state, index, place),
             Outcome::NotLeader(hint) => self.search(state, hint),
+            // All earlier writes were acknowledged, so the shard has lost some: `meridian recover` went on with an older copy.
+            Outcome::Gap if index == 0 => {
+                state.renew_session(index, answers);
+                self.pump(state, answers);
+            }
             Outcome::Unknown | Outcome::Gap => self.search(state, None),
             Outcome::Busy => {
                 let item = &mut state.items[index];

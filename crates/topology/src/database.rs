@@ -37,6 +37,12 @@ pub struct Database {
     pub placement: Placement,
     /// How many shards it has for itself, with its slots spread over them; 0: it shares one with others.
     pub spread: u32,
+    /// Grows with every change of limits, reads, placement or spread. Since format 5, as the next two.
+    pub revision: u64,
+    /// Why the last move was refused, while it is retried.
+    pub refusal: Option<String>,
+    /// Shards that serve their slots at a version by a decision of the meta group, because another shard was abandoned.
+    pub reopened: BTreeMap<ShardId, u64>,
 }
 
 impl Database {
@@ -55,6 +61,9 @@ impl Database {
             next: None,
             placement: Placement::default(),
             spread: 0,
+            revision: 0,
+            refusal: None,
+            reopened: BTreeMap::new(),
         }
     }
 }
@@ -100,6 +109,9 @@ pub enum ChangeDatabaseError {
     /// Another database has a user of this name.
     #[error("there is a user \"{0}\" already: names of users are unique in the cluster")]
     UserExists(String),
+    /// It has another revision than the change was made for.
+    #[error("the database \"{0}\" was changed by somebody else meanwhile")]
+    Changed(String),
     /// It cannot live there.
     #[error(transparent)]
     Placement(#[from] PlacementError),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{AdministratorChange, AllowList, Database, DatabaseId, Limits, Placement, ReadLevel, UserChange};
+use crate::{
+    AdministratorChange, AllowList, Database, DatabaseId, Format, Limits, Placement, ReadLevel, UserChange,
+};
 
 /// A change that the meta group makes, or refuses as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +21,26 @@ pub enum DatabaseChange {
         placement: Placement,
         /// How many shards it gets for itself; 0: it shares one.
         spread: u32,
+        /// How its users read unless they say so themselves.
+        reads: ReadLevel,
+    },
+    /// Changes the parts that are named, unless the database has another revision by then.
+    Alter {
+        /// The name of the database.
+        name: String,
+        /// Its number and [revision](Database::revision), as they were read.
+        seen: (DatabaseId, u64),
+        /// All of its limits.
+        limits: Option<Limits>,
+        /// How its users read.
+        reads: Option<ReadLevel>,
+        /// Its placement and spread.
+        placement: Option<(Placement, u32)>,
+    },
+    /// Gives the slots that a database has on abandoned shards to empty ones.
+    AcceptLoss {
+        /// The name of the database.
+        name: String,
     },
     /// Has a database live elsewhere.
     SetPlacement {
@@ -60,6 +82,9 @@ pub enum DatabaseChange {
 }
 
 impl DatabaseChange {
+    /// How often a change is made anew after a conflict. In each round one of the concurrent changes succeeds.
+    pub const ATTEMPTS: usize = 32;
+
     /// Whether a node of a format before [`Format::ACCESS`](crate::Format::ACCESS) would drop a restriction or a label in it.
     pub fn needs_access_format(&self) -> bool {
         let is_new = |user: &UserChange| !user.token.label.is_empty() || user.token.expires_ms.is_some();
@@ -67,12 +92,44 @@ impl DatabaseChange {
             DatabaseChange::Create { limits, users, .. } => {
                 limits.allowed != AllowList::default() || users.iter().any(is_new)
             }
-            DatabaseChange::SetLimits { limits, .. } => limits.allowed != AllowList::default(),
+            DatabaseChange::SetLimits { limits, .. } | DatabaseChange::Alter { limits: Some(limits), .. } => {
+                limits.allowed != AllowList::default()
+            }
             DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
             DatabaseChange::Administrators(_) => true,
             DatabaseChange::SetPlacement { .. }
             | DatabaseChange::SetReads { .. }
+            | DatabaseChange::Alter { .. }
+            | DatabaseChange::AcceptLoss { .. }
             | DatabaseChange::Drop { .. } => false,
+        }
+    }
+
+    /// The change as commands that a cluster of this format knows. Before format 5 there may be several, the one first that is
+    /// most often refused.
+    pub fn for_format(self, format: Format) -> Vec<DatabaseChange> {
+        if format >= Format::CONVERGENCE {
+            return vec![self];
+        }
+        let set_reads = |name: &str, reads| DatabaseChange::SetReads { name: name.to_owned(), reads };
+        match self {
+            DatabaseChange::Create { ref name, reads, .. } if reads != ReadLevel::default() => {
+                let then = set_reads(name, reads);
+                vec![self, then]
+            }
+            DatabaseChange::Alter { name, limits, reads, placement, .. } => {
+                let placement = placement.map(|(placement, spread)| DatabaseChange::SetPlacement {
+                    name: name.clone(),
+                    placement,
+                    spread,
+                });
+                let limits = limits.map(|limits| DatabaseChange::SetLimits { name: name.clone(), limits });
+                [placement, limits, reads.map(|reads| set_reads(&name, reads))]
+                    .into_iter()
+                    .flatten()
+                    .collect()
+            }
+            other => vec![other],
         }
     }
 }

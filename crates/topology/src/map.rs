@@ -33,6 +33,8 @@ pub struct ClusterMap {
     pub protected: bool,
     /// Tokens of administrators, and revoked certificates. Since format 5.
     pub administrators: CopyOnWrite<Administrators>,
+    /// How many nodes `join` named at `init`, until the first shards are founded; 0 afterwards. Since format 5.
+    pub expected_nodes: u32,
 }
 
 impl ClusterMap {
@@ -57,6 +59,11 @@ impl ClusterMap {
     /// Whether a node is to have replicas.
     pub fn is_active(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Active)
+    }
+
+    /// Whether a shard has lost all copies for good.
+    pub fn is_abandoned(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_some_and(|info| info.abandoned)
     }
 
     /// Whether a node has no part in the cluster any more, whatever its disk says: it was taken out, or declared lost.
@@ -123,7 +130,7 @@ pub enum ReplicaRole {
 /// A shard as the map knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardInfo {
-    /// Its replicas, by node.
+    /// Its replicas, by node. None before it is founded, and after it is abandoned.
     pub replicas: BTreeMap<NodeId, ReplicaRole>,
     /// Who led it when meta last heard; only a hint.
     pub leader_hint: Option<NodeId>,
@@ -135,6 +142,8 @@ pub struct ShardInfo {
     pub placement: Placement,
     /// It is for one database alone.
     pub exclusive: bool,
+    /// All of its copies are lost. Its slots are served by nobody until an administrator accepts the loss. Since format 5.
+    pub abandoned: bool,
 }
 
 impl ShardInfo {

@@ -104,6 +104,22 @@ impl Database {
         }
         let owners = self.slots.shards();
         self.changed.retain(|shard, _| owners.contains(shard));
+        self.reopened.retain(|shard, _| owners.contains(shard));
+    }
+
+    /// Ends the move to an abandoned shard: the source serves the slots again.
+    pub fn cancel_move(&mut self) {
+        if let Some(over) = self.moving.take() {
+            self.settle_move(&over, false);
+            self.reopened.insert(over.from, over.version);
+        }
+    }
+
+    /// Gives the slots of an abandoned shard to an empty one. No move may be under way.
+    pub fn replace_shard(&mut self, from: ShardId, to: ShardId) {
+        let (version, runs) = (self.version + 1, self.slots.runs_of(from));
+        self.settle_move(&Move { version, from, to, runs, given_up: false }, true);
+        self.reopened.insert(to, version);
     }
 }
 
@@ -113,7 +129,7 @@ impl ClusterMap {
     /// # Errors
     /// If they cannot go there now, or there is no such database.
     pub fn begin_move(&mut self, id: DatabaseId, to: ShardId, runs: &[SlotRange]) -> Result<(), MoveError> {
-        if to == ShardId::META || !self.shards.contains_key(&to) {
+        if to == ShardId::META || self.shards.get(&to).is_none_or(|info| info.abandoned) {
             return Err(MoveError::Shard(to));
         }
         let known = self.databases.get_mut(&id).filter(|database| !database.dropped);

@@ -1,8 +1,12 @@
 //! Where a database lives, and what it must survive.
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
 
-use crate::{ClusterMap, NodeState, Region, ShardId};
+use crate::{ClusterMap, NodeId, NodeState, Region, ShardId, ShardInfo};
 
 /// Voters of a shard that is to survive the loss of a zone, and of a region: in two regions two of them, in a third the last.
 const VOTERS_FOR_ZONE: u32 = 3;
@@ -62,9 +66,21 @@ impl Placement {
     pub fn voters(&self, usual: u32) -> u32 {
         match (&self.home, self.survive) {
             _ if self.voters > 0 => self.voters,
-            (None, _) => usual,
+            (None, Survive::Zone) => usual,
+            (None, Survive::Region) => usual.max(VOTERS_FOR_ZONE),
             (Some(_), Survive::Zone) => VOTERS_FOR_ZONE,
             (Some(_), Survive::Region) => VOTERS_FOR_REGION,
+        }
+    }
+
+    /// Checks that it does not contradict itself. The log of the meta group may hold placements that do.
+    ///
+    /// # Errors
+    /// If it has too few voters for what it is to survive.
+    pub fn check_consistent(&self) -> Result<(), PlacementError> {
+        match (self.survive, self.voters) {
+            (Survive::Region, 1) => Err(PlacementError::OneVoter),
+            _ => Ok(()),
         }
     }
 }
@@ -100,6 +116,9 @@ pub enum PlacementError {
     /// With fewer than three regions the loss of one may be that of the majority.
     #[error("to survive the loss of a region takes nodes in three regions, and there are nodes in {0} only")]
     FewRegions(String),
+    /// A single copy is lost with its region.
+    #[error("one voter cannot survive the loss of a region: write 3 or more voters, or 0")]
+    OneVoter,
     /// Not a number of voters.
     #[error(
         "{0} nodes cannot vote: write an odd number up to {VOTERS_MAX}, as an even one survives no more failures"
@@ -112,6 +131,39 @@ impl ClusterMap {
     pub fn regions(&self) -> BTreeSet<&Region> {
         let active = self.nodes.values().filter(|node| node.state == NodeState::Active);
         active.map(|node| &node.region).collect()
+    }
+
+    /// How many voters a placement asks for, whether or not there are as many nodes. To survive the loss of a region it is
+    /// the largest usual number with which the nodes of this map can.
+    pub fn voters_for(&self, placement: &Placement) -> usize {
+        let most = usize::try_from(placement.voters(self.replication)).unwrap_or(usize::MAX);
+        if placement.survive != Survive::Region || placement.voters > 0 {
+            return most;
+        }
+        let nodes = self.count_by_region(self.nodes.keys().copied().filter(|node| self.is_active(*node)));
+        let fit =
+            |voters: &usize| nodes.values().map(|there| *there.min(&(voters / 2))).sum::<usize>() >= *voters;
+        (REGIONS_TO_LOSE_ONE..=most).rev().filter(|voters| voters % 2 == 1).find(fit).unwrap_or(most)
+    }
+
+    /// The region without which these voters have no quorum, with the number of voters there.
+    pub fn critical_region(&self, voters: impl Iterator<Item = NodeId>) -> Option<(&Region, usize)> {
+        let regions = self.count_by_region(voters);
+        let all: usize = regions.values().sum();
+        regions.into_iter().find(|(_, there)| all - there <= all / 2)
+    }
+
+    /// The same for a shard that is to survive the loss of any region.
+    pub fn region_not_survived(&self, shard: &ShardInfo) -> Option<(&Region, usize)> {
+        (shard.placement.survive == Survive::Region).then(|| self.critical_region(shard.voters())).flatten()
+    }
+
+    fn count_by_region(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<&Region, usize> {
+        let mut counts = BTreeMap::new();
+        nodes
+            .filter_map(|node| self.nodes.get(&node))
+            .for_each(|node| *counts.entry(&node.region).or_default() += 1);
+        counts
     }
 
     /// Checks that there are nodes for a placement.
@@ -136,10 +188,9 @@ impl ClusterMap {
 
     /// The shard with this placement that fewest databases share.
     pub fn shared_shard(&self, placement: &Placement) -> Option<ShardId> {
-        let fits = self
-            .shards
-            .iter()
-            .filter(|(id, shard)| **id != ShardId::META && !shard.exclusive && shard.placement == *placement);
+        let is_open =
+            |shard: &ShardInfo| !shard.exclusive && !shard.abandoned && shard.placement == *placement;
+        let fits = self.shards.iter().filter(|(id, shard)| **id != ShardId::META && is_open(shard));
         fits.map(|(id, _)| *id).min_by_key(|id| (self.databases_on(*id), *id))
     }
 

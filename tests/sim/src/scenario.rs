@@ -151,6 +151,11 @@ impl Scenario {
         self.seed % 5 == 2
     }
 
+    /// Whether the founder's `join` names the others, so that shards begin with several voters: in half of the scenarios.
+    pub fn founds_together(&self) -> bool {
+        self.seed % 8 >= 4
+    }
+
     /// The scenario of a seed: even ones have three nodes, odd ones five; every other two have a control plane.
     pub fn new(seed: u64) -> Scenario {
         let mut draw = Draw::new(seed, 1);

@@ -266,6 +266,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         databases: [(DatabaseId::DEFAULT, database.into())].into(),
         format: Format::NEWEST,
         protected: true,
+        expected_nodes: 0,
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
     }

@@ -9,7 +9,11 @@ use meridian_topology::{AdminRole, ListedDatabase};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::{admin::Target, failure::Failure};
+use crate::{
+    admin::{Admin, Target},
+    converge::{self, Scope},
+    failure::Failure,
+};
 
 /// How long the cluster may take to answer.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -21,6 +25,7 @@ pub(super) struct Cluster {
     pub(super) router: Arc<Router>,
     /// As `meridian status` shows it.
     pub(super) id: String,
+    admin: Admin,
     /// Follows the map until it is dropped, which it keeps in the folder.
     _follower: Follower,
     _folder: TempDir,
@@ -46,7 +51,27 @@ impl Cluster {
         timeout(ANSWER, follower.ready()).await.map_err(silent)?;
         let options = RouterOptions { map: follower.map(), local: None, dialer, deadline: COMMAND };
         let (router, id) = (Router::new(options), map.cluster.to_string());
-        Ok(Cluster { router, id, _follower: follower, _folder: folder })
+        Ok(Cluster { router, id, admin, _follower: follower, _folder: folder })
+    }
+
+    /// Waits while a shard of these databases is down. Abandoned shards count unless they are to be `restored`.
+    ///
+    /// # Errors
+    /// The blocker of such a shard, if it lasts.
+    pub(super) async fn wait_serving(&self, names: &[&String], restored: bool) -> Result<(), Failure> {
+        let serving = converge::wait(&self.admin, ("nothing was copied:", None), |map, review| {
+            let shards = names
+                .iter()
+                .filter_map(|name| map.database_named(name))
+                .flat_map(|(_, one)| one.slots.shards());
+            let scope = Scope {
+                shards: shards.filter(|shard| !restored || !map.is_abandoned(*shard)).collect(),
+                database: None,
+            };
+            let is_down = scope.blockers(review).any(|blocker| blocker.shard_is_down);
+            Ok(if is_down { (scope, false) } else { (Scope::default(), true) })
+        });
+        serving.await.map(drop)
     }
 
     /// All databases, with what they use.

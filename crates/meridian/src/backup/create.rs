@@ -45,7 +45,10 @@ pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Resu
     let (cluster, databases) = unless(stop, async {
         let cluster = Cluster::reach(&arguments.target, AdminRole::Backup).await?;
         let databases = cluster.databases().await?;
-        Ok((cluster, chosen(databases, &arguments.databases, |listed| &listed.database.name)?))
+        let databases = chosen(databases, &arguments.databases, |listed| &listed.database.name)?;
+        let names: Vec<&String> = databases.iter().map(|listed| &listed.database.name).collect();
+        Box::pin(cluster.wait_serving(&names, false)).await?;
+        Ok((cluster, databases))
     })
     .await?;
     let mut manifest = Manifest::begin(cluster.id.clone());

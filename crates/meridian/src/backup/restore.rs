@@ -102,7 +102,7 @@ pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Resu
             ..Default::default()
         };
         audit(&admin, record.clone()).await?;
-        let restored = unless(stop, restoring.database(task, &mut pace)).await;
+        let restored = unless(stop, Box::pin(restoring.database(task, &mut pace))).await;
         let error = restored.as_ref().err().map(ToString::to_string);
         if let Err(failure) = audit(&admin, RecordRestoreRequest { ended: true, error, ..record }).await {
             output::note(&format!("the audit log lacks the end of the restore: {failure}"));
@@ -146,12 +146,15 @@ async fn prepare(
     let (backup, manifest) = store.find(arguments.backup.as_deref()).await?;
     let saved = chosen(manifest.databases, &arguments.databases, |saved| &saved.name)?;
     let cluster = Cluster::reach(&arguments.target, AdminRole::Admin).await?;
+    let names: Vec<&String> =
+        saved.iter().map(|saved| arguments.renamed.as_ref().unwrap_or(&saved.name)).collect();
+    Box::pin(cluster.wait_serving(&names, true)).await?;
     let map = cluster.router.map();
     let mut lacking = Vec::new();
     for saved in &saved {
         let name = arguments.renamed.as_ref().unwrap_or(&saved.name);
         // Says what is wrong with it before anything is done.
-        let (create, _) = meridian_http::made_like(name, &saved.settings).map_err(Failure::running)?;
+        let create = meridian_http::made_like(name, &saved.settings).map_err(Failure::running)?;
         let Some((id, database)) = map.database_named(name) else {
             lacking.push(name.clone());
             if let DatabaseChange::Create { name, .. } = &create {
@@ -159,6 +162,17 @@ async fn prepare(
             }
             continue;
         };
+        let (lost, kept): (Vec<_>, Vec<_>) =
+            database.slots.shards().into_iter().partition(|shard| map.is_abandoned(*shard));
+        if !lost.is_empty() {
+            if !kept.is_empty() && !arguments.replace {
+                return Err(Failure::running(format!(
+                    "the database \"{name}\" has lost only some of its shards: restore it under another name with --as, or let keys \
+                     of the backup replace those of the same names with --replace"
+                )));
+            }
+            continue;
+        }
         let keys = count(&cluster.router, id).await?;
         // Every cluster has `default`. Another one lacks it as long as nobody has put keys or credentials there.
         let is_unused = keys == 0 && database.users.keys().all(|user| user == DEFAULT_USER);
@@ -235,29 +249,30 @@ impl Restoring<'_> {
     async fn settle(&self, Task { saved, name, .. }: &Task) -> Result<bool, Failure> {
         let router = &self.cluster.router;
         let map = router.map();
-        let (mut create, reads) =
-            meridian_http::made_like(name, &saved.settings).map_err(Failure::running)?;
-        let DatabaseChange::Create { limits, placement, .. } = &mut create else {
+        let mut create = meridian_http::made_like(name, &saved.settings).map_err(Failure::running)?;
+        let DatabaseChange::Create { limits, placement, reads, .. } = &mut create else {
             return Err(Failure::running("the settings of the database cannot be read"));
         };
         let before = map.database_named(name).map(|(_, database)| database);
         if let Some(before) = before {
+            if before.slots.shards().into_iter().any(|shard| map.is_abandoned(shard)) {
+                self.change(DatabaseChange::AcceptLoss { name: name.clone() }).await?;
+            }
+            if before.reads == ReadLevel::default() && *reads != before.reads {
+                self.change(DatabaseChange::SetReads { name: name.clone(), reads: *reads }).await?;
+            }
             if before.limits == Limits::default() && *limits != before.limits {
                 let limits = limits.clone();
                 self.change(DatabaseChange::SetLimits { name: name.clone(), limits }).await?;
             }
         } else {
-            if let Err(why) = map.check_placement(placement) {
+            if let Err(why) = placement.check_consistent().and_then(|()| map.check_placement(placement)) {
                 output::note(&format!(
                     "{name}: {why}. It is spread over all regions now; `meridian db alter {name} --home` changes that"
                 ));
                 *placement = Placement::default();
             }
             self.change(create).await?;
-        }
-        let reads_before = before.map(|before| before.reads).unwrap_or_default();
-        if reads_before == ReadLevel::default() && reads != reads_before {
-            self.change(DatabaseChange::SetReads { name: name.clone(), reads }).await?;
         }
         router.follows(router.map().epoch).await;
         Ok(before.is_none())

@@ -43,8 +43,7 @@ pub(super) async fn run(arguments: &Arguments) -> Result<(), Failure> {
     });
     let shards: Vec<(ShardId, Lives)> = shards.collect();
     let distances = Distances::measured(&admin, &map).await;
-    let place = format!("{}; {}", database.placement, show::shards(database));
-    output::print(&text(&arguments.name, &place, &map, &shards, &distances))
+    output::print(&text(&arguments.name, &show::place(&map, database), &map, &shards, &distances))
 }
 
 /// Shows how a database would live, without changing anything.
@@ -53,13 +52,9 @@ pub(super) async fn dry_run(
     name: &str,
     (placement, spread): (&Placement, u32),
 ) -> Result<(), Failure> {
-    let (map, seen) = admin.nodes(ANSWER).await?;
-    map.check_placement(placement).map_err(Failure::running)?;
-    let present: BTreeSet<NodeId> = seen
-        .iter()
-        .filter(|seen| seen.silent_for.is_zero() && !seen.unreached)
-        .map(|seen| seen.node)
-        .collect();
+    let survey = admin.survey(ANSWER).await?;
+    let (present, map) = (survey.present(), survey.map);
+    placement.check_consistent().and_then(|()| map.check_placement(placement)).map_err(Failure::running)?;
     let shards = planned(&map, &present, name, placement, spread)?;
     let distances = Distances::measured(admin, &map).await;
     let place = match shards.len() {

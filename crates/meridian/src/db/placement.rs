@@ -1,20 +1,19 @@
 //! Where a database is to live, as it is given on the command line.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
 use meridian_meta::plan;
-use meridian_topology::{ClusterMap, NodeId, Placement, Region, ShardId, Survive};
+use meridian_topology::{Placement, Region, Survive};
 
-use super::ANSWER;
-use crate::{admin::Admin, failure::Failure, output};
+use crate::{
+    admin::Admin,
+    converge::{self, Scope},
+    failure::Failure,
+    output,
+};
 
 /// How long is waited for the replicas of a database to be where they are to be. Large ones take longer to get there.
 const SETTLE: Duration = Duration::from_secs(30);
-/// How often is looked.
-const LOOK: Duration = Duration::from_millis(50);
 
 /// Where a database is to live. What is not given stays.
 #[derive(Debug, Default, clap::Args)]
@@ -40,6 +39,11 @@ pub(super) struct GivenPlacement {
 }
 
 impl GivenPlacement {
+    pub(super) fn is_given(&self) -> bool {
+        let GivenPlacement { home, survive, read_regions, voters, spread } = self;
+        home.is_some() || survive.is_some() || read_regions.is_some() || voters.is_some() || spread.is_some()
+    }
+
     /// The placement and the number of own shards, with what was given in place of what there was.
     pub(super) fn over(&self, before: &Placement, spread: u32) -> (Placement, u32) {
         let region = |name: &str| (!name.trim().is_empty()).then(|| Region(name.trim().into()));
@@ -59,32 +63,22 @@ impl GivenPlacement {
 }
 
 /// Waits until the replicas of a database are where they are to be, and says so if that takes longer.
-pub(super) async fn settle(admin: &Admin, name: &str) -> Result<(), Failure> {
-    let deadline = Instant::now() + SETTLE;
-    loop {
-        let (map, seen) = admin.nodes(ANSWER).await?;
-        let present = seen.iter().filter(|seen| seen.silent_for.is_zero() && !seen.unreached);
-        if is_settled(&map, &present.map(|seen| seen.node).collect(), name) {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            output::note(&format!(
-                "its copies are still on their way, `meridian db explain {name}` shows where they are"
-            ));
-            return Ok(());
-        }
-        tokio::time::sleep(LOOK).await;
+///
+/// # Errors
+/// A blocker, introduced by `unfinished`.
+pub(super) async fn settle(admin: &Admin, name: &str, unfinished: &str) -> Result<(), Failure> {
+    let settled = converge::wait(admin, (unfinished, Some(SETTLE)), |map, review| {
+        let Some((id, database)) = map.database_named(name) else { return Ok((Scope::default(), true)) };
+        let moves =
+            database.next.is_some() || database.moving.is_some() || plan::next_slots(map, id).is_some();
+        let scope = Scope::of_database(database);
+        let is_done = !moves && scope.is_settled(review);
+        Ok((scope, is_done))
+    });
+    if !settled.await? {
+        output::note(&format!(
+            "its copies are still on their way, `meridian db explain {name}` shows where they are"
+        ));
     }
-}
-
-/// Whether the shards of a database have leaders, and nothing about them is left to do.
-fn is_settled(map: &ClusterMap, present: &BTreeSet<NodeId>, name: &str) -> bool {
-    let Some((id, database)) = map.database_named(name) else { return true };
-    let shards = database.slots.shards();
-    if database.next.is_some() || database.moving.is_some() || plan::next_slots(map, id).is_some() {
-        return false;
-    }
-    let is_led = |shard: &ShardId| map.shards.get(shard).is_some_and(|info| info.leader_hint.is_some());
-    let steps = plan::with_view(map, present, plan::plan);
-    shards.iter().all(is_led) && !steps.iter().any(|step| shards.contains(&step.shard()))
+    Ok(())
 }

@@ -1,15 +1,14 @@
 //! `meridian db move`: a database goes to another shard while it is used.
 
-use std::time::Duration;
-
-use meridian_proto::admin::{AwaitEpochRequest, MoveDatabaseRequest};
+use meridian_proto::admin::MoveDatabaseRequest;
 use meridian_topology::ShardId;
 
-use super::{ANSWER, Target, find};
-use crate::{failure::Failure, output};
-
-/// How long a node is asked for news of the map before it is asked again.
-const NEWS: Duration = Duration::from_secs(5);
+use super::{ANSWER, Target};
+use crate::{
+    converge::{self, Scope},
+    failure::Failure,
+    output,
+};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct MoveArguments {
@@ -31,21 +30,20 @@ pub(super) async fn run(arguments: &MoveArguments) -> Result<(), Failure> {
     let (to, give_up) = (arguments.to.unwrap_or_default(), arguments.give_up);
     let request = MoveDatabaseRequest { name: name.clone(), to, give_up, ..Default::default() };
     let begun = admin.call(ANSWER, |mut client| async move { client.move_database(request).await }).await?;
-    let mut epoch = begun.epoch;
-    loop {
-        let database = find(&admin, name).await?.database;
-        if database.moving.is_none() {
-            let shards: Vec<String> = database.slots.shards().iter().map(ShardId::to_string).collect();
-            return output::print(&format!("\"{name}\" is on shard {}\n", shards.join(", ")));
-        }
-        let timeout_ms = u64::try_from(NEWS.as_millis()).unwrap_or(u64::MAX);
-        let request = AwaitEpochRequest {
-            epoch: epoch + 1,
-            timeout_ms,
-            cluster: begun.cluster.clone(),
-            ..AwaitEpochRequest::default()
-        };
-        let news = admin.call(ANSWER, |mut client| async move { client.await_epoch(request).await }).await?;
-        epoch = epoch.max(news.epoch);
+    let mut shards = Vec::new();
+    let over = converge::wait(&admin, ("the move is not over:", None), |map, _| {
+        let (_, database) =
+            map.database_named(name).ok_or_else(|| Failure::running(format!("\"{name}\" was dropped")))?;
+        shards = database.slots.shards();
+        Ok((Scope::of_database(database), map.epoch.0 >= begun.epoch && database.moving.is_none()))
+    });
+    over.await?;
+    let place = format!(
+        "\"{name}\" is on shard {}",
+        shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ")
+    );
+    if !give_up && shards != [ShardId(to)] {
+        return Err(Failure::blocked(format!("the move was refused or given up: {place}")));
     }
+    output::print(&(place + "\n"))
 }

@@ -1,9 +1,12 @@
 //! Databases as people and programs read them.
 
-use meridian_topology::{Database, ListedDatabase, Move, SLOT_COUNT, slot_count};
+use meridian_command::quotes::printable;
+use meridian_topology::{ClusterMap, Database, ListedDatabase, Move, SLOT_COUNT, slot_count};
 use tabled::builder::Builder;
 
 use crate::{
+    admin::Survey,
+    converge::{self, Scope},
     failure::Failure,
     output::{columns, size},
 };
@@ -31,9 +34,14 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
 }
 
 /// One of them, with its limits beside what it uses.
-pub(super) fn one(listed: &ListedDatabase, json: bool) -> Result<String, Failure> {
+pub(super) fn one(listed: &ListedDatabase, survey: &Survey, json: bool) -> Result<String, Failure> {
+    let review = survey.review.clone().unwrap_or_default();
+    let blockers: Vec<String> =
+        Scope::of_database(&listed.database).blockers(&review).map(converge::line).collect();
     if json {
-        return Ok(meridian_http::shown(listed).to_string() + "\n");
+        let mut shown = meridian_http::shown(listed);
+        shown["blockers"] = blockers.into();
+        return Ok(shown.to_string() + "\n");
     }
     let (limits, number) = (&listed.database.limits, |number: u64| number.to_string());
     let policy = if limits.eviction.is_empty() { "noeviction" } else { &limits.eviction };
@@ -59,12 +67,33 @@ pub(super) fn one(listed: &ListedDatabase, json: bool) -> Result<String, Failure
         table.push_record([name.to_owned(), used, limit]);
     }
     let database = &listed.database;
-    let place = format!("{}; {}", database.placement, shards(database));
-    Ok(format!("database {}: {place}\n\n{}", database.name, columns(table)))
+    let blockers: String =
+        blockers.iter().map(|line| format!("\n{}\n", printable(line.as_bytes()))).collect();
+    Ok(format!(
+        "database {}: {}\n\n{}{blockers}",
+        database.name,
+        place(&survey.map, database),
+        columns(table)
+    ))
+}
+
+/// Where a database is to live. It is said to survive the loss of a region only if it does.
+pub(super) fn place(map: &ClusterMap, database: &Database) -> String {
+    let survives = |shard| {
+        map.shards
+            .get(&shard)
+            .is_some_and(|info| info.voters().count() > 1 && map.critical_region(info.voters()).is_none())
+    };
+    let mut placement = database.placement.to_string();
+    if !database.slots.shards().into_iter().all(survives) {
+        placement = placement
+            .replace("survives the loss of a region", "is to survive the loss of a region but does not");
+    }
+    format!("{placement}; {}", shards(database))
 }
 
 /// On how many shards a database is, and what is being changed about that.
-pub(super) fn shards(database: &Database) -> String {
+fn shards(database: &Database) -> String {
     let shards = database.slots.shards();
     let now = match (shards.len(), database.spread) {
         (1, 0) => "on a shard that it can share".to_owned(),

@@ -8,6 +8,8 @@ use std::{
 use meridian_proto::admin::HeldReplica;
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 
+use crate::output::shard_name as name;
+
 /// What the nodes that are left say of their replicas.
 pub(super) type Held = BTreeMap<NodeId, Vec<HeldReplica>>;
 
@@ -23,11 +25,14 @@ pub(super) struct Stopped {
     whole: bool,
     /// Whether those who are left can elect a leader; `None`: a change of voters was under way, and time will tell.
     pub(super) can_elect: Option<bool>,
+    /// A surviving node that has not opened its replica, which may hold data.
+    closed: Option<NodeId>,
 }
 
 /// The groups that have no leader.
 pub(super) fn stopped(map: &ClusterMap, held: &Held, lost: &BTreeSet<NodeId>) -> Vec<Stopped> {
-    let groups = map.shards.iter().map(|(shard, info)| {
+    // A shard without replicas is not founded yet, or abandoned already.
+    let groups = map.shards.iter().filter(|(_, info)| !info.replicas.is_empty()).map(|(shard, info)| {
         let replicas =
             held.iter().flat_map(|(node, replicas)| replicas.iter().map(|replica| (*node, replica)));
         let replicas: Vec<_> = replicas.filter(|(_, replica)| replica.shard == shard.0).collect();
@@ -52,9 +57,10 @@ pub(super) fn stopped(map: &ClusterMap, held: &Held, lost: &BTreeSet<NodeId>) ->
         // The log may name others than the map, of which one may be old: both lists have to be safe.
         let by_map: BTreeSet<NodeId> = info.voters().collect();
         let best = left.first().and_then(|(.., best)| replicas.iter().find(|(node, _)| node == best));
-        let by_log = best.map_or_else(BTreeSet::new, |(_, replica)| {
-            replica.voters.iter().map(|node| NodeId(*node)).collect()
-        });
+        let by_log = best.map_or_else(
+            || by_map.clone(),
+            |(_, replica)| replica.voters.iter().map(|node| NodeId(*node)).collect(),
+        );
         let is_whole = |voters: &BTreeSet<NodeId>| {
             let present = left.iter().filter(|(.., node)| voters.contains(node)).count();
             // A majority that acknowledged something has a member among them.
@@ -63,7 +69,10 @@ pub(super) fn stopped(map: &ClusterMap, held: &Held, lost: &BTreeSet<NodeId>) ->
         let present = by_log.iter().filter(|node| held.contains_key(node)).count();
         let changing = best.is_some_and(|(_, replica)| replica.changing);
         let settled = best.is_some() && !changing && by_map == by_log;
+        let is_closed =
+            |node: &NodeId| held.contains_key(node) && !replicas.iter().any(|(holder, _)| holder == node);
         stopped.push(Stopped {
+            closed: info.replicas.keys().copied().find(is_closed).filter(|_| left.is_empty()),
             shard,
             whole: settled && is_whole(&by_map),
             can_elect: (!changing).then_some(present > by_log.len() / 2),
@@ -77,12 +86,8 @@ pub(super) fn stopped(map: &ClusterMap, held: &Held, lost: &BTreeSet<NodeId>) ->
 impl Stopped {
     /// Whether the loss of nodes explains that it has no leader.
     pub(super) fn is_explained(&self) -> bool {
-        !self.lost.is_empty() && self.can_elect != Some(true)
+        !self.lost.is_empty() && self.can_elect != Some(true) && self.closed.is_none()
     }
-}
-
-pub(super) fn name(shard: ShardId) -> String {
-    if shard == ShardId::META { "meta".to_owned() } else { format!("shard {shard}") }
 }
 
 pub(super) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
@@ -92,6 +97,18 @@ pub(super) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", name(self.shard))?;
+        if let Some(node) = self.closed {
+            return write!(
+                f,
+                "node {node} has not opened its copy, and its log says why. The shard is left as it is"
+            );
+        }
+        if !self.is_explained() {
+            return write!(
+                f,
+                "has no leader although a majority of its replicas survives, whose logs say why. It is left as it is"
+            );
+        }
         let Some((term, index, best)) = self.left.first() else {
             return write!(f, "no surviving node has a copy, its data is lost");
         };

@@ -1,8 +1,12 @@
 //! The status as tables.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use meridian_command::quotes::printable;
+use meridian_topology::ShardId;
 use tabled::builder::Builder;
 
 use super::view::{Consistency, NodeView, ReplicaState, ReplicaView, ShardState, ShardView, View};
@@ -14,6 +18,8 @@ const UNKNOWN: &str = "-";
 const CLOCK_OFF_MS: u64 = 1000;
 /// A certificate is shown when it is valid for fewer days.
 const CERTIFICATE_DAYS: i64 = 14;
+/// Blockers that are shown for one remedy.
+const BLOCKERS_SHOWN: usize = 4;
 
 pub(super) fn render(view: &View) -> String {
     let mut text = format!("cluster {}  epoch {}  format {}", view.cluster, view.epoch, view.format);
@@ -29,6 +35,7 @@ pub(super) fn render(view: &View) -> String {
     let shards = view.shards.iter().map(shard);
     text +=
         &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
+    text += &blockers(view);
     text += &consistency(view);
     if !view.crossslot.is_empty() {
         let refused = view.crossslot.iter().map(|refused| format!("{} {}", refused.command, refused.count));
@@ -55,6 +62,29 @@ pub(super) fn render(view: &View) -> String {
             "\nthe setting drills lets anybody who reaches these nodes stop them: {}\n",
             nodes.join(" ")
         );
+    }
+    text
+}
+
+/// The blockers. Of those with the same remedy only the first few are shown: one node affects many shards.
+fn blockers(view: &View) -> String {
+    let Some(blockers) = &view.blockers else {
+        return match view.leader(ShardId::META) {
+            Some(_) => String::new(),
+            None => "\nthe meta group has no leader, so nothing is repaired and no blockers are known. Bring its nodes back; if \
+                     most are lost for good, see `meridian recover`\n".to_owned(),
+        };
+    };
+    let mut by_remedy: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    blockers.iter().for_each(|blocker| by_remedy.entry(&blocker.remedy).or_default().push(&blocker.text));
+    let mut text = String::new();
+    for (remedy, all) in by_remedy {
+        text.push('\n');
+        all.iter().take(BLOCKERS_SHOWN).for_each(|one| text += &format!("{}\n", printable(one.as_bytes())));
+        if all.len() > BLOCKERS_SHOWN {
+            text += &format!("and {} more\n", all.len() - BLOCKERS_SHOWN);
+        }
+        text += &format!("  {}\n", printable(remedy.as_bytes()));
     }
     text
 }
@@ -155,6 +185,7 @@ fn shard(shard: &ShardView) -> [String; 8] {
         match shard.state {
             ShardState::Ok => "ok".to_owned(),
             ShardState::FewCopies => format!("{} of {} copies", shard.copies, shard.copies_wanted),
+            ShardState::FewRegions => "too few regions".to_owned(),
             ShardState::Down => "DOWN".to_owned(),
             ShardState::Diverged => "DIVERGED".to_owned(),
         },
@@ -231,6 +262,7 @@ mod tests {
             state: ShardState::Down,
             copies: 0,
             copies_wanted: 2,
+            copies_possible: 2,
             leader: None,
             term: None,
             committed_index: None,
@@ -241,8 +273,17 @@ mod tests {
         let nodes = Vec::new();
         let (cluster, shards) = ("c".into(), vec![shard]);
         let breakable = Vec::new();
-        let mut view =
-            View { cluster, epoch: 3, format: 1, nodes, shards, crossslot, open_processes: 0, breakable };
+        let mut view = View {
+            cluster,
+            epoch: 3,
+            format: 1,
+            nodes,
+            shards,
+            blockers: None,
+            crossslot,
+            open_processes: 0,
+            breakable,
+        };
         let text = render(&view);
         assert!(text.ends_with("several shards: SUNION 7\n"), "{text}");
         view.open_processes = 1;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use meridian_meta::plan;
 use meridian_proto::{
-    admin::{ReplicaStatus, Role, StatusResponse},
+    admin::{Blocker, ReplicaStatus, Role, StatusResponse, blocker::Subject},
     exec::RefusedCommands,
 };
 use meridian_rt::clock;
@@ -21,12 +22,38 @@ pub(crate) struct View {
     pub(super) format: u32,
     pub(super) nodes: Vec<NodeView>,
     pub(super) shards: Vec<ShardView>,
+    /// Absent if no leader of the meta group tells them.
+    pub(super) blockers: Option<Vec<BlockerView>>,
     /// Commands that were refused with CROSSSLOT, by all processes; the most frequent first.
     pub(super) crossslot: Vec<RefusedView>,
     /// Processes that let in clients of other machines without a password, though nobody has said so.
     pub(super) open_processes: u64,
     /// Nodes whose setting `drills` lets anybody who reaches them break them.
     pub(super) breakable: Vec<u64>,
+}
+
+/// A difference from the desired state that needs an operator.
+#[derive(Debug, Serialize)]
+pub(super) struct BlockerView {
+    why: String,
+    shard: Option<u32>,
+    database: Option<String>,
+    pub(super) text: String,
+    pub(super) remedy: String,
+    /// The desired state is reached but for its redundancy.
+    only_redundancy: bool,
+}
+
+impl From<&Blocker> for BlockerView {
+    fn from(blocker: &Blocker) -> BlockerView {
+        let Blocker { why, subject, text, remedy, only_redundancy, .. } = blocker.clone();
+        let (shard, database) = match subject {
+            Some(Subject::Shard(shard)) => (Some(shard), None),
+            Some(Subject::Database(name)) => (None, Some(name)),
+            None => (None, None),
+        };
+        BlockerView { why, shard, database, text, remedy, only_redundancy }
+    }
 }
 
 /// A command that was refused because its keys live on several shards.
@@ -80,9 +107,12 @@ pub(super) struct ShardView {
     pub(super) diverged: Vec<u64>,
     /// They are being rebuilt.
     pub(super) repairing: bool,
-    /// Voters that are known to be there, and how many there are to be.
+    /// Voters that are known to work, and how many the placement asks for.
     pub(super) copies: u64,
     pub(super) copies_wanted: u64,
+    /// How many of these the nodes of the cluster allow.
+    #[serde(skip)]
+    pub(super) copies_possible: u64,
     /// Who leads and is followed by a majority.
     pub(super) leader: Option<u64>,
     pub(super) term: Option<u64>,
@@ -98,6 +128,8 @@ pub(super) enum ShardState {
     Ok,
     /// It serves, and has fewer copies than it is to have.
     FewCopies,
+    /// It serves, and does not survive the loss of a region as it is to.
+    FewRegions,
     /// It does not serve: nobody leads it, or whoever does is not followed by a majority.
     Down,
     /// It serves, and its replicas differ.
@@ -174,7 +206,20 @@ impl View {
         let (cluster, epoch, format) = (map.cluster.to_string(), map.epoch.0, map.format.0);
         let nodes = nodes.collect();
         let (crossslot, open_processes) = (refused(statuses), open(statuses));
-        View { cluster, epoch, format, nodes, shards, crossslot, open_processes, breakable: Vec::new() }
+        let leader = shards.iter().find(|shard| shard.id == ShardId::META.0).and_then(|meta| meta.leader);
+        let review = leader.and_then(|leader| statuses.get(&NodeId(leader))?.as_ref()?.review.as_ref());
+        let blockers = review.map(|review| review.blockers.iter().map(BlockerView::from).collect());
+        View {
+            cluster,
+            epoch,
+            format,
+            nodes,
+            shards,
+            blockers,
+            crossslot,
+            open_processes,
+            breakable: Vec::new(),
+        }
     }
 
     /// The nodes because of which the cluster does not write a format yet that others read.
@@ -191,17 +236,21 @@ impl View {
             return Some(format!("node {} does not answer", node.id));
         }
         let is_behind = |replica: &ReplicaView| replica.lag.is_none_or(|lag| lag > behind);
-        let mut shards = self.shards.iter();
-        let shard =
-            shards.find(|shard| shard.state != ShardState::Ok || shard.replicas.iter().any(is_behind))?;
-        Some(match shard.state {
-            ShardState::Ok => format!("a replica of shard {} is behind", shard.name),
-            ShardState::FewCopies => {
-                format!("shard {} has {} of {} copies", shard.name, shard.copies, shard.copies_wanted)
-            }
-            ShardState::Diverged => format!("the replicas of shard {} differ", shard.name),
-            ShardState::Down => format!("shard {} has no leader", shard.name),
+        self.shards.iter().find_map(|shard| match shard.state {
+            ShardState::Diverged | ShardState::Down => shard.shortfall(),
+            _ if shard.copies < shard.copies_possible => shard.shortfall(),
+            _ => shard
+                .replicas
+                .iter()
+                .any(is_behind)
+                .then(|| format!("a replica of shard {} is behind", shard.name)),
         })
+    }
+
+    /// The first blocker, or else the first shard that is not as it was asked for.
+    pub(super) fn shortfall(&self) -> Option<String> {
+        let blocker = self.blockers.iter().flatten().next().map(|blocker| blocker.text.clone());
+        blocker.or_else(|| self.shards.iter().find_map(ShardView::shortfall))
     }
 
     /// Who leads a shard and is followed by a majority.
@@ -232,7 +281,8 @@ impl View {
     /// Whether a shard has a leader and all of its copies, and rebuilds none.
     pub(crate) fn is_settled(&self, shard: ShardId) -> bool {
         let mut shards = self.shards.iter().filter(|found| found.id == shard.0);
-        shards.all(|shard| shard.leader.is_some() && shard.copies >= shard.copies_wanted && !shard.repairing)
+        shards
+            .all(|shard| shard.leader.is_some() && shard.copies >= shard.copies_possible && !shard.repairing)
     }
 
     /// Where the nodes are asked.
@@ -275,6 +325,19 @@ fn refused(statuses: &Statuses) -> Vec<RefusedView> {
 }
 
 impl ShardView {
+    fn shortfall(&self) -> Option<String> {
+        let name = &self.name;
+        Some(match self.state {
+            ShardState::Ok => return None,
+            ShardState::FewCopies => {
+                format!("shard {name} has {} of {} copies", self.copies, self.copies_wanted)
+            }
+            ShardState::FewRegions => format!("shard {name} does not survive the loss of a region"),
+            ShardState::Diverged => format!("the replicas of shard {name} differ"),
+            ShardState::Down => format!("shard {name} has no leader"),
+        })
+    }
+
     fn hosted_by(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|replica| replica.node == node.0)
     }
@@ -317,10 +380,15 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -
         }
     });
     let replicas: Vec<ReplicaView> = replicas.collect();
-    let copies =
-        replicas.iter().filter(|replica| replica.voter && replica.state == ReplicaState::Open).count();
-    let wanted =
-        info.voters().count().max(map.nodes.len().min(info.placement.voters(map.replication) as usize));
+    let is_whole =
+        |node: u64| replica_of(statuses, NodeId(node), id).is_some_and(|replica| !replica.forgetful);
+    let works = |replica: &&ReplicaView| {
+        replica.voter && replica.state == ReplicaState::Open && is_whole(replica.node)
+    };
+    let (copies, wanted) =
+        (replicas.iter().filter(works).count(), info.voters().count().max(map.voters_for(&info.placement)));
+    let active = map.nodes.keys().filter(|node| map.is_active(**node)).count();
+    let possible = info.voters().count().max(plan::voters_among(map, wanted.min(active)));
     let checked = leader.and_then(|(_, replica)| replica.consistency.clone()).unwrap_or_default();
     let was_compared = |node: &NodeId| checked.compared.contains(&node.0);
     let consistency = match checked.diverged.is_empty() {
@@ -328,10 +396,13 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -
         true if info.replicas.len() > 1 && info.replicas.keys().all(was_compared) => Consistency::Equal,
         true => Consistency::NotCompared,
     };
+    // A cluster that has never had more nodes is as it was set up. Its blockers still name the missing copies.
+    let is_on_all = copies == map.nodes.len() && map.removed.is_empty() && info.placement.voters == 0;
     let state = match leader {
         None => ShardState::Down,
         Some(_) if consistency == Consistency::Diverged => ShardState::Diverged,
-        Some(_) if copies < wanted => ShardState::FewCopies,
+        Some(_) if copies < wanted && !is_on_all => ShardState::FewCopies,
+        Some(_) if map.region_not_survived(info).is_some() => ShardState::FewRegions,
         Some(_) => ShardState::Ok,
     };
     let slots = map.databases.values().flat_map(|database| database.slots.ranges());
@@ -348,6 +419,7 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -
         repairing: checked.repairing,
         copies: copies as u64,
         copies_wanted: wanted as u64,
+        copies_possible: possible as u64,
         leader: leader.map(|(node, _)| node.0),
         term: leader.map(|(_, replica)| replica.term),
         committed_index: committed,

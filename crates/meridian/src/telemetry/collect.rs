@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_node::{Latency, Member, Observer};
-use meridian_proto::admin::{ReplicaStatus, StatusResponse};
+use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{DatabaseMetrics, GONE_AFTER, LATENCY_LIMITS, ProcessMetrics, Shared};
 use meridian_router::{
     ShardStatistics,
@@ -111,6 +111,7 @@ pub(super) fn node(samples: &mut Samples, observer: &Observer) {
         samples.add(Metric::WriteParts, &[&node, &part], value);
     }
     samples.add(Metric::DiskFull, &[&node], status.disk_full);
+    status.review.iter().flat_map(|review| &review.blockers).for_each(|one| blocker(samples, one));
     samples.add(Metric::Draining, &[&node], status.draining);
     if let Some(expires) = status.certificate_expires_s {
         samples.add(Metric::CertificateExpiry, &[&node], expires as f64);
@@ -141,6 +142,19 @@ pub(super) fn node(samples: &mut Samples, observer: &Observer) {
     }
 }
 
+fn blocker(samples: &mut Samples, blocker: &Blocker) {
+    let (shard, database) = match &blocker.subject {
+        Some(Subject::Shard(shard)) => (shard_label(*shard), ""),
+        Some(Subject::Database(name)) => (String::new(), name.as_str()),
+        None => return,
+    };
+    samples.add(Metric::Blocked, &[&shard, &database, &blocker.why], true);
+}
+
+fn shard_label(shard: u32) -> String {
+    if ShardId(shard) == ShardId::META { "meta".to_owned() } else { shard.to_string() }
+}
+
 fn name(map: &ClusterMap, database: u32) -> String {
     map.databases.get(&DatabaseId(database)).map_or_else(|| database.to_string(), |known| known.name.clone())
 }
@@ -150,10 +164,7 @@ fn map(member: &Member) -> Arc<ClusterMap> {
 }
 
 fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStatus) {
-    let shard = match ShardId(replica.shard) {
-        ShardId::META => "meta".to_owned(),
-        shard => shard.to_string(),
-    };
+    let shard = shard_label(replica.shard);
     let labels: [&dyn std::fmt::Display; 2] = [&status.node, &shard];
     samples.add(Metric::Leads, &labels, replica.serves == Some(true));
     samples.add(Metric::KnowsLeader, &labels, replica.leader != 0);

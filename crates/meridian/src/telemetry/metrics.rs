@@ -105,6 +105,9 @@ metrics! {
     /// How long the parts of writes took on the node: `queue` until their log entry was proposed, `log` to write it to the file, `sync`
     /// until it was on disk, `majority` from the proposal until most voters had it on disk, `apply` to execute it then.
     WriteParts: Histogram "meridian_write_duration_seconds" ["node", "part"];
+    /// 1 for each blocker: a difference from the desired state that needs an operator. It has a `shard` or a `database`, and
+    /// `meridian status` names the remedy. Only the leader of the meta group reports it.
+    Blocked: Gauge "meridian_blocked" ["shard", "database", "why"];
     /// 1 while the disk of the node is full.
     DiskFull: Gauge "meridian_node_disk_full" ["node"];
     /// 1 while the node gives its leaderships away, because it stops or should not lead.

@@ -56,7 +56,7 @@ fn best_move(
     {
         // A node that has just come back is not asked to lead before it has opened its replica.
         let can_lead = |node: &NodeId| {
-            view.present.contains(node) && view.open.contains(&(*node, *shard)) && view.map.is_active(*node)
+            view.may_lead(*node) && view.open.contains(&(*node, *shard)) && view.map.is_active(*node)
         };
         let candidates = view.map.shards[shard].voters().filter(can_lead);
         let is_away = |node: &NodeId| !view.is_at_home(*shard, *node);

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use meridian_topology::{ClusterMap, Database, DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, slot_count};
+use meridian_topology::{
+    ClusterMap, Database, DatabaseId, Format, SLOT_COUNT, ShardId, Slot, SlotRange, slot_count,
+};
 
 /// What is to be done next for a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +28,11 @@ pub enum SlotStep {
 pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
     let database =
         map.databases.get(&id).filter(|database| !database.dropped && database.moving.is_none())?;
-    let wanted = wanted(map, database)?;
+    let wanted = wanted(map, id, database)?;
     let held = held(database);
+    if held.keys().any(|shard| map.is_abandoned(*shard)) {
+        return None;
+    }
     let count = |shard: ShardId| held.get(&shard).copied().unwrap_or_default();
     // Those that others use are left; of its own those with most slots stay, and the one that is being filled.
     let mut keep: Vec<ShardId> = held.keys().copied().filter(|shard| !map.is_shared(id, *shard)).collect();
@@ -58,13 +63,18 @@ pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
 }
 
 /// How many shards a database is to have for itself; `None`: it stays on those that it has.
-fn wanted(map: &ClusterMap, database: &Database) -> Option<usize> {
+fn wanted(map: &ClusterMap, id: DatabaseId, database: &Database) -> Option<usize> {
     if database.spread > 0 {
         return usize::try_from(database.spread).ok();
     }
     let shards = database.slots.shards();
     let is_own = |shard: &ShardId| map.shards.get(shard).is_some_and(|info| info.exclusive);
-    (database.next.is_some() || shards.len() > 1 && shards.iter().all(is_own)).then_some(1)
+    let is_misplaced = |shard: &ShardId| {
+        map.shards.get(shard).is_some_and(|info| info.placement != database.placement)
+            && map.is_shared(id, *shard)
+    };
+    let leaves = map.format >= Format::CONVERGENCE && matches!(&shards[..], [only] if is_misplaced(only));
+    (database.next.is_some() || leaves || shards.len() > 1 && shards.iter().all(is_own)).then_some(1)
 }
 
 /// How many slots each shard has.

@@ -1,24 +1,24 @@
 //! Chooses who has replicas of every shard.
 //!
 //! What votes today stays, unless its node is lost, drained or leaving, the spread over regions or zones becomes better by
-//! replacing it, or nodes carry unequal numbers of replicas. New replicas go only to nodes that are present.
+//! replacing it, or nodes carry unequal numbers of replicas. New replicas go only to nodes that are present and have room.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-use meridian_topology::{Format, NodeId, Region, ReplicaRole, ShardId, ShardInfo, Survive, Zone};
+use meridian_topology::{ClusterMap, Format, NodeId, Region, ReplicaRole, ShardId, ShardInfo, Survive, Zone};
 
-use super::{Members, View};
+use super::{Members, Trouble, View};
 
 /// Since this format two nodes share a shard.
 const PAIRS: Format = Format(2);
 
 /// How well voters are placed: what comes first counts most, and more is better.
 type Quality = [usize; 3];
-/// What speaks for a replacement: spread, replicas that the old node has more, a replica in place, not the leader.
-type Score = (Quality, usize, bool, bool);
+/// What speaks for a replacement: spread, replicas that the old node has more, a replica in place and whether it votes, not the leader.
+type Score = (Quality, usize, Option<bool>, bool);
 
 pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
     let mut spread = Spread { view, load: BTreeMap::new() };
@@ -37,11 +37,12 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
         let waited_for = spread.lost(shard.info).find(|node| !voters.contains(node));
         let possible =
             voters.len() + spread.additions(shard, &voters).count() + usize::from(waited_for.is_some());
-        let size = shard.size.min(voters_of(view, possible));
+        let size = shard.size.min(voters_among(view.map, possible));
         while voters.len() < size && spread.add(shard, &mut voters) {}
         if voters.len() < size {
             voters.extend(waited_for);
         }
+        spread.evacuate(shard, &mut voters);
         while spread.improve(shard, &mut voters) {}
         let readers = spread.readers(shard, &voters);
         spread.count(&readers);
@@ -51,8 +52,8 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
 }
 
 fn groups<'a>(view: &'a View<'_>) -> impl Iterator<Item = Group<'a>> {
-    view.map.shards.iter().map(|(id, info)| {
-        let most = usize::try_from(info.placement.voters(view.map.replication)).unwrap_or(usize::MAX);
+    view.map.shards.iter().filter(|(_, info)| !info.abandoned).map(|(id, info)| {
+        let most = view.map.voters_for(&info.placement);
         let size = voters_per_shard(view, most);
         // A cluster with fewer nodes than voters is still growing: evening out now would be undone by the next node.
         Group { id: *id, info, size, evens_out: size >= odd(most) }
@@ -64,13 +65,13 @@ fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
     let holding = view.map.shards.values().flat_map(|info| info.replicas.keys().copied());
     let nodes: BTreeSet<NodeId> =
         holding.chain(view.present.iter().copied()).filter(|node| view.map.is_active(*node)).collect();
-    voters_of(view, nodes.len().min(most))
+    voters_among(view.map, nodes.len().min(most))
 }
 
 /// How many of so many nodes are to vote: an odd number, or two.
-fn voters_of(view: &View<'_>, nodes: usize) -> usize {
+pub fn voters_among(map: &ClusterMap, nodes: usize) -> usize {
     // Earlier versions keep one voter on two nodes, and would undo this.
-    if nodes == 2 && view.map.format >= PAIRS { 2 } else { odd(nodes) }
+    if nodes == 2 && map.format >= PAIRS { 2 } else { odd(nodes) }
 }
 
 /// An even number of voters survives no more failures than one fewer, and every write waits for more of them.
@@ -114,7 +115,7 @@ impl Spread<'_> {
                 let mut rest = voters.clone();
                 rest.remove(node);
                 let leads = info.leader_hint == Some(*node);
-                let absent = !self.view.present.contains(node);
+                let absent = !self.view.may_get_replicas(*node);
                 (absent, self.quality(shard, &rest), !leads, *node)
             });
             voters.remove(&drop.expect("more than one voter"));
@@ -148,7 +149,9 @@ impl Spread<'_> {
         shard: Group<'c>,
         voters: &'c BTreeSet<NodeId>,
     ) -> impl Iterator<Item = NodeId> + 'c {
-        let free = move |node: &NodeId| !voters.contains(node) && self.may_hold(shard.id, *node);
+        let free = move |node: &NodeId| {
+            !voters.contains(node) && self.may_hold(shard.id, *node) && self.view.may_get_replicas(*node)
+        };
         self.view.present.iter().copied().filter(free)
     }
 
@@ -186,6 +189,18 @@ impl Spread<'_> {
         true
     }
 
+    /// Replaces the voters whose disk has been full for long, as far as other nodes have room.
+    fn evacuate(&mut self, shard: Group<'_>, voters: &mut BTreeSet<NodeId>) {
+        let is_overdue = |node: &NodeId| self.view.troubles.get(node) == Some(&Trouble::DiskFullForLong);
+        for full in voters.iter().copied().filter(is_overdue).collect::<Vec<_>>() {
+            if self.candidates(shard, voters).next().is_some() {
+                voters.remove(&full);
+                self.load.entry(full).and_modify(|load| *load -= usize::from(shard.counts()));
+                self.add(shard, voters);
+            }
+        }
+    }
+
     /// Replaces one voter if that spreads them better, or as well with at least two replicas fewer on the new node.
     fn improve(&mut self, shard: Group<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let now = self.quality(shard, voters);
@@ -200,7 +215,8 @@ impl Spread<'_> {
                 if quality < now || (quality == now && (relief < 2 || !shard.evens_out)) {
                     continue;
                 }
-                let placed = shard.info.replicas.get(&new).is_some_and(|role| *role != ReplicaRole::Voter);
+                // A voter comes first, or two replicas would take turns for ever as the successor of a leader.
+                let placed = shard.info.replicas.get(&new).map(|role| *role == ReplicaRole::Voter);
                 let score = (quality, relief, placed, shard.info.leader_hint != Some(old));
                 if best.is_none_or(|(most, _, _)| score > most) {
                     best = Some((score, old, new));
@@ -231,7 +247,8 @@ impl Spread<'_> {
             };
             // One that reads there stays through a short silence.
             let held = shard.info.replicas.keys().copied().filter(fits);
-            let all = held.chain(self.view.present.iter().copied().filter(fits));
+            let has_room = |node: &NodeId| self.view.may_get_replicas(*node);
+            let all = held.chain(self.view.present.iter().copied().filter(fits).filter(has_room));
             all.min_by_key(|node| (!shard.info.replicas.contains_key(node), self.load(*node), *node))
         };
         regions.filter_map(reader).collect()
@@ -246,17 +263,19 @@ impl Spread<'_> {
         let mut regions: BTreeMap<&Region, usize> = BTreeMap::new();
         nodes().for_each(|node| *regions.entry(&node.region).or_default() += 1);
         let placement = &shard.info.placement;
-        let Some(home) = &placement.home else { return [regions.len(), places.len(), 0] };
-        let at_home = regions.get(home).copied().unwrap_or_default();
+        let home = placement.home.as_ref();
+        let at_home = home.and_then(|home| regions.get(home)).copied().unwrap_or_default();
         match placement.survive {
+            Survive::Zone if home.is_none() => [regions.len(), places.len(), 0],
             Survive::Zone => {
-                let zones = places.iter().filter(|(region, _)| *region == home).count();
+                let zones = places.iter().filter(|(region, _)| Some(*region) == home).count();
                 [at_home, zones, places.len()]
             }
             Survive::Region => {
                 let left = voters.len() - regions.values().max().copied().unwrap_or_default();
                 let majority = shard.size / 2 + 1;
-                [left.min(majority), at_home.min(shard.size / 2), places.len()]
+                let second = if home.is_some() { at_home.min(shard.size / 2) } else { regions.len() };
+                [left.min(majority), second, places.len()]
             }
         }
     }

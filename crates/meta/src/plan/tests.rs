@@ -51,6 +51,7 @@ fn open(map: &ClusterMap, present: &BTreeSet<NodeId>) -> BTreeSet<(NodeId, Shard
 #[derive(Clone, Default)]
 struct Known {
     present: BTreeSet<NodeId>,
+    troubles: BTreeMap<NodeId, Trouble>,
     lost: BTreeSet<NodeId>,
     forgetful: BTreeSet<(NodeId, ShardId)>,
     slow: BTreeSet<NodeId>,
@@ -59,8 +60,8 @@ struct Known {
 
 impl Known {
     fn plan(&self, map: &ClusterMap, open: &BTreeSet<(NodeId, ShardId)>) -> Vec<Step> {
-        let Known { present, lost, forgetful, slow, busy } = self;
-        plan(&View { map, present, open, forgetful, lost, slow, busy })
+        let Known { present, troubles, lost, forgetful, slow, busy } = self;
+        plan(&View { map, present, troubles, stopped: &BTreeSet::new(), open, forgetful, lost, slow, busy })
     }
 }
 
@@ -71,6 +72,11 @@ fn steps(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Vec<Step> {
 /// What the driver and Raft make of a step.
 fn perform(map: &mut ClusterMap, step: &Step) {
     match step {
+        Step::Found { shard, voters } => {
+            let info = map.shards.get_mut(shard).unwrap();
+            info.replicas = voters.iter().map(|node| (*node, ReplicaRole::Voter)).collect();
+            (info.leader_hint, info.leader_term) = (voters.first().copied(), 1);
+        }
         Step::Place { shard, nodes } => {
             let info = map.shards.get_mut(shard).unwrap();
             let (placed, replicas) = (info.role_of_placed(), &mut info.replicas);
@@ -167,6 +173,59 @@ fn a_replica_that_was_placed_is_waited_for_while_its_node_is_silent() {
     settle(&mut map, &BTreeSet::from([NodeId(1), NodeId(3), NodeId(4)]));
     let voters: Vec<_> = map.shards[&ShardId(2)].voters().collect();
     assert_eq!(voters, [NodeId(1), NodeId(3), NodeId(4)]);
+}
+
+#[test]
+fn a_silent_new_replica_does_not_keep_the_other_from_voting() {
+    let mut map = new_cluster(1, 3, &[("a", "1"), ("b", "1"), ("c", "1")]);
+    map.format = Format::NEWEST;
+    for step in steps(&map, &all(&map)) {
+        perform(&mut map, &step);
+    }
+    settle(&mut map, &BTreeSet::from([NodeId(1), NodeId(2)]));
+    assert!(map.shards.values().all(|info| info.voters().count() == 2 && info.replicas.len() == 3));
+}
+
+#[test]
+fn a_wrong_clock_costs_no_copy_and_leads_nothing() {
+    let mut map = new_cluster(6, 3, &[("a", "1"), ("b", "1"), ("c", "1")]);
+    let known =
+        Known { present: all(&map), troubles: [(NodeId(3), Trouble::WrongClock)].into(), ..Known::default() };
+    for _ in 0..10 {
+        known.plan(&map, &open(&map, &known.present)).iter().for_each(|step| perform(&mut map, step));
+    }
+    assert!(map.shards.values().all(|info| info.voters().count() == 3));
+    assert_eq!(leaders(&map)[&NodeId(3)], 0);
+}
+
+#[test]
+fn three_voters_are_chosen_where_five_would_not_survive_a_region() {
+    let mut map = new_cluster(1, 3, &[("a", "1"), ("a", "2"), ("a", "3"), ("b", "1"), ("c", "1")]);
+    map.shards.get_mut(&ShardId(1)).unwrap().placement = at("a", Survive::Region, &[]);
+    let present = all(&map);
+    settle(&mut map, &present);
+    assert_eq!(count(&map, 1, ReplicaRole::Voter), counts([("a", 1), ("b", 1), ("c", 1)]));
+}
+
+#[test]
+fn a_shard_is_founded_only_with_a_quorum_of_the_promised_voters() {
+    let founded = |nodes: usize, present: u64, replication: u32, expected_nodes: u32| {
+        let mut map = new_cluster(0, replication, &vec![("a", "1"); nodes]);
+        (map.format, map.expected_nodes) = (Format::NEWEST, expected_nodes);
+        map.shards.get_mut(&ShardId::META).unwrap().replicas =
+            all(&map).into_iter().map(|node| (node, ReplicaRole::Voter)).collect();
+        map.shards.insert(ShardId(1), ShardInfo::default());
+        settle(&mut map, &(1..=present).map(NodeId).collect());
+        map.shards[&ShardId(1)].voters().count()
+    };
+    assert_eq!([founded(1, 1, 3, 1), founded(2, 2, 3, 2), founded(3, 3, 3, 3)], [1, 2, 3]);
+    assert_eq!([founded(1, 1, 3, 3), founded(2, 2, 3, 3)], [0, 2], "the nodes of `join` are waited for");
+    assert_eq!([founded(3, 1, 3, 0), founded(3, 2, 3, 0)], [0, 3], "a silent node votes too");
+    assert_eq!(
+        [founded(5, 3, 5, 0), founded(3, 3, 5, 5)],
+        [5, 0],
+        "three voters would acknowledge on two copies"
+    );
 }
 
 #[test]

@@ -7,14 +7,7 @@ const SHARD: ShardId = ShardId(1);
 const AFTER: Duration = Duration::from_secs(60);
 
 fn said(epoch: u64) -> Said {
-    Said {
-        generation: 1,
-        format: Format::FIRST,
-        draining: false,
-        epoch: Epoch(epoch),
-        open: vec![SHARD.0],
-        forgetful: Vec::new(),
-    }
+    Said { generation: 1, format: Format::FIRST, epoch: Epoch(epoch), open: vec![SHARD.0], ..Said::default() }
 }
 
 fn info(id: u64, generation: u64, format: u32) -> NodeInfo {
@@ -81,10 +74,10 @@ fn who_is_silent_or_leaves_is_not_counted_on() {
     assert!(hear(&mut presence, 2, said(1), now));
     assert!(!hear(&mut presence, 2, said(1), now));
     presence.nodes_to_ask(&map, now);
-    assert_eq!(presence.present(&map, now).until, Some(now + PRESENCE));
+    assert_eq!(presence.present(&map, now).until, Some(now + ASK_AGAIN));
     assert_eq!(presence.present(&map, now + PRESENCE), Present::default());
     assert!(hear(&mut presence, 2, said(1), now + PRESENCE), "it is back");
-    hear(&mut presence, 2, Said { draining: true, ..said(1) }, now + PRESENCE);
+    hear(&mut presence, 2, Said { stopping: true, ..said(1) }, now + PRESENCE);
     assert_eq!(presence.present(&map, now + PRESENCE).nodes, BTreeSet::new());
 }
 

@@ -22,6 +22,7 @@ impl State {
             }
             Kind::CreateDatabase(command) => {
                 command.users.iter_mut().for_each(|user| stamp(&mut user.token));
+                command.reads = command.reads.filter(|_| is_known);
                 &mut command.limits
             }
             Kind::SetDatabaseLimits(command) => &mut command.limits,

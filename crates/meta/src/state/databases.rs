@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, Database, DatabaseId, Move, MoveError, NodeId, Placement, ReplicaRole, ShardId,
-    ShardInfo, SlotMap, User, UserChange, are_all_slots,
+    ChangeDatabaseError, ClusterMap, Database, DatabaseId, Move, MoveError, NodeId, Placement, ReplicaRole,
+    ShardId, ShardInfo, SlotMap, User, UserChange, are_all_slots,
 };
 
 use super::{Refused, State};
@@ -14,6 +14,13 @@ use crate::plan::{SlotStep, next_slots};
 /// So many data shards a cluster has for each of its nodes at most: each costs its nodes memory, and every write an entry in
 /// a log of its own.
 const SHARDS_PER_NODE: usize = 16;
+/// Characters of the reason for a refused move that the map keeps.
+const REFUSAL_MAX: usize = 200;
+
+/// How many data shards there are, and how many there may be.
+pub(crate) fn shard_limit(map: &ClusterMap) -> (usize, usize) {
+    (map.shards.len().saturating_sub(1), SHARDS_PER_NODE * map.nodes.len())
+}
 
 impl State {
     pub(super) fn create_database(&mut self, command: meta::CreateDatabase) -> Result<(), Refused> {
@@ -34,6 +41,7 @@ impl State {
             limits,
             placement,
             spread: command.spread,
+            reads: command.reads.map(Into::into).unwrap_or_default(),
             ..Database::new(&command.name, SlotMap::spread(&shards))
         };
         self.map.databases.insert(DatabaseId(self.next_database), database.into());
@@ -55,12 +63,49 @@ impl State {
         {
             return Ok(vec![shard]);
         }
+        self.check_room(usize::try_from(spread.max(1)).unwrap_or(usize::MAX), self.owed_shards(None))?;
         self.new_shards(placement, spread, founders)
     }
 
-    /// Whether there may be so many more shards.
-    fn check_room(&self, count: usize) -> Result<(), Refused> {
-        let (there, most) = (self.map.shards.len() - 1, SHARDS_PER_NODE * self.map.nodes.len());
+    pub(super) fn alter_database(&mut self, command: meta::AlterDatabase) -> Result<(), Refused> {
+        let meta::AlterDatabase { name, database, revision, limits, reads, placement } = command;
+        let (id, before) =
+            self.map.database_named(&name).ok_or_else(|| ChangeDatabaseError::Unknown(name.clone()))?;
+        if (id, before.revision) != (DatabaseId(database), revision) {
+            return Err(ChangeDatabaseError::Changed(name).into());
+        }
+        // Nothing can be refused after the placement.
+        let limits = limits.map(|limits| super::access::limits_of(Some(limits))).transpose()?;
+        if let Some(placement) = placement {
+            self.set_placement(meta::SetPlacement { name, founders: Vec::new(), ..placement })?;
+        }
+        if let Some(database) = self.map.databases.get_mut(&id) {
+            database.limits = limits.unwrap_or_else(|| database.limits.clone());
+            database.reads = reads.map_or(database.reads, Into::into);
+        }
+        Ok(())
+    }
+
+    /// How many shards a database has for itself, the one that is being made included.
+    fn own_shards(&self, id: DatabaseId, database: &Database) -> usize {
+        let shards = database.slots.shards().into_iter().chain(database.next).collect::<BTreeSet<_>>();
+        shards.into_iter().filter(|shard| !self.map.is_shared(id, *shard)).count()
+    }
+
+    /// How many shards are still to be made for the spread of databases, but for one. Before format 5 they do not count.
+    fn owed_shards(&self, except: Option<DatabaseId>) -> usize {
+        let is_spread = |database: &Database| self.converges() && database.spread > 0 && !database.dropped;
+        let others =
+            self.map.databases.iter().filter(|(id, database)| Some(**id) != except && is_spread(database));
+        others
+            .map(|(id, database)| (database.spread as usize).saturating_sub(self.own_shards(*id, database)))
+            .sum()
+    }
+
+    /// Whether there may be so many more shards, besides those that are owed to other databases.
+    fn check_room(&self, count: usize, owed: usize) -> Result<(), Refused> {
+        let (there, most) = shard_limit(&self.map);
+        let there = there + owed;
         if count > 0 && there.saturating_add(count) > most {
             return Err(Refused::TooManyShards { there, most });
         }
@@ -75,28 +120,31 @@ impl State {
         founders: &[u64],
     ) -> Result<Vec<ShardId>, Refused> {
         let count = spread.max(1);
-        self.check_room(usize::try_from(count).unwrap_or(usize::MAX))?;
+        self.check_room(usize::try_from(count).unwrap_or(usize::MAX), 0)?;
         let founders: Vec<NodeId> = founders.iter().copied().map(NodeId).collect();
         if let Some(unknown) = founders.iter().find(|node| !self.map.nodes.contains_key(node)) {
             return Err(Refused::UnknownNode(*unknown));
         }
-        if founders.is_empty() {
+        if founders.is_empty() && !self.converges() {
             return Err(Refused::Invalid("no node was named on which its shard begins"));
         }
-        let mut shards = Vec::new();
-        for founder in founders.iter().cycle().take(count as usize) {
-            let shard = ShardId(self.next_shard);
-            self.next_shard += 1;
-            let info = ShardInfo {
-                replicas: [(*founder, ReplicaRole::Voter)].into(),
+        let mut founders = founders.into_iter().cycle();
+        let shards = (0..count).map(|_| {
+            self.insert_shard(ShardInfo {
+                replicas: founders.next().map(|founder| (founder, ReplicaRole::Voter)).into_iter().collect(),
                 placement: placement.clone(),
                 exclusive: spread > 0,
                 ..ShardInfo::default()
-            };
-            self.map.shards.insert(shard, info);
-            shards.push(shard);
-        }
-        Ok(shards)
+            })
+        });
+        Ok(shards.collect())
+    }
+
+    pub(super) fn insert_shard(&mut self, info: ShardInfo) -> ShardId {
+        let shard = ShardId(self.next_shard);
+        self.next_shard += 1;
+        self.map.shards.insert(shard, info);
+        shard
     }
 
     /// Has a database live elsewhere, or on another number of shards. Its own shards take their replicas along. From a shard that
@@ -116,7 +164,8 @@ impl State {
             return Err(Refused::SharesShard(command.name));
         }
         let own = shards.iter().filter(|shard| !self.map.is_shared(id, **shard)).count() + next.iter().len();
-        self.check_room(usize::try_from(command.spread).unwrap_or(usize::MAX).saturating_sub(own))?;
+        let more = usize::try_from(command.spread).unwrap_or(usize::MAX).saturating_sub(own);
+        self.check_room(more, self.owed_shards(Some(id)))?;
         let made = if is_shared && next.is_none() && database.moving.is_none() {
             self.make_beside(id, &command.founders)?
         } else {
@@ -124,6 +173,7 @@ impl State {
         };
         if let Some(database) = self.map.databases.get_mut(&id) {
             (database.placement, database.spread, database.next) = (placement, command.spread, made);
+            database.refusal = None;
         }
         self.carry_on(id);
         Ok(())
@@ -160,29 +210,40 @@ impl State {
     }
 
     /// The shard that was to have slots has decided whether it does.
-    pub(super) fn end_move(&mut self, command: meta::EndMove) {
+    pub(super) fn end_move(&mut self, command: &meta::EndMove) {
         let id = DatabaseId(command.database);
         let before = self.map.databases.get(&id);
         let over = before.and_then(|database| Some((database.moving.clone()?, database)));
         let Some((over, before)) = over.filter(|(moving, _)| moving.version == command.version) else {
             return;
         };
-        let (is_by_hand, next) = (is_by_hand(before, &over), before.next);
+        let by_administrator = over.given_up && !command.arrived && !self.map.is_abandoned(over.from);
+        let stays = match self.converges() {
+            true => by_administrator || is_by_hand(before, &over) && command.arrived,
+            false => is_by_hand(before, &over) || !command.arrived,
+        };
         self.map.end_move(id, command.version, command.arrived);
-        if is_by_hand || !command.arrived {
-            // It lives where its slots are, whatever was wished: another attempt takes another wish.
-            self.stay(id);
-            let made = next.filter(|next| {
-                !self.map.databases.values().any(|other| other.uses().any(|shard| shard == *next))
-            });
-            made.map(|shard| self.map.shards.remove(&shard));
-            return;
+        if stays {
+            return self.stay(id);
+        }
+        if let Some(database) = self.map.databases.get_mut(&id) {
+            let why = if command.refusal.is_empty() { "the move was interrupted" } else { &command.refusal };
+            database.refusal = (!command.arrived).then(|| why.chars().take(REFUSAL_MAX).collect());
         }
         self.carry_on(id);
     }
 
+    /// Has a database stay where it is. Since format 5 also between two moves.
+    pub(super) fn give_up(&mut self, id: DatabaseId) -> Result<(), Refused> {
+        if self.converges() && next_slots(&self.map, id).is_some() {
+            self.stay(id);
+            return Ok(());
+        }
+        Ok(self.map.give_up_move(id)?)
+    }
+
     /// Looks at what is left to do for a database after a step.
-    fn carry_on(&mut self, id: DatabaseId) {
+    pub(super) fn carry_on(&mut self, id: DatabaseId) {
         let step = next_slots(&self.map, id);
         let Some(database) = self.map.databases.get_mut(&id) else { return };
         if database.moving.is_some() {
@@ -193,24 +254,33 @@ impl State {
             && !database.slots.shards().contains(&filled)
         {
             // Fewer are wanted by now than when it was made.
-            self.map.shards.remove(&filled);
+            if self.converges() {
+                self.remove_shards([filled].into());
+            } else {
+                self.map.shards.remove(&filled);
+            }
         }
-        if next_slots(&self.map, id).is_none() {
+        // The steps of a database that has lost a shard go on once the loss is accepted.
+        let has_loss = self.map.databases[&id].uses().any(|shard| self.map.is_abandoned(shard));
+        if !has_loss && next_slots(&self.map, id).is_none() {
+            self.map.databases.entry(id).and_modify(|database| database.refusal = None);
             self.settle(id);
         }
     }
 
-    /// What is wished of a database is what it has.
+    /// Makes the actual state of a database its desired one.
     fn stay(&mut self, id: DatabaseId) {
         let Some(database) = self.map.databases.get_mut(&id) else { return };
         let shards = database.slots.shards();
         let infos: Vec<&ShardInfo> = shards.iter().filter_map(|shard| self.map.shards.get(shard)).collect();
         let is_own = infos.iter().all(|info| info.exclusive);
-        database.next = None;
+        let made = database.next.take();
+        database.refusal = None;
         database.spread = if is_own { u32::try_from(shards.len()).unwrap_or(u32::MAX) } else { 0 };
         if let Some(info) = infos.first() {
             database.placement = info.placement.clone();
         }
+        self.remove_shards(made.into_iter().collect());
     }
 
     /// Takes the shards of a database, which it has for itself, to where it is to live.

@@ -28,6 +28,7 @@ fn initialise() -> meta::Command {
         token: bytes_of_u128(1),
         format: 0,
         protected: true,
+        nodes: 0,
     }))
 }
 
@@ -295,8 +296,8 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     // Dropped on its way, it ends where the shard that was to have it says.
     state.apply(command(Kind::DropDatabase(meta::DropDatabase { name: "shop".into() }))).unwrap();
     assert!(state.map.databases[&shop].moving.as_ref().is_some_and(|under_way| under_way.given_up));
-    let end = meta::EndMove { database: shop.0, version: 2, arrived: true };
-    assert!(state.apply(command(Kind::EndMove(end))).unwrap().changed);
+    let end = meta::EndMove { database: shop.0, version: 2, arrived: true, ..Default::default() };
+    assert!(state.apply(command(Kind::EndMove(end.clone()))).unwrap().changed);
     assert!(!state.apply(command(Kind::EndMove(end))).unwrap().changed, "it is said again");
     let database = &state.map.databases[&shop];
     assert_eq!((database.slots.shards(), database.version), (vec![ShardId(2)], 2));
@@ -326,7 +327,9 @@ fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
     // It is given up, and lives where it did.
     let begin =
         |to: ShardId| command(Kind::BeginMove(meta::BeginMove { database: a.0, to: to.0, runs: Vec::new() }));
-    let end = |version, arrived| command(Kind::EndMove(meta::EndMove { database: a.0, version, arrived }));
+    let end = |version, arrived| {
+        command(Kind::EndMove(meta::EndMove { database: a.0, version, arrived, ..Default::default() }))
+    };
     state.apply(begin(next)).unwrap();
     state.apply(end(2, false)).unwrap();
     assert!(!state.map.shards.contains_key(&next) && state.map.databases[&a].next.is_none());
@@ -402,7 +405,7 @@ fn carry_out(state: &mut State, id: DatabaseId) {
                     .apply(command(Kind::BeginMove(meta::BeginMove { database: id.0, to: to.0, runs })))
                     .unwrap();
                 let version = state.map.databases[&id].version + 1;
-                Kind::EndMove(meta::EndMove { database: id.0, version, arrived: true })
+                Kind::EndMove(meta::EndMove { database: id.0, version, arrived: true, ..Default::default() })
             }
         };
         state.apply(command(kind)).unwrap();
@@ -450,7 +453,14 @@ fn a_database_is_spread_over_shards_of_its_own_and_made_compact_again() {
     let runs = convert::runs_of(&runs, ShardId::META);
     state.apply(command(Kind::BeginMove(meta::BeginMove { database: a.0, to: to.0, runs }))).unwrap();
     let version = state.map.databases[&a].version + 1;
-    state.apply(command(Kind::EndMove(meta::EndMove { database: a.0, version, arrived: false }))).unwrap();
+    state
+        .apply(command(Kind::EndMove(meta::EndMove {
+            database: a.0,
+            version,
+            arrived: false,
+            ..Default::default()
+        })))
+        .unwrap();
     assert_eq!((state.map.databases[&a].spread, next_slots(&state.map, a)), (1, None));
     assert!(!state.map.shards.contains_key(&next));
 }
@@ -466,7 +476,7 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
     state.apply(command(Kind::BeginMove(begin))).unwrap();
     let alter = command(Kind::SetPlacement(lives_in("a", &region)));
     assert!(matches!(state.apply(alter), Err(Refused::Moves(MoveError::Moving(..)))));
-    let end = meta::EndMove { database: a.0, version: 2, arrived: true };
+    let end = meta::EndMove { database: a.0, version: 2, arrived: true, ..Default::default() };
     state.apply(command(Kind::EndMove(end))).unwrap();
     let database = &state.map.databases[&a];
     assert_eq!(database.placement, state.map.shards[&ShardId(2)].placement);

@@ -10,7 +10,9 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{self, command::Kind},
 };
-use meridian_topology::{AdministratorChange, ChangeUsersError, ClusterMap, Database, DatabaseId, ShardId};
+use meridian_topology::{
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, ShardId,
+};
 use tonic::Status;
 
 use super::{nodes::check_cluster, refused};
@@ -25,6 +27,13 @@ pub(super) fn describe(map: &ClusterMap, caller: &Caller, request: &ChangeDataba
         Some(Change::Reads(reads)) => about("db alter", &reads.name),
         Some(Change::Placement(placement)) => about("db alter", &placement.name),
         Some(Change::Drop(drop)) => about("db drop", &drop.name),
+        Some(Change::Alter(alter)) => about("db alter", &alter.name),
+        Some(Change::AcceptLoss(loss)) => about("db accept-loss", &loss.name),
+        Some(Change::Abandon(abandon)) => caller.event(
+            "recover",
+            "",
+            abandon.shards.iter().map(|shard| format!("abandon shard {shard}")).collect(),
+        ),
         Some(Change::Users(users)) => {
             let database = map.databases.get(&DatabaseId(users.database));
             let database = database.map_or_else(String::new, |database| database.name.to_string());
@@ -57,21 +66,26 @@ pub(super) async fn change(
         Some(Change::Reads(reads)) => Kind::SetDatabaseReads(reads),
         Some(Change::Placement(placement)) => Kind::SetPlacement(placement),
         Some(Change::Drop(drop)) => Kind::DropDatabase(drop),
+        Some(Change::Alter(alter)) => Kind::AlterDatabase(alter),
+        Some(Change::AcceptLoss(loss)) => Kind::AcceptLoss(loss),
+        Some(Change::Abandon(abandon)) => Kind::AbandonShards(abandon),
         Some(Change::Users(users)) => Kind::ChangeUsers(users),
         Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control() {
-        Some(control) => control.change_database(kind).await,
+        Some(control) => control.change_database(kind, request.request.clone()).await,
         None => Err(control::Error::NotLeader(None)),
     };
     match result {
         Ok(applied) => Ok(ChangeDatabaseResponse { epoch: applied.epoch.0, conflict: false }),
-        Err(control::Error::NotLeader(leader)) => {
-            let answer = member.meta_leader_elsewhere(leader)?.change_database(request).await?;
+        Err(control::Error::NotLeader(_)) => {
+            let answer = member.meta_leader_elsewhere()?.change_database(request).await?;
             Ok(answer.into_inner())
         }
-        Err(control::Error::Refused(Refused::Users(ChangeUsersError::Changed))) => {
+        Err(control::Error::Refused(
+            Refused::Users(ChangeUsersError::Changed) | Refused::Databases(ChangeDatabaseError::Changed(_)),
+        )) => {
             let epoch = member.known.map().epoch.0;
             Ok(ChangeDatabaseResponse { epoch, conflict: true })
         }
@@ -95,8 +109,8 @@ pub(super) async fn relocate(
             let cluster = bytes_of_u128(member.cluster.0);
             Ok(MoveDatabaseResponse { cluster, epoch: applied.epoch.0 })
         }
-        Err(control::Error::NotLeader(leader)) => {
-            Ok(member.meta_leader_elsewhere(leader)?.move_database(request).await?.into_inner())
+        Err(control::Error::NotLeader(_)) => {
+            Ok(member.meta_leader_elsewhere()?.move_database(request).await?.into_inner())
         }
         Err(error) => Err(refused(error)),
     }
@@ -122,5 +136,5 @@ pub(super) async fn list(
         uses.retain(|used| databases.binary_search_by_key(&used.database, |database| database.id).is_ok());
         return Ok(ListDatabasesResponse { databases, loads, uses });
     }
-    Ok(member.meta_leader_elsewhere(None)?.list_databases(request).await?.into_inner())
+    Ok(member.meta_leader_elsewhere()?.list_databases(request).await?.into_inner())
 }

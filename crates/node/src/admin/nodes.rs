@@ -43,8 +43,8 @@ pub(super) async fn set_state(
     };
     match result {
         Ok(applied) => Ok(SetNodeStateResponse { epoch: applied.epoch.0 }),
-        Err(control::Error::NotLeader(leader)) => {
-            let answer = member.meta_leader_elsewhere(leader)?.set_node_state(request).await?;
+        Err(control::Error::NotLeader(_)) => {
+            let answer = member.meta_leader_elsewhere()?.set_node_state(request).await?;
             Ok(answer.into_inner())
         }
         Err(error) => Err(refused(error)),
@@ -65,11 +65,15 @@ pub(super) async fn list(member: &Member, request: ListNodesRequest) -> Result<L
                 unreached: seen.unreached,
                 lost: seen.lost,
             });
-            let map = meta::ClusterMap::from(&**control.map().borrow());
-            Ok(ListNodesResponse { nodes: nodes.collect(), map: Some(map) })
+            let map = control.map().borrow().clone();
+            Ok(ListNodesResponse {
+                nodes: nodes.collect(),
+                review: control.review(&map),
+                map: Some(meta::ClusterMap::from(&*map)),
+            })
         }
-        Err(control::Error::NotLeader(leader)) => {
-            Ok(member.meta_leader_elsewhere(leader)?.list_nodes(request).await?.into_inner())
+        Err(control::Error::NotLeader(_)) => {
+            Ok(member.meta_leader_elsewhere()?.list_nodes(request).await?.into_inner())
         }
         Err(error) => Err(refused(error)),
     }
@@ -81,9 +85,14 @@ pub(super) fn check_cluster(member: &Member, claimed: &[u8]) -> Result<(), Statu
 
 impl Member {
     /// The admin service of the node that leads the meta group, which is not this one.
-    pub(super) fn meta_leader_elsewhere(&self, leader: Option<NodeId>) -> Result<Client, Status> {
-        let leader = leader.or_else(|| self.meta_leader()).filter(|leader| *leader != self.id);
-        self.peers.node(leader.ok_or_else(|| Status::unavailable("the meta group has no leader now"))?)
+    pub(super) fn meta_leader_elsewhere(&self) -> Result<Client, Status> {
+        self.peers.node(self.other_meta_leader()?)
+    }
+
+    /// The node that leads the meta group, which is not this one.
+    pub(crate) fn other_meta_leader(&self) -> Result<NodeId, Status> {
+        let leader = self.meta_leader().filter(|leader| *leader != self.id);
+        leader.ok_or_else(|| Status::unavailable("the meta group has no leader now"))
     }
 }
 

@@ -132,16 +132,16 @@ pub(super) async fn end(member: &Member, request: EndRequest) -> Result<EndRespo
         request.r#move.as_ref().ok_or_else(|| Status::invalid_argument("the request names no move"))?;
     check_cluster(member, moving)?;
     let (database, version) = (moving.database, moving.version);
-    let over = meta::EndMove { database, version, arrived: request.arrived };
+    let over =
+        meta::EndMove { database, version, arrived: request.arrived, refusal: request.refusal.clone() };
     let written = match member.control() {
         Some(control) => control.propose(Kind::EndMove(over)).await,
         None => Err(control::Error::NotLeader(None)),
     };
     match written {
         Ok(_) => Ok(EndResponse {}),
-        Err(control::Error::NotLeader(leader)) => {
-            let leader = leader.or_else(|| member.meta_leader()).filter(|leader| *leader != member.id);
-            let leader = leader.ok_or_else(|| Status::unavailable("the meta group has no leader now"))?;
+        Err(control::Error::NotLeader(_)) => {
+            let leader = member.other_meta_leader()?;
             Ok(member.peers.slots(leader)?.end(request).await?.into_inner())
         }
         Err(error) => Err(Status::unavailable(error.to_string())),

@@ -81,15 +81,20 @@ impl Shard {
 
     /// Proposes what is missing. Whether nothing is, or another node sees to it.
     async fn carry_out(&self, map: &ClusterMap) -> bool {
-        if !self.group.can_propose() || self.databases(map).next().is_none() {
+        if self.databases(map).next().is_none() {
             return true;
+        }
+        if !self.group.can_propose() {
+            // A leader gets its lease back, or fails to hand over, without any change of the leadership.
+            return !self.group.leadership().borrow().ready;
         }
         let missing: Vec<(DatabaseId, Vec<Call>)> = self.state.look(|engine| {
             let missing = self.databases(map).map(|(id, database)| (id, missing(engine, id, database)));
             missing.filter(|(_, calls)| !calls.is_empty()).take(DATABASES_PER_ENTRY).collect()
         });
         if missing.is_empty() {
-            return true;
+            // A write that was on its way may still reach a dropped database, which then has to be flushed again.
+            return !self.databases(map).any(|(_, database)| database.dropped);
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         for (database, calls) in missing {

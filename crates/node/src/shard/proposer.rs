@@ -308,8 +308,14 @@ impl Drop for Proposer {
             waiting.closed = true;
             mem::take(&mut waiting.batches)
         };
-        for batch in batches {
-            batch.ticket.sink.complete(batch.ticket.number, Outcome::NotLeader(None));
+        // A link may drop the last handle of the shard while it holds the lock that its answers take. Without a runtime,
+        // nobody is left to tell.
+        if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !batches.is_empty()) {
+            runtime.spawn(async move {
+                for batch in batches {
+                    batch.ticket.sink.complete(batch.ticket.number, Outcome::NotLeader(None));
+                }
+            });
         }
         self.queue.stirred.notify_one();
     }

@@ -29,6 +29,7 @@ impl From<&ClusterMap> for meta::ClusterMap {
             format: map.format.0,
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
+            expected_nodes: map.expected_nodes,
             administrators: map
                 .administrators
                 .tokens
@@ -54,6 +55,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
             format: Format::from(map.format),
             removed: map.removed.into_iter().map(NodeId).collect(),
             protected: map.protected,
+            expected_nodes: map.expected_nodes,
             ..ClusterMap::default()
         };
         known.administrators.tokens =
@@ -116,6 +118,7 @@ mod tests {
             placed_at: Epoch(5),
             placement: placement(),
             exclusive: true,
+            abandoned: true,
         };
         let slots = SlotMap::spread(&[ShardId(1), ShardId(2)]);
         let user = User {
@@ -148,6 +151,7 @@ mod tests {
             cluster: ClusterId(u128::MAX - 5),
             epoch: Epoch(12),
             hash_seed: 77,
+            expected_nodes: 3,
             replication: 3,
             nodes: [(node.id, node)].into(),
             shards: [(ShardId(1), shard), (ShardId(2), ShardInfo::default())].into(),

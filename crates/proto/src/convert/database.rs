@@ -27,12 +27,21 @@ impl meta::Database {
             version: if database.version == FIRST_VERSION { 0 } else { database.version },
             placement: unless_default(&database.placement),
             spread: database.spread,
-            changed: (database.changed.iter())
-                .map(|(shard, version)| meta::ShardVersion { shard: shard.0, version: *version })
-                .collect(),
+            changed: versions_of(&database.changed),
+            revision: database.revision,
+            refusal: database.refusal.clone().unwrap_or_default(),
+            reopened: versions_of(&database.reopened),
             reads: (database.reads != ReadLevel::default()).then(|| database.reads.into()),
         }
     }
+}
+
+fn versions_of(versions: &BTreeMap<ShardId, u64>) -> Vec<meta::ShardVersion> {
+    versions.iter().map(|(shard, version)| meta::ShardVersion { shard: shard.0, version: *version }).collect()
+}
+
+fn versions_by_shard(versions: &[meta::ShardVersion]) -> BTreeMap<ShardId, u64> {
+    versions.iter().map(|one| (ShardId(one.shard), one.version)).collect()
 }
 
 impl From<ReadLevel> for meta::ReadLevel {
@@ -201,7 +210,10 @@ impl TryFrom<meta::Database> for Database {
             reads: database.reads.map(ReadLevel::from).unwrap_or_default(),
             dropped: database.dropped,
             version: database.version.max(FIRST_VERSION),
-            changed: database.changed.iter().map(|said| (ShardId(said.shard), said.version)).collect(),
+            changed: versions_by_shard(&database.changed),
+            revision: database.revision,
+            refusal: Some(database.refusal).filter(|why| !why.is_empty()),
+            reopened: versions_by_shard(&database.reopened),
             moving: database.r#move.map(Move::try_from).transpose()?,
             next: (database.next != 0).then_some(ShardId(database.next)),
             placement: database.placement.map(Placement::from).unwrap_or_default(),

@@ -1,6 +1,6 @@
 //! What administrators ask of databases, and what they are told.
 
-use meridian_topology::{Database, DatabaseChange, DatabaseId, ListedDatabase, Traffic};
+use meridian_topology::{Database, DatabaseChange, DatabaseId, ListedDatabase, ReadLevel, Traffic};
 
 use super::{Error, placement::unless_default};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 impl From<DatabaseChange> for Change {
     fn from(change: DatabaseChange) -> Change {
         match change {
-            DatabaseChange::Create { name, limits, users, placement, spread } => {
+            DatabaseChange::Create { name, limits, users, placement, spread, reads } => {
                 Change::Create(meta::CreateDatabase {
                     name,
                     limits: Some(limits.into()),
@@ -19,8 +19,26 @@ impl From<DatabaseChange> for Change {
                     placement: unless_default(&placement),
                     spread,
                     founders: Vec::new(),
+                    reads: (reads != ReadLevel::default()).then(|| reads.into()),
                 })
             }
+            DatabaseChange::Alter { name, seen: (database, revision), limits, reads, placement } => {
+                let placement = placement.map(|(placement, spread)| meta::SetPlacement {
+                    placement: Some((&placement).into()),
+                    spread,
+                    ..Default::default()
+                });
+                let (limits, reads) = (limits.map(Into::into), reads.map(Into::into));
+                Change::Alter(meta::AlterDatabase {
+                    name,
+                    database: database.0,
+                    revision,
+                    limits,
+                    reads,
+                    placement,
+                })
+            }
+            DatabaseChange::AcceptLoss { name } => Change::AcceptLoss(meta::AcceptLoss { name }),
             DatabaseChange::SetPlacement { name, placement, spread } => {
                 let placement = Some((&placement).into());
                 Change::Placement(meta::SetPlacement { name, placement, spread, founders: Vec::new() })

@@ -24,6 +24,7 @@ impl meta::Shard {
             placed_at: shard.placed_at.0,
             placement: unless_default(&shard.placement),
             exclusive: shard.exclusive,
+            abandoned: shard.abandoned,
         }
     }
 }
@@ -38,6 +39,7 @@ impl TryFrom<meta::Shard> for ShardInfo {
             placed_at: Epoch(shard.placed_at),
             placement: shard.placement.map(Placement::from).unwrap_or_default(),
             exclusive: shard.exclusive,
+            abandoned: shard.abandoned,
             ..ShardInfo::default()
         };
         for replica in shard.replicas {

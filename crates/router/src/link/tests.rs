@@ -345,6 +345,19 @@ async fn a_write_that_no_node_can_read_leaves_no_gap() {
 }
 
 #[tokio::test]
+async fn a_shard_that_has_lost_acknowledged_writes_gets_a_new_session() {
+    let world = world();
+    world.lead();
+    world.submit(0, true, 1);
+    world.fake.take().into_iter().for_each(done);
+    world.submit(1, true, 1);
+    assert_eq!(world.fake.sequences(), [(2, 1)]);
+    let ticket = world.fake.take().remove(0).ticket;
+    ticket.sink.complete(ticket.number, Outcome::Gap);
+    assert_eq!(world.fake.sequences(), [(1, 1)]);
+}
+
+#[tokio::test]
 async fn a_full_queue_is_tried_again() {
     let world = world();
     *world.fake.refuses.lock() = Some(Outcome::Busy);

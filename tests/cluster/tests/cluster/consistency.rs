@@ -9,7 +9,7 @@ use meridian_testkit::{Cluster, Setup, Value, binary, until};
 use crate::{WITHIN, is_debug_build, read_back, waiting::leader_of_data, write};
 
 /// Runs a command of the binary at a node. Returns its exit code and all that it has printed.
-fn run(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<(Option<i32>, String)> {
+pub(crate) fn run(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<(Option<i32>, String)> {
     let address = cluster.nodes()[node].listen().to_string();
     // The cluster may have begun with the binary of a release.
     let output = Command::new(binary()?).args(arguments).args(["--address", &address]).output()?;
@@ -17,7 +17,13 @@ fn run(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<(Option<i32
 }
 
 /// Runs it, and demands an exit code and a text.
-fn expect(cluster: &Cluster, node: usize, arguments: &[&str], code: i32, text: &str) -> Result<()> {
+pub(crate) fn expect(
+    cluster: &Cluster,
+    node: usize,
+    arguments: &[&str],
+    code: i32,
+    text: &str,
+) -> Result<()> {
     let (exit, said) = run(cluster, node, arguments)?;
     ensure!(exit == Some(code) && said.contains(text), "{arguments:?}: exit code {exit:?}\n{said}");
     Ok(())
@@ -35,7 +41,7 @@ pub(crate) fn wait_equal(cluster: &Cluster) -> Result<()> {
 }
 
 /// The number of a node in the map.
-fn number(cluster: &Cluster, node: usize) -> Result<String> {
+pub(crate) fn number(cluster: &Cluster, node: usize) -> Result<String> {
     let address = cluster.nodes()[node].listen().to_string();
     Ok(cluster.status(node)?.node(&address).context("it is in the map")?.0.to_string())
 }

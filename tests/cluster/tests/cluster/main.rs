@@ -11,6 +11,7 @@ mod clients;
 mod clocks;
 mod consistency;
 mod contents;
+mod convergence;
 mod damage;
 mod damaged_logs;
 mod databases;

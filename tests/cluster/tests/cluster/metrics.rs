@@ -137,8 +137,9 @@ fn labels_in(query: &str) -> Vec<&str> {
 
 /// Whether the page has series of all metrics in the query, with the labels that it uses.
 fn check_query(query: &str, page: &str) -> Result<()> {
-    /// They have series only while slots move, or with TLS.
-    const RARE: [&str; 2] = ["meridian_moving_slots", "meridian_node_certificate_expiry_timestamp_seconds"];
+    /// They have series only while slots move, while the cluster is blocked, or with TLS.
+    const RARE: [&str; 3] =
+        ["meridian_moving_slots", "meridian_blocked", "meridian_node_certificate_expiry_timestamp_seconds"];
     let is_ours = |word: &&str| word.starts_with("meridian_") || word.starts_with("process_");
     for name in query.split(|c| !is_of_a_name(c)).filter(is_ours).filter(|name| !RARE.contains(name)) {
         let is_it = |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));

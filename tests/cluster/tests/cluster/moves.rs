@@ -235,6 +235,10 @@ fn idempotency_keys_scripts_and_the_order_of_blocked_clients_survive_a_spread() 
             );
         }
         client.call(&["EVAL", "return redis.call('KEYS', '{a}*')", "1", "{a}"])?;
+        // The order holds among the clients that have blocked again, which they do once their process reaches the new shard.
+        for (list, node) in lists.into_iter().flat_map(|list| [0, 1, 2].map(|node| (list, node))) {
+            cluster.client(node)?.call(&["BLPOP", &format!("{list}other"), "0.2"])?;
+        }
         for list in lists {
             client.call(&["RPUSH", list, "0", "1", "2"])?;
         }

@@ -106,7 +106,9 @@ fn without_a_majority_replicas_answer_whoever_does_not_need_the_newest() {
         until(WITHIN, "the level of the database", || {
             shown(&mut client).is_ok_and(|(level, ..)| level == "bounded=3000ms")
         })?;
-        ensure!(get(&mut client, "k")?.as_deref() == Some("v"));
+        until(WITHIN, "the write at the replica", || {
+            get(&mut client, "k").is_ok_and(|value| value.as_deref() == Some("v"))
+        })?;
         let (_, age, _) = shown(&mut client)?;
         ensure!((1..=3000).contains(&age), "an age of {age} ms");
         for node in (0..3).filter(|node| *node != left) {

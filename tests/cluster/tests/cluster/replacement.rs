@@ -141,7 +141,7 @@ fn a_cluster_shrinks_to_two_nodes_that_both_have_everything() {
             let address = cluster.nodes()[leaves].listen().to_string();
             let (id, _) = cluster.status(0)?.node(&address).context("it is of the cluster")?;
             let removed = ask(cluster, leaves, &["node", "remove", &id.to_string()])?;
-            ensure!(removed.status.success() && text(&removed).ends_with("removed\n"), "{}", text(&removed));
+            ensure!(removed.status.success() && removed.stdout.ends_with(b"removed\n"), "{}", text(&removed));
             wait_voters(cluster, &left)?;
             let exit = cluster.node(leaves).wait_exit(WITHIN)?;
             ensure!(

@@ -52,7 +52,11 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         client_address: String::new(),
         region: world.scenario.region(host),
         zone: Zone(host.to_string().into()),
-        join: if host == FOUNDER { Vec::new() } else { others.map(address).collect() },
+        join: if host == FOUNDER && !world.scenario.founds_together() {
+            Vec::new()
+        } else {
+            others.map(address).collect()
+        },
         timing: Timing::default(),
         dialer: Dialer::direct(),
         secrets: Secrets::default(),
@@ -132,6 +136,7 @@ async fn create_database(router: &Router) {
             users: vec![tenant.clone()],
             placement: Placement::default(),
             spread: 0,
+            reads: Default::default(),
         };
         if router.change_database(create).await.is_err() {
             tokio::time::sleep(FOUND_AGAIN).await;

@@ -168,7 +168,7 @@ fn a_replica_that_has_forgotten_something_goes_and_comes_anew() {
             let changed = steps.iter().any(|step| match step {
                 Step::ChangeVoters { shard: of, voters, .. } => *of == shard && !voters.contains(&forgetful),
                 Step::Place { shard: of, nodes } => *of == shard && !nodes.contains(&forgetful),
-                Step::MoveLeader { .. } => false,
+                Step::Found { .. } | Step::MoveLeader { .. } => false,
             });
             assert!(changed, "{steps:?}");
         }

@@ -1,0 +1,550 @@
+//! The state and the planner together: any order of commands, faults and steps ends in the desired state or in blockers, and
+//! the remedy of a blocker removes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_proto::{
+    convert::{bytes_of_u128, runs_of},
+    meta::{self, command::Kind},
+};
+use meridian_topology::{
+    ClusterMap, Database, Format, NodeId, NodeState, Placement, Region, ShardId, ShardInfo, Survive,
+};
+use proptest::{collection::vec, prelude::*};
+
+use crate::{
+    plan::{self, Blocker, Cause, Next, Problem, SlotStep, Stalls, Step, Subject, Trouble},
+    presence::Present,
+    state::State,
+};
+
+const REGIONS: [&str; 3] = ["a", "b", "c"];
+const NAMES: [&str; 3] = ["default", "x", "y"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Silent,
+    Lost,
+    Reported(Trouble),
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    Create(usize, Placement, u32),
+    Alter(usize, Placement, u32),
+    Drop(usize),
+    Join(usize),
+    Mark(usize, NodeState),
+    Break(usize, Fault),
+    Mend(usize),
+    /// A node is lost for good, and `recover` runs.
+    Recover(usize),
+    /// Targets refuse moves, or do so no longer.
+    Refuse(bool),
+    /// One of the steps that are due.
+    Step(usize),
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let placement = || {
+        (0_usize..4, any::<bool>(), prop::sample::select(vec![0, 0, 1, 3, 5]), 0_usize..6).prop_map(
+            |(home, region, voters, read)| {
+                let named = |index: usize| REGIONS.get(index).map(|name| Region((*name).into()));
+                let survive = if region && voters != 1 { Survive::Region } else { Survive::Zone };
+                Placement {
+                    home: named(home),
+                    survive,
+                    voters,
+                    read_regions: named(read).into_iter().collect(),
+                }
+            },
+        )
+    };
+    let troubles = [Trouble::WrongClock, Trouble::DiskFull, Trouble::DiskFullForLong, Trouble::Unreachable];
+    let faults = [vec![Fault::Silent, Fault::Lost], troubles.map(Fault::Reported).to_vec()].concat();
+    let states = vec![NodeState::Active, NodeState::Drained, NodeState::Leaving];
+    prop_oneof![
+        3 => (1_usize..3, placement(), 0_u32..3).prop_map(|(name, placement, spread)| Event::Create(name, placement, spread)),
+        4 => (0_usize..3, placement(), 0_u32..4).prop_map(|(name, placement, spread)| Event::Alter(name, placement, spread)),
+        1 => (1_usize..3).prop_map(Event::Drop),
+        1 => (0_usize..3).prop_map(Event::Join),
+        1 => (0_usize..9, prop::sample::select(states)).prop_map(|(node, state)| Event::Mark(node, state)),
+        2 => (0_usize..9, prop::sample::select(faults)).prop_map(|(node, fault)| Event::Break(node, fault)),
+        1 => (0_usize..9).prop_map(Event::Mend),
+        1 => (0_usize..9).prop_map(Event::Recover),
+        1 => any::<bool>().prop_map(Event::Refuse),
+        24 => (0_usize..50).prop_map(Event::Step),
+    ]
+}
+
+struct World {
+    state: State,
+    faults: BTreeMap<NodeId, Fault>,
+    refuses_moves: bool,
+    joined: u128,
+    /// The last placement and spread that an administrator has set.
+    desired: BTreeMap<&'static str, (Placement, u32)>,
+}
+
+impl World {
+    fn new(regions: &[usize]) -> World {
+        let desired = [("default", Default::default())].into();
+        let mut world = World {
+            state: State::default(),
+            faults: BTreeMap::new(),
+            refuses_moves: false,
+            joined: 1,
+            desired,
+        };
+        assert!(world.apply(Kind::Initialise(meta::Initialise {
+            cluster: bytes_of_u128(9),
+            hash_seed: bytes_of_u128(8),
+            shards: 1,
+            replication: 3,
+            node: Some(node(REGIONS[regions[0]], 1)),
+            token: bytes_of_u128(1),
+            format: Format::NEWEST.0,
+            nodes: regions.len() as u32,
+            protected: true,
+        })));
+        regions[1..].iter().for_each(|region| world.join(REGIONS[*region]));
+        world
+    }
+
+    fn map(&self) -> &ClusterMap {
+        self.state.map()
+    }
+
+    fn apply(&mut self, kind: Kind) -> bool {
+        let before = self.state.clone();
+        let applied = self.state.apply(meta::Command { kind: Some(kind), ..Default::default() });
+        assert!(applied.is_ok() || self.state == before, "a refused command has changed the state");
+        applied.is_ok()
+    }
+
+    fn join(&mut self, region: &str) {
+        self.joined += 1;
+        let (node, token) = (Some(node(region, self.joined)), bytes_of_u128(self.joined));
+        assert!(self.apply(Kind::AddNode(meta::AddNode { node, token })));
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        let is_down = matches!(
+            self.faults.get(&node),
+            Some(Fault::Silent | Fault::Lost | Fault::Reported(Trouble::Unreachable))
+        );
+        !is_down && !self.map().has_dismissed(node)
+    }
+
+    fn has_quorum(&self, info: &ShardInfo) -> bool {
+        2 * info.voters().filter(|node| self.is_up(*node)).count() > info.voters().count()
+    }
+
+    fn present(&self) -> Present {
+        let mut present = Present::default();
+        for node in self.map().nodes.keys().copied() {
+            match self.faults.get(&node) {
+                Some(Fault::Lost) => drop(present.lost.insert(node)),
+                Some(Fault::Reported(trouble)) => drop(present.troubles.insert(node, *trouble)),
+                _ => {}
+            }
+            if self.is_up(node) {
+                present.nodes.insert(node);
+                let held = self.map().shards.iter().filter(|(_, info)| info.replicas.contains_key(&node));
+                present.open.extend(held.map(|(shard, _)| (node, *shard)));
+            }
+        }
+        present
+    }
+
+    fn blockers(&self) -> Vec<Blocker> {
+        plan::review(&self.present().view(self.map(), &BTreeMap::new()), &Stalls::default()).blockers
+    }
+
+    /// The commands that the driver, elections and moves would lead to now. The meta group itself is taken to work.
+    fn due(&self) -> Vec<Kind> {
+        let (map, present, busy) = (self.map(), self.present(), BTreeMap::new());
+        let view = present.view(map, &busy);
+        let (assessment, mut due) = (plan::assess(&view), Vec::new());
+        for (shard, info) in &map.shards {
+            let is_led = info.leader_hint.is_some_and(|leader| self.is_up(leader));
+            if let Some(heir) =
+                info.voters().find(|node| self.is_up(*node)).filter(|_| !is_led && self.has_quorum(info))
+            {
+                due.push(elected(*shard, info, heir));
+            }
+        }
+        due.extend(plan::steps(&view, &assessment).into_iter().filter_map(|step| self.outcome(step)));
+        for (id, database) in &map.databases {
+            let all_serve =
+                database.uses().all(|shard| map.is_abandoned(shard) || self.has_quorum(&map.shards[&shard]));
+            due.extend(match (plan::next_move(&view, &assessment, *id), &database.moving) {
+                (_, Some(moving)) => all_serve.then(|| {
+                    let arrived = !moving.given_up && !self.refuses_moves;
+                    Kind::EndMove(meta::EndMove {
+                        database: id.0,
+                        version: moving.version,
+                        arrived,
+                        ..Default::default()
+                    })
+                }),
+                _ if database.dropped => {
+                    all_serve.then_some(Kind::ForgetDatabase(meta::ForgetDatabase { database: id.0 }))
+                }
+                _ if database.refusal.is_some() && self.refuses_moves => None,
+                (Next::Step(SlotStep::Make), _) => {
+                    Some(Kind::AddShard(meta::AddShard { database: id.0, ..Default::default() }))
+                }
+                (Next::Step(SlotStep::Move { to, runs }), _) => Some(Kind::BeginMove(meta::BeginMove {
+                    database: id.0,
+                    to: to.0,
+                    runs: runs_of(&runs, ShardId::META),
+                })),
+                _ => None,
+            });
+        }
+        let used: BTreeSet<ShardId> = map.databases.values().flat_map(|database| database.uses()).collect();
+        let unused = map.shards.keys().filter(|shard| **shard != ShardId::META && !used.contains(shard));
+        due.extend(unused.map(|shard| Kind::RemoveShards(meta::RemoveShards { shards: vec![shard.0] })));
+        let leaving =
+            map.nodes.values().filter(|node| matches!(node.state, NodeState::Leaving | NodeState::Lost));
+        let empty =
+            leaving.filter(|node| map.shards.values().all(|info| !info.replicas.contains_key(&node.id)));
+        due.extend(empty.map(|node| Kind::RemoveNode(meta::RemoveNode { node: node.id.0 })));
+        due
+    }
+
+    /// The command that records a step, if it can succeed.
+    fn outcome(&self, step: Step) -> Option<Kind> {
+        let (shard, info) = (step.shard(), &self.map().shards[&step.shard()]);
+        let placings = |nodes: Vec<u64>| vec![meta::Placing { shard: shard.0, nodes }];
+        match step {
+            Step::Found { voters, .. } => {
+                let usable = self.map().nodes.keys().filter(|node| self.map().is_active(**node));
+                let promised = asked(&info.placement).min(usable.count());
+                assert!(
+                    voters.len() / 2 >= (promised - 1) / 2,
+                    "{voters:?} acknowledge on fewer than most of {promised}"
+                );
+                Some(Kind::FoundShards(meta::FoundShards { placings: placings(numbers(voters)) }))
+            }
+            Step::Place { nodes, .. } => {
+                Some(Kind::PlaceReplicas(meta::PlaceReplicas { placings: placings(numbers(nodes)) }))
+            }
+            _ if !self.has_quorum(info) => None,
+            Step::ChangeVoters { leader, voters, readers, .. } => {
+                assert!(
+                    2 * voters.iter().filter(|node| self.is_up(**node)).count() > voters.len(),
+                    "{voters:?} have no quorum"
+                );
+                let (voters, learners) = (numbers(voters), numbers(readers));
+                Some(record(meta::GroupRecord {
+                    shard: shard.0,
+                    leader: leader.0,
+                    term: info.leader_term,
+                    voters,
+                    learners,
+                    only: true,
+                }))
+            }
+            Step::MoveLeader { target, .. } => Some(elected(shard, info, target)),
+        }
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..2000 {
+            let Some(kind) = self.due().into_iter().next() else { return };
+            assert!(self.apply(kind.clone()), "{kind:?} was refused");
+        }
+        panic!("the steps do not end: {:?}\n{:#?}", self.due(), self.map().shards);
+    }
+
+    /// As `meridian recover` with these nodes.
+    fn recover(&mut self, lost: &[NodeId]) {
+        let state = meta::NodeState::Lost.into();
+        if !self.apply(Kind::SetNodeState(meta::SetNodeState { nodes: numbers(lost.iter().copied()), state }))
+        {
+            return;
+        }
+        for (shard, info) in self.map().shards.clone() {
+            let gone = info.voters().filter(|node| self.map().has_dismissed(*node)).count();
+            if gone == 0 || 2 * gone < info.voters().count() || !self.map().shards.contains_key(&shard) {
+                continue;
+            }
+            let survivor = info.replicas.keys().copied().find(|node| !self.map().has_dismissed(*node));
+            // The meta group always has one here.
+            let any = self
+                .map()
+                .nodes
+                .keys()
+                .copied()
+                .find(|node| self.map().is_active(*node))
+                .filter(|_| shard == ShardId::META);
+            assert!(self.apply(match survivor.or(any) {
+                Some(node) => {
+                    let (shard, leader, term) = (shard.0, node.0, info.leader_term + 1);
+                    record(meta::GroupRecord {
+                        shard,
+                        leader,
+                        term,
+                        voters: vec![leader],
+                        learners: Vec::new(),
+                        only: true,
+                    })
+                }
+                None => Kind::AbandonShards(meta::AbandonShards { shards: vec![shard.0] }),
+            }));
+        }
+    }
+
+    fn happen(&mut self, event: Event) {
+        let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
+        let node = |index: usize| nodes[index % nodes.len()];
+        match event {
+            Event::Create(name, ref placement, spread) | Event::Alter(name, ref placement, spread) => {
+                let (text, placement_message) = (NAMES[name].to_owned(), Some(placement.into()));
+                let kind = match event {
+                    Event::Create(..) => Kind::CreateDatabase(meta::CreateDatabase {
+                        name: text,
+                        placement: placement_message,
+                        spread,
+                        ..Default::default()
+                    }),
+                    _ => Kind::SetPlacement(meta::SetPlacement {
+                        name: text,
+                        placement: placement_message,
+                        spread,
+                        founders: Vec::new(),
+                    }),
+                };
+                if self.apply(kind) {
+                    self.desired.insert(NAMES[name], (placement.clone(), spread));
+                }
+            }
+            Event::Drop(name) => {
+                self.apply(Kind::DropDatabase(meta::DropDatabase { name: NAMES[name].to_owned() }));
+                self.desired.remove(NAMES[name]);
+            }
+            Event::Join(region) => self.join(REGIONS[region]),
+            Event::Mark(index, state) => {
+                self.apply(Kind::SetNodeState(meta::SetNodeState {
+                    nodes: vec![node(index).0],
+                    state: meta::NodeState::from(state).into(),
+                }));
+            }
+            Event::Break(index, fault) => drop(self.faults.insert(node(index), fault)),
+            Event::Mend(index) => drop(self.faults.remove(&node(index))),
+            Event::Recover(index) => self.recover(&[node(index)]),
+            Event::Refuse(refuses) => self.refuses_moves = refuses,
+            Event::Step(index) => {
+                let due = self.due();
+                if let Some(kind) = due.get(index % due.len().max(1)) {
+                    assert!(self.apply(kind.clone()), "{kind:?} was refused");
+                }
+            }
+        }
+    }
+
+    /// How a shard falls short of a placement, without asking the planner.
+    fn shortfall(&self, shard: ShardId, placement: &Placement) -> Option<&'static str> {
+        let (map, info) = (self.map(), &self.map().shards[&shard]);
+        let region = |node: NodeId| &map.nodes[&node].region;
+        let up = || info.voters().filter(|node| self.is_up(*node));
+        let survives =
+            |lost: &str| 2 * up().filter(|node| &*region(*node).0 != lost).count() > info.voters().count();
+        let has_copy =
+            |wanted: &Region| info.replicas.keys().any(|node| self.is_up(*node) && region(*node) == wanted);
+        let checks = [
+            ("a leader", self.has_quorum(info) && info.leader_hint.is_some_and(|leader| self.is_up(leader))),
+            ("its copies", up().count() >= asked(placement)),
+            ("its regions", placement.survive == Survive::Zone || REGIONS.into_iter().all(survives)),
+            ("its home and readers", placement.home.iter().chain(&placement.read_regions).all(has_copy)),
+            ("active nodes", info.replicas.keys().all(|node| map.is_active(*node))),
+        ];
+        checks.into_iter().find(|(_, holds)| !holds).map(|(what, _)| what)
+    }
+
+    fn is_as_desired(&self, database: &Database) -> bool {
+        let shards = database.slots.shards();
+        let is_alone = |shard: &ShardId| {
+            self.map().databases.values().filter(|other| other.uses().any(|used| used == *shard)).count() == 1
+        };
+        shards.len() == database.spread.max(1) as usize
+            && (database.spread == 0 || shards.iter().all(is_alone))
+            && shards.iter().all(|shard| self.map().shards[shard].placement == database.placement)
+            && database.next.is_none()
+            && database.moving.is_none()
+    }
+
+    /// Every desired state is kept, and is reached or has a blocker.
+    fn check(&self) {
+        let (map, blockers) = (self.map(), self.blockers());
+        let is_blocked = |subject| blockers.iter().any(|blocker| blocker.subject == subject);
+        for (shard, info) in &map.shards {
+            let shortfall =
+                self.shortfall(*shard, &info.placement).filter(|_| !is_blocked(Subject::Shard(*shard)));
+            // A new shard waits for the meta group.
+            let waits = info.replicas.is_empty() && is_blocked(Subject::Shard(ShardId::META));
+            assert!(
+                shortfall.is_none() || waits,
+                "shard {shard} lacks {shortfall:?}: {info:?}\n{:?}\n{:?}",
+                self.faults,
+                map.nodes
+            );
+        }
+        for (name, desired) in &self.desired {
+            let (id, database) = map.database_named(name).unwrap();
+            assert_eq!(
+                (database.placement.clone(), database.spread),
+                *desired,
+                "the desired state of {name} is overwritten"
+            );
+            let mut subjects =
+                database.uses().chain([ShardId::META]).map(Subject::Shard).chain([Subject::Database(id)]);
+            assert!(
+                self.is_as_desired(database) || subjects.any(is_blocked),
+                "{database:?}\n{:?}",
+                map.shards
+            );
+        }
+    }
+
+    /// Does what the remedy of a blocker says.
+    fn remedy(&mut self, Blocker { subject, problem }: Blocker) {
+        match problem {
+            Problem::NoQuorum(causes) => causes.into_iter().for_each(|cause| self.remove(cause)),
+            Problem::EmptyRegion { region, cause: Cause::TooFewNodes(_), .. } => self.join(&region.0),
+            Problem::NotFounded { cause, .. }
+            | Problem::CannotChange(cause)
+            | Problem::FewCopies { cause, .. }
+            | Problem::EmptyRegion { cause, .. }
+            | Problem::SmallTarget { cause, .. } => self.remove(cause),
+            Problem::RegionLoss { region, .. } => self.join(self.emptiest_region(&region.0)),
+            Problem::DataLost => {
+                let is_hit =
+                    |database: &Database| database.uses().any(|shard| Subject::Shard(shard) == subject);
+                let names: Vec<String> = self
+                    .map()
+                    .databases
+                    .values()
+                    .filter(|one| is_hit(one))
+                    .map(|one| one.name.clone())
+                    .collect();
+                names
+                    .into_iter()
+                    .for_each(|name| _ = self.apply(Kind::AcceptLoss(meta::AcceptLoss { name })));
+            }
+            Problem::ShardLimit { .. } => self.join(self.emptiest_region("")),
+            Problem::MoveRefused(_) => self.refuses_moves = false,
+            Problem::OldFormat | Problem::Stalled(_) => panic!("{problem:?} cannot occur here"),
+        }
+    }
+
+    fn remove(&mut self, cause: Cause) {
+        match cause {
+            Cause::TooFewNodes(count) => (0..count).for_each(|_| self.join(self.emptiest_region(""))),
+            Cause::Silent(node) if self.map().has_dismissed(node) => self.recover(&[node]),
+            _ => assert!(
+                self.faults.remove(&cause.node().unwrap()).is_some(),
+                "{cause:?} blames a healthy node"
+            ),
+        }
+    }
+
+    fn emptiest_region(&self, except: &str) -> &'static str {
+        let count = |name: &&str| {
+            self.map()
+                .nodes
+                .values()
+                .filter(|node| &*node.region.0 == *name && node.state == NodeState::Active)
+                .count()
+        };
+        REGIONS.into_iter().filter(|name| *name != except).min_by_key(count).unwrap()
+    }
+}
+
+/// The fewest voters that meet a placement.
+fn asked(placement: &Placement) -> usize {
+    if placement.voters > 0 { placement.voters as usize } else { 3 }
+}
+
+fn node(region: &str, number: u128) -> meta::Node {
+    let (address, zone) = (format!("h{number}:1"), number.to_string());
+    meta::Node { address, zone, region: region.into(), format: Format::NEWEST.0, ..Default::default() }
+}
+
+fn numbers(nodes: impl IntoIterator<Item = NodeId>) -> Vec<u64> {
+    nodes.into_iter().map(|node| node.0).collect()
+}
+
+fn record(group: meta::GroupRecord) -> Kind {
+    Kind::RecordGroups(meta::RecordGroups { groups: vec![group] })
+}
+
+fn elected(shard: ShardId, info: &ShardInfo, leader: NodeId) -> Kind {
+    let learners = info
+        .replicas
+        .iter()
+        .filter(|(_, role)| **role == meridian_topology::ReplicaRole::Learner)
+        .map(|(node, _)| *node);
+    let (voters, learners) = (numbers(info.voters()), numbers(learners));
+    record(meta::GroupRecord {
+        shard: shard.0,
+        leader: leader.0,
+        term: info.leader_term + 1,
+        voters,
+        learners,
+        only: false,
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(400), ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_desired_state_is_reached_or_has_a_blocker_whose_remedy_works(regions in vec(0_usize..3, 1..7), events in vec(event(), 0..90)) {
+        let mut world = World::new(&regions);
+        events.into_iter().for_each(|event| world.happen(event));
+        for _ in 0..40 {
+            world.settle();
+            world.check();
+            prop_assert_eq!(&State::decode(&world.state.encode()).unwrap(), &world.state);
+            // The others may have to wait for it: a lost shard is replaced once the move from it is over.
+            let Some(blocker) = world.blockers().into_iter().min_by_key(|blocker| blocker.problem == Problem::DataLost) else {
+                return Ok(());
+            };
+            world.remedy(blocker);
+        }
+        prop_assert!(false, "remedies do not help: {:?}\n{:?}\n{:?}", world.blockers(), world.faults, world.map().shards);
+    }
+}
+
+#[test]
+fn an_alter_is_atomic_checks_the_revision_and_is_answered_alike_when_repeated() {
+    let mut world = World::new(&[0]);
+    let mut alter = |request: u128, revision: u64, home: &str| {
+        let placement = Some(meta::Placement { home: home.to_owned(), ..Default::default() });
+        let alter = meta::AlterDatabase {
+            name: "default".to_owned(),
+            revision,
+            limits: Some(meta::DatabaseLimits { connections: request as u64, ..Default::default() }),
+            placement: Some(meta::SetPlacement { placement, ..Default::default() }),
+            ..Default::default()
+        };
+        let command = meta::Command {
+            kind: Some(Kind::AlterDatabase(alter)),
+            request: bytes_of_u128(request),
+            ..Default::default()
+        };
+        // Through a snapshot: the retry may reach a leader that has restored one.
+        world.state = State::decode(&world.state.encode()).unwrap();
+        let answer = world.state.apply(command).map(|applied| applied.epoch).ok();
+        (answer, world.map().database_named("default").unwrap().1.limits.connections)
+    };
+    assert_eq!(alter(1, 0, "nowhere"), (None, 0));
+    let first = alter(2, 0, "a");
+    assert!(matches!(first, (Some(_), 2)));
+    assert_eq!(alter(3, 0, ""), (None, 2));
+    assert!(matches!(alter(4, 1, ""), (Some(_), 4)));
+    assert_eq!(alter(2, 0, "a"), (first.0, 4));
+}

@@ -1,0 +1,274 @@
+//! The kinds of blockers, and how they and their remedies read.
+
+use meridian_proto::admin::{self, blocker};
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, NodeState, Region, ShardId};
+
+/// Databases that are named beside a shard.
+const NAMES_MAX: usize = 3;
+
+/// A difference from the desired state that the cluster cannot remove by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Blocker {
+    /// The shard or database that differs.
+    pub subject: Subject,
+    /// How it differs, and why.
+    pub problem: Problem,
+}
+
+/// The subject of a blocker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// The replicas of a shard.
+    Shard(ShardId),
+    /// The slots of a database.
+    Database(DatabaseId),
+}
+
+/// How a shard or a database differs from its desired state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Problem {
+    /// No majority of the voters works; these do not.
+    NoQuorum(Vec<Cause>),
+    /// A new shard waits for a majority of its promised voters.
+    NotFounded { promised: usize, cause: Cause },
+    /// A change of voters would leave the shard without a quorum.
+    CannotChange(Cause),
+    /// Fewer voters work than the placement asks for.
+    FewCopies { copies: usize, asked: usize, cause: Cause },
+    /// So many of the voters are in one region that the others are no quorum.
+    RegionLoss { region: Region, there: usize, voters: usize },
+    /// The home region, or a read region, has no working replica.
+    EmptyRegion { region: Region, is_home: bool, cause: Cause },
+    /// The shard is abandoned.
+    DataLost,
+    /// The database needs another shard, and the cluster has all that it may have.
+    ShardLimit { there: usize, most: usize },
+    /// Slots move only once all nodes are upgraded.
+    OldFormat,
+    /// The shard that is to have slots has fewer copies than the one that has them.
+    SmallTarget { copies: usize, needed: usize, cause: Cause },
+    /// The last move was refused for this reason, and is retried.
+    MoveRefused(String),
+    /// A step keeps failing with this error.
+    Stalled(String),
+}
+
+/// Why a copy is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The node does not report, or is stopping.
+    Silent(NodeId),
+    /// It reports, and cannot be called.
+    Unreachable(NodeId),
+    /// Its disk has no room.
+    DiskFull(NodeId),
+    /// Its replica has stopped, or has to be rebuilt.
+    Stopped(NodeId),
+    /// The cluster lacks so many nodes.
+    TooFewNodes(usize),
+}
+
+impl Cause {
+    /// The node that it is about.
+    pub fn node(self) -> Option<NodeId> {
+        match self {
+            Cause::Silent(node) | Cause::Unreachable(node) | Cause::DiskFull(node) | Cause::Stopped(node) => {
+                Some(node)
+            }
+            Cause::TooFewNodes(_) => None,
+        }
+    }
+
+    fn why(self) -> &'static str {
+        match self {
+            Cause::Silent(_) => "node_silent",
+            Cause::Unreachable(_) => "node_unreachable",
+            Cause::DiskFull(_) => "disk_full",
+            Cause::Stopped(_) => "replica_stopped",
+            Cause::TooFewNodes(_) => "too_few_nodes",
+        }
+    }
+
+    fn text(self, map: &ClusterMap) -> String {
+        let named = |node: NodeId| match map.nodes.get(&node) {
+            Some(info) => format!("node {node} ({})", info.address),
+            None => format!("node {node}"),
+        };
+        match self {
+            Cause::Silent(node) if map.has_dismissed(node) => format!("node {node} was declared lost"),
+            Cause::Silent(node) => format!("{} does not answer", named(node)),
+            Cause::Unreachable(node) => format!("{} cannot be called at its address", named(node)),
+            Cause::DiskFull(node) => format!("the disk of {} is full", named(node)),
+            Cause::Stopped(node) => format!("its replica on {} has stopped", named(node)),
+            Cause::TooFewNodes(_) if map.expected_nodes > 0 => {
+                "nodes that `join` names have not joined".to_owned()
+            }
+            Cause::TooFewNodes(_) => "there are too few nodes".to_owned(),
+        }
+    }
+
+    fn remedy(self, map: &ClusterMap) -> String {
+        let drained = map.nodes.values().find(|node| node.state == NodeState::Drained);
+        let or_undo = drained
+            .map(|node| format!(", or run `meridian node drain --undo {}`", node.id))
+            .unwrap_or_default();
+        match self {
+            Cause::Silent(node) => {
+                format!("Start node {node}, or add a node and run `meridian node remove {node}`")
+            }
+            Cause::Unreachable(node) => format!("Correct the firewall or the `advertise` of node {node}"),
+            Cause::DiskFull(node) => format!("Free disk space on node {node}, or add a node"),
+            Cause::Stopped(node) => format!("See the log of node {node}"),
+            Cause::TooFewNodes(1) => format!("Start another node with `--join`{or_undo}"),
+            Cause::TooFewNodes(count) => format!("Start {count} more nodes with `--join`{or_undo}"),
+        }
+    }
+}
+
+impl Problem {
+    /// Whether the desired state is reached but for its redundancy.
+    pub fn is_only_redundancy(&self) -> bool {
+        matches!(
+            self,
+            Problem::FewCopies { .. }
+                | Problem::RegionLoss { .. }
+                | Problem::EmptyRegion { is_home: false, .. }
+        )
+    }
+
+    /// Its kind, for programs.
+    fn why(&self) -> &'static str {
+        match self {
+            Problem::NoQuorum(_) => "no_quorum",
+            Problem::NotFounded { .. } => "not_founded",
+            Problem::CannotChange(cause)
+            | Problem::FewCopies { cause, .. }
+            | Problem::SmallTarget { cause, .. } => cause.why(),
+            Problem::RegionLoss { .. } => "region_loss",
+            Problem::EmptyRegion { .. } => "empty_region",
+            Problem::DataLost => "data_lost",
+            Problem::ShardLimit { .. } => "shard_limit",
+            Problem::OldFormat => "old_format",
+            Problem::MoveRefused(_) => "move_refused",
+            Problem::Stalled(_) => "stalled",
+        }
+    }
+
+    /// The rest of a sentence that begins with the subject.
+    fn text(&self, map: &ClusterMap) -> String {
+        match self {
+            Problem::NoQuorum(causes) => {
+                let causes: Vec<String> = causes.iter().map(|cause| cause.text(map)).collect();
+                format!("has no quorum: {}", causes.join(", "))
+            }
+            Problem::NotFounded { promised, cause } => {
+                format!(
+                    "accepts no commands until a majority of {promised} copies can be made: {}",
+                    cause.text(map)
+                )
+            }
+            Problem::CannotChange(cause) => format!("cannot change its voters: {}", cause.text(map)),
+            Problem::FewCopies { copies, asked, cause } => {
+                format!("has {copies} of {asked} copies: {}", cause.text(map))
+            }
+            Problem::RegionLoss { region, there, voters } => {
+                format!(
+                    "does not survive the loss of region {region}: {there} of its {voters} voters are there"
+                )
+            }
+            Problem::EmptyRegion { region, is_home, cause } => {
+                let role = if *is_home { "home" } else { "read" };
+                format!("has no copy in its {role} region {region}: {}", cause.text(map))
+            }
+            Problem::DataLost => "has lost all copies".to_owned(),
+            Problem::ShardLimit { there, most } => {
+                format!("waits for a shard: the cluster has {there} shards and can have {most}")
+            }
+            Problem::OldFormat => "moves only once all nodes run this version".to_owned(),
+            Problem::SmallTarget { copies, needed, cause } => {
+                format!("does not move to a shard with {copies} of {needed} copies: {}", cause.text(map))
+            }
+            Problem::MoveRefused(why) => format!("could not move, which is retried: {why}"),
+            Problem::Stalled(why) => format!("makes no progress: {why}"),
+        }
+    }
+
+    /// `database` is the name of one that it affects.
+    fn remedy(&self, map: &ClusterMap, database: &str) -> String {
+        let give_up = format!("or cancel the change with `meridian db move {database} --give-up`");
+        match self {
+            Problem::NoQuorum(causes) => {
+                let nodes: Vec<String> =
+                    causes.iter().filter_map(|cause| Some(cause.node()?.to_string())).collect();
+                format!(
+                    "Bring these nodes back; if they are lost for good, run `meridian recover --lost {}`",
+                    nodes.join(",")
+                )
+            }
+            Problem::EmptyRegion { region, cause: Cause::TooFewNodes(_), .. } => {
+                format!(
+                    "Start a node in {region}, or change the placement with `meridian db alter {database}`"
+                )
+            }
+            Problem::NotFounded { cause, .. }
+            | Problem::CannotChange(cause)
+            | Problem::FewCopies { cause, .. }
+            | Problem::EmptyRegion { cause, .. }
+            | Problem::SmallTarget { cause, .. } => cause.remedy(map),
+            Problem::RegionLoss { region, .. } => format!("Start a node in another region than {region}"),
+            Problem::DataLost => ways_out_of_loss(database),
+            Problem::ShardLimit { .. } => "Add a node, or lower --spread".to_owned(),
+            Problem::OldFormat => "Upgrade or remove the nodes that `meridian status` names".to_owned(),
+            Problem::MoveRefused(_) => format!("Remove that cause, {give_up}"),
+            Problem::Stalled(_) => "See the logs of the nodes that have its replicas".to_owned(),
+        }
+    }
+}
+
+impl Blocker {
+    /// The blocker in words.
+    pub fn describe(&self, map: &ClusterMap) -> admin::Blocker {
+        let is_affected = |id: &DatabaseId| match self.subject {
+            Subject::Shard(shard) => map.databases[id].uses().any(|used| used == shard),
+            Subject::Database(database) => database == *id,
+        };
+        let affected = map.databases.iter().filter(|(id, database)| !database.dropped && is_affected(id));
+        let names: Vec<&str> =
+            affected.map(|(_, database)| database.name.as_str()).take(NAMES_MAX + 1).collect();
+        let first = names.first().copied().unwrap_or("NAME");
+        let (subject, words) = match self.subject {
+            Subject::Database(_) => {
+                (blocker::Subject::Database(first.to_owned()), format!("database {first}"))
+            }
+            Subject::Shard(shard) => (blocker::Subject::Shard(shard.0), shard_with_names(shard, &names)),
+        };
+        admin::Blocker {
+            why: self.problem.why().to_owned(),
+            subject: Some(subject),
+            text: format!("{words} {}", self.problem.text(map)),
+            remedy: self.problem.remedy(map, first),
+            only_redundancy: self.problem.is_only_redundancy(),
+            shard_is_down: matches!(
+                self.problem,
+                Problem::NoQuorum(_) | Problem::NotFounded { .. } | Problem::DataLost
+            ),
+        }
+    }
+}
+
+/// The remedy for a database that has lost all copies of a shard.
+pub fn ways_out_of_loss(database: &str) -> String {
+    let drop = if database == "default" { String::new() } else { format!(" `meridian db drop {database}`,") };
+    format!(
+        "Run `meridian backup restore`,{drop} or `meridian db accept-loss {database}` to go on without the lost keys"
+    )
+}
+
+fn shard_with_names(shard: ShardId, names: &[&str]) -> String {
+    match names {
+        _ if shard == ShardId::META => "the meta group".to_owned(),
+        [] => format!("shard {shard}"),
+        [named @ .., _] if names.len() > NAMES_MAX => format!("shard {shard} ({}, …)", named.join(", ")),
+        names => format!("shard {shard} ({})", names.join(", ")),
+    }
+}

@@ -1,0 +1,68 @@
+//! Chooses the first voters of a shard.
+//!
+//! Its first write is acknowledged by a majority of them, which must be no fewer copies than a majority of the promised ones.
+//! Nodes that are silent, lost or full vote too where there are no others: a smaller group would have a smaller quorum.
+
+use std::collections::BTreeSet;
+
+use meridian_topology::{NodeId, ShardId};
+
+use super::{Cause, Members, Next, Problem, Step, View, voters_among};
+
+pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<Step> {
+    let promised = promised(view, shard);
+    let mut voters: BTreeSet<NodeId> = wanted.voters.clone();
+    let mut others: Vec<NodeId> = usable(view).filter(|node| !voters.contains(node)).collect();
+    others.sort_by_key(|node| {
+        (!view.may_get_replicas(*node), !view.present.contains(node), view.lost.contains(node))
+    });
+    let missing = promised.saturating_sub(voters.len());
+    voters.extend(others.into_iter().take(missing));
+    let ready = voters.iter().filter(|node| view.may_get_replicas(**node)).count();
+    let is_large_enough = quorum(voters_among(view.map, voters.len())) >= quorum(promised);
+    if !is_large_enough || ready < quorum(voters.len()) {
+        return Next::Blocked(Problem::NotFounded { promised, cause: view.shortage(shard, promised) });
+    }
+    // The map says which nodes have the data: it must be as safe as they are.
+    let meta = view.map.shards.get(&ShardId::META).map_or(0, |meta| meta.voters().count());
+    let meta_promised = self::promised(view, ShardId::META);
+    if quorum(meta) >= quorum(meta_promised) {
+        return Next::Step(Step::Found { shard, voters });
+    }
+    match usable(view).filter(|node| view.may_get_replicas(*node)).count() {
+        ready if quorum(voters_among(view.map, ready)) >= quorum(meta_promised) => {
+            Next::Waiting("the voters of the meta group")
+        }
+        // Replicas join a group only while their nodes are present; the shard need not wait for those that are not.
+        _ if view.map.expected_nodes == 0 => Next::Step(Step::Found { shard, voters }),
+        _ => Next::Blocked(Problem::NotFounded {
+            promised: meta_promised,
+            cause: view.shortage(shard, meta_promised),
+        }),
+    }
+}
+
+/// The problem of a shard that has never had a leader because too few of its first voters can open their replicas.
+pub(super) fn without_room(view: &View<'_>, shard: ShardId) -> Option<Problem> {
+    let info = view.map.shards.get(&shard).filter(|info| info.leader_term == 0)?;
+    let causes: Vec<Cause> = info.voters().filter_map(|node| view.unfit(node)).collect();
+    let promised = info.voters().count();
+    (promised - causes.len() < quorum(promised))
+        .then_some(Problem::NotFounded { promised, cause: *causes.first()? })
+}
+
+/// How many voters a shard is to have with the nodes that the cluster has, or expects.
+fn promised(view: &View<'_>, shard: ShardId) -> usize {
+    let asked = view.map.shards.get(&shard).map_or(1, |info| view.map.voters_for(&info.placement));
+    let to_come =
+        (view.map.expected_nodes as usize).saturating_sub(view.map.nodes.len() + view.map.removed.len());
+    voters_among(view.map, asked.min(usable(view).count() + to_come))
+}
+
+fn usable<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
+    view.map.nodes.keys().copied().filter(|node| view.map.is_active(*node))
+}
+
+fn quorum(voters: usize) -> usize {
+    voters / 2 + 1
+}

@@ -1,0 +1,119 @@
+//! Lists the blockers of a cluster: the steps that cannot be taken, and the promises that do not hold although none is left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_proto::admin;
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, Region, ShardId};
+
+use super::{Blocker, Cause, Next, Problem, Step, Subject, View, assess, next_move, steps};
+
+/// How the actual state differs from the desired one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Review {
+    /// The differences that need an operator.
+    pub blockers: Vec<Blocker>,
+    /// Shards for which a step is due or under way.
+    pub pending: BTreeSet<ShardId>,
+}
+
+/// Steps and events that have been due for long, each with its last error.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stalls {
+    /// Of the members and leaders of shards.
+    pub shards: BTreeMap<ShardId, String>,
+    /// Of moves that are under way.
+    pub moves: BTreeMap<DatabaseId, String>,
+}
+
+impl Review {
+    /// The review in words.
+    pub fn describe(&self, map: &ClusterMap) -> admin::Review {
+        admin::Review {
+            blockers: self.blockers.iter().map(|blocker| blocker.describe(map)).collect(),
+            pending: self.pending.iter().map(|shard| shard.0).collect(),
+        }
+    }
+}
+
+/// Compares every shard and every database with its desired state.
+pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
+    let (assessment, mut review) = (assess(view), Review::default());
+    review.pending.extend(steps(view, &assessment).iter().map(Step::shard));
+    for (shard, next) in &assessment {
+        let problem = match (quorum_problem(view, *shard), next) {
+            (Some(problem), _) => Some(problem),
+            (None, Next::Step(_) | Next::Waiting(_)) => {
+                review.pending.insert(*shard);
+                stalls.shards.get(shard).cloned().map(Problem::Stalled)
+            }
+            // If no replica has to leave, only copies are missing.
+            (None, Next::Blocked(problem @ Problem::CannotChange(_))) if !holds_up_a_drain(view, *shard) => {
+                broken_promise(view, *shard).or_else(|| Some(problem.clone()))
+            }
+            (None, Next::Blocked(problem)) => Some(problem.clone()),
+            (None, Next::Done) => broken_promise(view, *shard),
+        };
+        review.blockers.extend(problem.map(|problem| Blocker { subject: Subject::Shard(*shard), problem }));
+    }
+    for (id, database) in view.map.databases.iter().filter(|(_, database)| !database.dropped) {
+        let problem = match next_move(view, &assessment, *id) {
+            Next::Done => None,
+            Next::Blocked(problem) => Some(problem),
+            Next::Step(_) | Next::Waiting(_) => {
+                let stalled = stalls.moves.get(id).filter(|_| database.moving.is_some());
+                stalled
+                    .cloned()
+                    .map(Problem::Stalled)
+                    .or_else(|| database.refusal.clone().map(Problem::MoveRefused))
+            }
+        };
+        review.blockers.extend(problem.map(|problem| Blocker { subject: Subject::Database(*id), problem }));
+    }
+    review
+}
+
+fn holds_up_a_drain(view: &View<'_>, shard: ShardId) -> bool {
+    view.map.shards[&shard].replicas.keys().any(|node| !view.map.is_active(*node))
+}
+
+/// The problem of a shard that has voters, of which no majority works.
+pub(super) fn quorum_problem(view: &View<'_>, shard: ShardId) -> Option<Problem> {
+    let voters = view.map.shards.get(&shard)?.voters();
+    let faults: Vec<Cause> = voters.clone().filter_map(|node| view.fault(node, shard)).collect();
+    (!faults.is_empty() && 2 * faults.len() >= voters.count()).then_some(Problem::NoQuorum(faults))
+}
+
+/// The worst way in which a shard that serves falls short of its placement.
+fn broken_promise(view: &View<'_>, shard: ShardId) -> Option<Problem> {
+    let info = &view.map.shards[&shard];
+    let works = |node: &NodeId| view.fault(*node, shard).is_none();
+    let is_in =
+        |node: NodeId, region: &Region| view.map.nodes.get(&node).is_some_and(|node| node.region == *region);
+    let lacks = |region: &&Region| !info.replicas.keys().any(|node| works(node) && is_in(*node, region));
+    let empty = |region: &Region, is_home| {
+        let mut there =
+            view.map.nodes.keys().copied().filter(|node| is_in(*node, region) && view.map.is_active(*node));
+        let cause = there.find_map(|node| view.fault(node, shard).or_else(|| view.unfit(node)));
+        Problem::EmptyRegion {
+            region: region.clone(),
+            is_home,
+            cause: cause.unwrap_or(Cause::TooFewNodes(1)),
+        }
+    };
+    if let Some(home) = info.placement.home.as_ref().filter(lacks) {
+        return Some(empty(home, true));
+    }
+    let (copies, asked) = (view.copies(shard).count(), view.map.voters_for(&info.placement));
+    let region_loss = view.map.region_not_survived(info).map(|(region, there)| Problem::RegionLoss {
+        region: region.clone(),
+        there,
+        voters: info.voters().count(),
+    });
+    if copies < asked {
+        return match view.shortage(shard, asked) {
+            Cause::TooFewNodes(_) if region_loss.is_some() => region_loss,
+            cause => Some(Problem::FewCopies { copies, asked, cause }),
+        };
+    }
+    region_loss.or_else(|| info.placement.read_regions.iter().find(lacks).map(|region| empty(region, false)))
+}

@@ -1,0 +1,67 @@
+//! The way out of a shard that has lost all copies. Since format 5.
+//!
+//! The shard is *abandoned*: it has no replicas any more, so the lost nodes can leave the map. Its slots stay unserved until an
+//! administrator drops their database or accepts the loss: an empty shard in its place would answer reads wrongly.
+
+use meridian_proto::meta;
+use meridian_topology::{ChangeDatabaseError, MoveError, ShardId, ShardInfo};
+
+use super::{Refused, State};
+
+impl State {
+    pub(super) fn abandon_shards(&mut self, command: &meta::AbandonShards) -> Result<(), Refused> {
+        // One that is missing was abandoned by an earlier attempt, and had no database.
+        let shards = command.shards.iter().map(|shard| ShardId(*shard));
+        let shards: Vec<ShardId> = shards.filter(|shard| self.map.shards.contains_key(shard)).collect();
+        let is_lost = |info: &ShardInfo| {
+            let lost = info.voters().filter(|node| self.map.has_dismissed(*node)).count();
+            info.abandoned || lost > 0 && 2 * lost >= info.voters().count()
+        };
+        let may_go = |shard: &&ShardId| **shard != ShardId::META && is_lost(&self.map.shards[shard]);
+        if let Some(alive) = shards.iter().find(|shard| !may_go(shard)) {
+            return Err(Refused::NotLost(*alive));
+        }
+        shards.into_iter().for_each(|shard| self.abandon(shard));
+        Ok(())
+    }
+
+    fn abandon(&mut self, shard: ShardId) {
+        if let Some(info) = self.map.shards.get_mut(&shard) {
+            info.replicas.clear();
+            (info.leader_hint, info.abandoned) = (None, true);
+        }
+        for database in
+            self.map.databases.values_mut().filter(|database| database.uses().any(|used| used == shard))
+        {
+            database.next.take_if(|next| *next == shard);
+            match &mut database.moving {
+                Some(moving) if moving.to == shard => database.cancel_move(),
+                // Only the log of the target knows whether the slots have arrived there.
+                Some(moving) if moving.from == shard => moving.given_up = true,
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn accept_loss(&mut self, name: &str) -> Result<(), Refused> {
+        let unknown = || ChangeDatabaseError::Unknown(name.to_owned());
+        let (id, database) = self.map.database_named(name).ok_or_else(unknown)?;
+        let shards = database.slots.shards();
+        let lost: Vec<ShardId> =
+            shards.iter().copied().filter(|shard| self.map.is_abandoned(*shard)).collect();
+        if let Some(moving) = database.moving.as_ref().filter(|_| !lost.is_empty()) {
+            return Err(MoveError::Moving(name.to_owned(), moving.to).into());
+        }
+        // A shard that has ever had to do with a move of the database would refuse its slots.
+        let may_share = database.spread == 0 && database.version == 1 && shards.len() == 1;
+        for from in lost {
+            let ShardInfo { placement, exclusive, .. } = self.map.shards[&from].clone();
+            let shared = self.map.shared_shard(&placement).filter(|_| may_share);
+            let to = shared.unwrap_or_else(|| {
+                self.insert_shard(ShardInfo { placement, exclusive, ..ShardInfo::default() })
+            });
+            self.map.databases.entry(id).and_modify(|database| database.replace_shard(from, to));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,42 @@
+//! The ids of the latest requests that have succeeded: a retry after a lost answer gets the first answer.
+
+use std::collections::VecDeque;
+
+use meridian_proto::{
+    convert::{bytes_of_u128, u128_of_bytes},
+    meta::AnsweredRequest,
+};
+use meridian_topology::Epoch;
+
+/// Retries follow within seconds, in which fewer changes than this are made.
+const KEPT: usize = 4096;
+
+/// Request ids with the epoch that each has led to, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Requests(VecDeque<(u128, Epoch)>);
+
+impl Requests {
+    pub(super) fn epoch_of(&self, request: u128) -> Option<Epoch> {
+        self.0.iter().find(|(id, _)| *id == request).map(|(_, epoch)| *epoch)
+    }
+
+    pub(super) fn add(&mut self, request: u128, epoch: Epoch) {
+        if self.0.len() >= KEPT {
+            self.0.pop_front();
+        }
+        self.0.push_back((request, epoch));
+    }
+
+    pub(super) fn encode(&self) -> Vec<AnsweredRequest> {
+        self.0
+            .iter()
+            .map(|(id, epoch)| AnsweredRequest { request: bytes_of_u128(*id), epoch: epoch.0 })
+            .collect()
+    }
+
+    /// `None` if an id has the wrong length.
+    pub(super) fn decode(requests: &[AnsweredRequest]) -> Option<Requests> {
+        let requests = requests.iter().map(|one| Some((u128_of_bytes(&one.request)?, Epoch(one.epoch))));
+        requests.collect::<Option<_>>().map(Requests)
+    }
+}
