@@ -5,6 +5,7 @@
 
 pub(crate) mod acknowledged_stays;
 pub(crate) mod atomic_pairs;
+pub(crate) mod desired_state;
 pub(crate) mod equal_states;
 pub(crate) mod expiry;
 pub(crate) mod linearizable;

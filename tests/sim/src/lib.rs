@@ -2,7 +2,8 @@
 //!
 //! [`Scenario`] draws from a seed what happens: how many nodes, how far apart, and which faults when. [`run`] lets it
 //! happen to real replicas, proxies and logs over turmoil's sockets and `rt`'s disk, while clients keep a history; then
-//! all faults end and the cluster must come to work again. [`invariants`] are what must hold, one file each.
+//! all faults end and the cluster must come to work again. [`invariants`] are what must hold, one file each. [`control`] has
+//! scenarios of another kind, for the control plane.
 //!
 //! Everything runs on one thread, and everything random comes from the seed: the same seed gives the same [`Trace`].
 
@@ -17,6 +18,7 @@ compile_error!(
 
 mod blows;
 mod client;
+pub mod control;
 mod draw;
 mod history;
 pub mod invariants;

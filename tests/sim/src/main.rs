@@ -7,7 +7,7 @@
 
 use std::{io::Write, process::ExitCode};
 
-use meridian_tests_sim::{Scenario, run};
+use meridian_tests_sim::{Scenario, control, run};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -17,11 +17,18 @@ fn main() -> ExitCode {
         let log = tracing_subscriber::fmt().with_env_filter(filter).without_time();
         log.with_writer(std::io::stderr).init();
     }
-    let (text, trace, code) = match run(Scenario::new(seed)) {
-        Ok(report) => (report.to_string(), report.trace, ExitCode::SUCCESS),
-        Err(failure) => (failure.to_string(), failure.trace, ExitCode::FAILURE),
+    let (text, scenario, trace, code) = if seed >= control::FIRST_SEED {
+        let outcome = control::run(seed);
+        let code = if outcome.violation.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        (outcome.to_string(), outcome.scenario(), outcome.trace, code)
+    } else {
+        let scenario = format!("{:#?}", Scenario::new(seed));
+        match run(Scenario::new(seed)) {
+            Ok(report) => (report.to_string(), scenario, report.trace, ExitCode::SUCCESS),
+            Err(failure) => (failure.to_string(), scenario, failure.trace, ExitCode::FAILURE),
+        }
     };
-    let whole = format!("{text}\n{:#?}\n{}\n", Scenario::new(seed), trace.events().join("\n"));
+    let whole = format!("{text}\n{scenario}\n{}\n", trace.events().join("\n"));
     let written = std::fs::write(path, whole).and_then(|()| writeln!(std::io::stdout(), "{text}"));
     match written {
         Ok(()) => code,

@@ -1,6 +1,7 @@
 //! Runs seeds, each in a process of its own: those asked for, and those that once failed.
 //!
-//! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them.
+//! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them. Several seeds bring as many scenarios of the
+//! control plane along.
 
 #![cfg_attr(clippy, deny(warnings))]
 
@@ -16,6 +17,8 @@ use std::{
     thread,
     time::Duration,
 };
+
+use meridian_tests_sim::control::FIRST_SEED;
 
 /// Seeds that run unless told otherwise.
 const SEEDS: u64 = 25;
@@ -120,11 +123,14 @@ fn hold_and_repeat(seed: u64) -> Result<(), String> {
 fn seeds_hold_and_repeat() {
     let first = variable("MERIDIAN_SIM_FIRST").unwrap_or(0);
     let count = variable("MERIDIAN_SIM_SEEDS").unwrap_or(SEEDS);
-    let seeds: Vec<u64> = (first..first + count).collect();
+    let mut seeds: Vec<u64> = (first..first + count).collect();
+    if count > 1 && first < FIRST_SEED {
+        seeds.extend(FIRST_SEED + first..FIRST_SEED + first + count);
+    }
     let twice = |seed: u64| count == 1 || seed.is_multiple_of(TWICE_EVERY);
     let failures =
         on_all_processors(&seeds, |seed| if twice(seed) { hold_and_repeat(seed) } else { hold(seed) });
-    assert!(failures.is_empty(), "{} of {count} seeds fail", failures.len());
+    assert!(failures.is_empty(), "{} of {} seeds fail", failures.len(), seeds.len());
 }
 
 #[test]

@@ -1,0 +1,198 @@
+//! Simulates the control plane: an operator changes databases and nodes while faults happen from the first moment, and one
+//! fault stays. The cluster must reach the desired state or name a blocker, and the remedies must remove the blockers.
+//!
+//! There are few writes and long steps, so that a run covers minutes of the cluster's time.
+
+mod host;
+mod operator;
+mod recovery;
+mod remedies;
+mod scenario;
+mod strikes;
+mod world;
+mod writer;
+
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+
+use meridian_raft::Leadership;
+use meridian_rt::{disk::SimDisk, random};
+use meridian_topology::{NodeId, ShardId};
+
+use crate::{
+    draw::Draw,
+    invariants::{Violation, one_leader::OneLeader},
+    scenario::node_name,
+    trace::Trace,
+};
+use scenario::{Action, Scenario};
+use strikes::Strikes;
+use world::World;
+
+/// Seeds from this one on stand for scenarios of the control plane.
+pub const FIRST_SEED: u64 = 1_000_000;
+
+const TICK: Duration = Duration::from_millis(5);
+const LATENCY_MAX: Duration = Duration::from_millis(15);
+/// The host of the operator and of the clients.
+const OPERATOR: &str = "operator";
+
+/// The end of a run.
+pub struct Outcome {
+    /// The invariant that was broken, if any.
+    pub violation: Option<Violation>,
+    /// All events.
+    pub trace: Arc<Trace>,
+    elapsed: Duration,
+    acknowledged: usize,
+    scenario: Scenario,
+}
+
+impl Outcome {
+    /// The scenario, for people.
+    pub fn scenario(&self) -> String {
+        format!("{:#?}", self.scenario)
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (seed, seconds, hash) = (self.scenario.seed, self.elapsed.as_secs_f32(), self.trace.hash());
+        match &self.violation {
+            Some(violation) => {
+                write!(f, "seed {seed}: {violation}\nagain: cargo xtask sim --first {seed} --seeds 1")
+            }
+            None => write!(f, "{seconds:.1} s, {} acknowledged, trace {hash:016x}", self.acknowledged),
+        }
+    }
+}
+
+/// Runs the scenario of a seed.
+pub fn run(seed: u64) -> Outcome {
+    random::reseed(Draw::new(seed, 3).next_u64());
+    let world = World::new(Scenario::new(seed));
+    let mut driver = Driver::new(Arc::clone(&world));
+    let violation = driver.drive().err();
+    let elapsed = driver.sim.elapsed();
+    world.members.lock().clear();
+    drop(driver);
+    let acknowledged = world.acknowledged.lock().len();
+    Outcome {
+        violation,
+        trace: Arc::clone(&world.trace),
+        elapsed,
+        acknowledged,
+        scenario: world.scenario.clone(),
+    }
+}
+
+struct Driver {
+    world: Arc<World>,
+    sim: turmoil::Sim<'static>,
+    /// Actions with the time at which they are due.
+    due: Vec<(Duration, Action)>,
+    strikes: Strikes,
+    one_leader: OneLeader,
+}
+
+impl Driver {
+    fn new(world: Arc<World>) -> Driver {
+        let scenario = &world.scenario;
+        let mut sim = turmoil::Builder::new()
+            .rng_seed(Draw::new(scenario.seed, 4).next_u64())
+            .epoch(std::time::UNIX_EPOCH)
+            .simulation_duration(Duration::from_secs(3600))
+            .tick_duration(TICK)
+            .min_message_latency(TICK)
+            .max_message_latency(LATENCY_MAX)
+            .tcp_capacity(1 << 16)
+            .enable_random_order()
+            .build();
+        for node in scenario.hosts() {
+            let world = Arc::clone(&world);
+            sim.host(node_name(node), move || host::live(Arc::clone(&world), node));
+            sim.crash(node_name(node));
+        }
+        sim.client(OPERATOR, operator::work(Arc::clone(&world)));
+        let (due, strikes) = (scenario.actions.clone(), Strikes::new(scenario));
+        Driver { world, sim, due, strikes, one_leader: OneLeader::default() }
+    }
+
+    /// Steps until the operator has finished; all of its waits have limits.
+    fn drive(&mut self) -> Result<(), Violation> {
+        loop {
+            let now = self.sim.elapsed();
+            self.due.extend(self.strikes.watch(&self.world, now));
+            self.due.extend(self.world.requested.lock().drain(..).map(|action| (now, action)));
+            for (_, action) in self.due.extract_if(.., |(at, _)| *at <= now).collect::<Vec<_>>() {
+                self.apply(action);
+            }
+            let finished = self
+                .sim
+                .step()
+                .map_err(|error| Violation::new("hosts go on", format!("one ended: {error}")))?;
+            self.watch_leaders()?;
+            match self.world.violation.lock().take() {
+                Some(violation) => return Err(violation),
+                None if finished => return Ok(()),
+                None => {}
+            }
+        }
+    }
+
+    fn watch_leaders(&mut self) -> Result<(), Violation> {
+        for member in self.world.members.lock().values() {
+            for (shard, term) in member.leading().borrow().iter() {
+                let leadership = Leadership { term: *term, leader: Some(member.id), ready: true };
+                self.one_leader.watch(*shard, member.id, leadership)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, action: Action) {
+        self.world.trace.add(self.sim.elapsed().as_micros() as u64, format!("action: {action:?}"));
+        match action {
+            Action::Start(node) => self.start(node),
+            Action::Kill(node) => self.stop(node, SimDisk::kill),
+            Action::CutPower(node) => self.stop(node, SimDisk::crash),
+            Action::Cut(a, b) => self.sim.partition(node_name(a), node_name(b)),
+            Action::Mend(a, b) => self.sim.repair(node_name(a), node_name(b)),
+            Action::Skew(node, ms) => self.world.skews[&node].set_ms(ms),
+            Action::FillDisk(node, is_full) => self.world.disk(node).set_capacity(is_full.then_some(0)),
+            Action::Misadvertise(node, is_wrong) => {
+                *self.world.misadvertised.lock() = is_wrong.then_some(node);
+                self.start(node);
+            }
+            Action::Destroy(nodes) => self.destroy(nodes),
+        }
+    }
+
+    /// Destroys machines, unless they are all that the meta group has: only a backup helps then.
+    fn destroy(&mut self, nodes: BTreeSet<NodeId>) {
+        let Some(map) = self.world.newest_map() else { return };
+        let survives = |voter| world::host_of(&map, voter).is_some_and(|host| !nodes.contains(&host));
+        let is_staying = |voter: &NodeId| map.is_active(*voter);
+        if map.shards[&ShardId::META].voters().filter(is_staying).any(survives) {
+            nodes.iter().for_each(|node| self.stop(*node, SimDisk::crash));
+            self.world.destroyed.lock().extend(nodes);
+            // A recovery may use a term again that only these have seen.
+            self.one_leader = OneLeader::default();
+        }
+    }
+
+    /// The disk goes first: the last writes of a dying process must not count.
+    fn stop(&mut self, node: NodeId, disk: fn(&SimDisk)) {
+        if self.sim.is_host_running(node_name(node)) {
+            disk(&self.world.disk(node));
+            self.world.members.lock().remove(&node);
+            self.sim.crash(node_name(node));
+        }
+    }
+
+    fn start(&mut self, node: NodeId) {
+        if !self.world.destroyed.lock().contains(&node) {
+            self.stop(node, SimDisk::kill);
+            self.sim.bounce(node_name(node));
+        }
+    }
+}

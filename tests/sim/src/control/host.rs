@@ -1,0 +1,86 @@
+//! One life of a node, which ends and restarts as the real process does.
+
+use std::{sync::Arc, time::Duration};
+
+use meridian_node::{InitError, LogLimits, Node, NodeOptions, Secrets};
+use meridian_raft::Timing;
+use meridian_rt::net::{Dialer, TcpListener};
+use meridian_topology::{NodeId, Zone};
+
+use super::{
+    scenario::{Action, region},
+    world::World,
+};
+use crate::{
+    invariants::Violation,
+    scenario::node_name,
+    world::{PORT, address},
+};
+
+const FOUNDER: NodeId = NodeId(1);
+const REPLACE_AFTER: Duration = Duration::from_secs(3);
+/// Backoff before a failed `init` or start is retried.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Lives until the simulation ends it.
+pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
+    world.skews[&host].use_here();
+    let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
+    let next = match Node::start(options(&world, host), listener).await {
+        Ok(node) => Box::pin(serve(&world, host, &node)).await,
+        // Its disk may be full.
+        Err(error) => {
+            world.note(format!("host {host} does not start: {error}"));
+            tokio::time::sleep(RETRY).await;
+            Action::Start(host)
+        }
+    };
+    world.request(next);
+    std::future::pending().await
+}
+
+/// Serves until the process would end, and returns the fate of the process.
+async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
+    while host == FOUNDER && !matches!(node.init(1, 3).await, Ok(_) | Err(InitError::Member(_))) {
+        tokio::time::sleep(RETRY).await;
+    }
+    let member = node.member().await;
+    world.note(format!("host {host} is node {}", member.id));
+    world.members.lock().insert(host, Arc::clone(&member));
+    tokio::select! {
+        () = member.to_restart() => Action::Start(host),
+        reason = member.met_stranger() => {
+            world.note(format!("host {host} ends: {reason}"));
+            Action::Kill(host)
+        }
+        task = member.failed() => {
+            world.fail(Violation::new("tasks do not fail", format!("{task} on host {host}")));
+            Action::Kill(host)
+        }
+    }
+}
+
+fn options(world: &World, host: NodeId) -> NodeOptions {
+    let is_misadvertised = *world.misadvertised.lock() == Some(host);
+    // A spare one is told of all machines before it: the first ones may be gone.
+    let known = (1..=world.scenario.nodes.max(host.0)).map(NodeId);
+    NodeOptions {
+        data: "/data".into(),
+        disk: world.disk(host).mount(),
+        address: if is_misadvertised { format!("{}:{}", node_name(host), PORT + 1) } else { address(host) },
+        client_address: String::new(),
+        region: region(host),
+        zone: Zone(host.to_string().into()),
+        join: known.filter(|other| *other != host).map(address).collect(),
+        timing: Timing::default(),
+        dialer: Dialer::direct(),
+        secrets: Secrets::default(),
+        limits: LogLimits { segment_bytes: 64 << 10, cache_bytes: 64 << 10, snapshot_log_bytes: 8 << 10 },
+        skipped: Default::default(),
+        surplus_delay: Duration::ZERO,
+        replace_after: Some(REPLACE_AFTER),
+        rebalance_after: None,
+        audit: Default::default(),
+        drills: None,
+    }
+}

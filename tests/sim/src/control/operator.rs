@@ -1,0 +1,198 @@
+//! The operator: runs the commands of the scenario through the admin service, and remembers the state that they ask for.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use meridian_proto::{
+    admin::{ListNodesRequest, Review, SetNodeStateRequest, admin_service_client::AdminServiceClient},
+    meta,
+};
+use meridian_router::{ManageError, Router, RouterOptions};
+use meridian_rt::net::{Channel, Dialer};
+use meridian_topology::{ClusterMap, DatabaseChange, Limits, NodeId, NodeState, Placement};
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::{
+    remedies,
+    scenario::{CALM, Command},
+    world::{World, node_on},
+    writer,
+};
+use crate::{invariants::desired_state::Desired, world::address};
+
+/// How long a node may take to answer.
+const ANSWER: Duration = Duration::from_secs(3);
+/// How often the cluster is surveyed.
+pub(super) const LOOK: Duration = Duration::from_millis(250);
+
+pub(super) type Client = AdminServiceClient<Channel>;
+
+/// The cluster as the leader of the meta group has described it.
+#[derive(Clone)]
+pub(super) struct Survey {
+    pub(super) map: Arc<ClusterMap>,
+    pub(super) review: Review,
+}
+
+pub(super) struct Operator {
+    pub(super) world: Arc<World>,
+    pub(super) router: Arc<Router>,
+    pub(super) desired: Desired,
+    /// The answer to the last question, if there was one.
+    pub(super) survey: Arc<Mutex<Option<Survey>>>,
+    /// The names of the databases in the three places.
+    names: BTreeMap<usize, String>,
+}
+
+/// Runs the commands, follows the remedies, and checks the end.
+pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
+    let (begun, survey) = (Instant::now(), Arc::default());
+    let (maps, map) = watch::channel(Arc::default());
+    tokio::spawn(look(Arc::clone(&world), maps, Arc::clone(&survey)));
+    let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: ANSWER });
+    tokio::spawn(writer::write(Arc::clone(&world), Arc::clone(&router)));
+    let mut operator = Operator {
+        world: Arc::clone(&world),
+        router,
+        desired: Desired::default(),
+        survey,
+        names: BTreeMap::new(),
+    };
+    for (number, (at, command)) in world.scenario.commands.iter().enumerate() {
+        sleep_until(begun + *at).await;
+        if Instant::now() < begun + CALM {
+            operator.run(number, command.clone()).await;
+        }
+    }
+    sleep_until(begun + CALM).await;
+    let end = match Box::pin(remedies::follow(&mut operator)).await {
+        Ok(()) => writer::verify(&world, &operator.router).await,
+        failed => failed,
+    };
+    end.unwrap_or_else(|violation| world.fail(violation));
+    Ok(())
+}
+
+pub(super) fn client(host: NodeId) -> Client {
+    AdminServiceClient::new(Dialer::direct().channel(&address(host)).expect("the address is valid"))
+}
+
+/// The answer, or the reason why none has come.
+pub(super) async fn ask<T>(call: impl Future<Output = Result<T, impl Debug>>) -> Result<T, String> {
+    timeout(ANSWER, call).await.map_err(|_| "timeout".to_owned())?.map_err(|error| format!("{error:?}"))
+}
+
+/// Surveys the cluster for ever, and stays with a node as long as it answers.
+async fn look(world: Arc<World>, maps: watch::Sender<Arc<ClusterMap>>, last: Arc<Mutex<Option<Survey>>>) {
+    for host in world.scenario.hosts().collect::<Vec<_>>().into_iter().cycle() {
+        if !world.members.lock().contains_key(&host) {
+            sleep(LOOK / 10).await;
+            continue;
+        }
+        let mut client = client(host);
+        while let Ok(answer) = ask(client.list_nodes(ListNodesRequest::default())).await {
+            let answer = answer.into_inner();
+            let Some(map) = answer.map.and_then(|map| ClusterMap::try_from(map).ok()).map(Arc::new) else {
+                break;
+            };
+            if map.epoch >= maps.borrow().epoch && map != *maps.borrow() {
+                maps.send_replace(Arc::clone(&map));
+            }
+            *last.lock() = answer.review.map(|review| Survey { map, review });
+            sleep(LOOK).await;
+        }
+        *last.lock() = None;
+        sleep(LOOK).await;
+    }
+}
+
+impl Operator {
+    async fn run(&mut self, number: usize, command: Command) {
+        let map = self.router.map();
+        if map.nodes.is_empty() {
+            return;
+        }
+        match command {
+            Command::Place { database, placement, spread } => {
+                let known = self.names.get(&database).filter(|name| map.database_named(name).is_some());
+                let name = known.cloned().unwrap_or_else(|| format!("db{number}"));
+                self.names.insert(database, name.clone());
+                self.world.may_have_few_copies.fetch_or(placement.voters == 1, Ordering::Relaxed);
+                let change = create_or_alter(&map, &name, placement.clone(), spread);
+                self.change(name, change, Some((placement, spread))).await;
+            }
+            Command::Drop(database) => {
+                if let Some(name) = self.names.remove(&database) {
+                    self.change(name.clone(), DatabaseChange::Drop { name }, None).await;
+                }
+            }
+            Command::Mark(host, state) => {
+                if let Some(node) = node_on(&map, host) {
+                    self.mark(&[node], state).await;
+                }
+            }
+        }
+    }
+
+    async fn change(&mut self, name: String, change: DatabaseChange, state: Option<(Placement, u32)>) {
+        let outcome = self.router.change_database(change).await;
+        self.world.note(format!("{name} is to be {state:?}: {outcome:?}"));
+        match outcome {
+            Ok(()) => self.desired.acknowledged(name, state),
+            Err(ManageError::Unreachable(_)) => self.desired.possible(name, state),
+            Err(ManageError::Refused(_) | ManageError::Conflict) => {}
+        }
+    }
+
+    /// Drains, removes or dismisses nodes. Returns whether a node has confirmed that.
+    pub(super) async fn mark(&self, nodes: &[NodeId], state: NodeState) -> bool {
+        self.world.may_have_few_copies.fetch_or(state != NodeState::Active, Ordering::Relaxed);
+        let request = SetNodeStateRequest {
+            nodes: nodes.iter().map(|node| node.0).collect(),
+            state: meta::NodeState::from(state).into(),
+            ..SetNodeStateRequest::default()
+        };
+        for host in self.running() {
+            let outcome = ask(client(host).set_node_state(request.clone())).await.map(drop);
+            self.world.note(format!("{nodes:?} are to be {state:?}, at host {host}: {outcome:?}"));
+            if outcome.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The hosts on which a node of the cluster runs.
+    pub(super) fn running(&self) -> Vec<NodeId> {
+        self.world.members.lock().keys().copied().collect()
+    }
+}
+
+fn create_or_alter(map: &ClusterMap, name: &str, placement: Placement, spread: u32) -> DatabaseChange {
+    let (known, name) = (map.database_named(name), name.to_owned());
+    match known {
+        Some((id, database)) => DatabaseChange::Alter {
+            name,
+            seen: (id, database.revision),
+            limits: None,
+            reads: None,
+            placement: Some((placement, spread)),
+        },
+        None => DatabaseChange::Create {
+            name,
+            limits: Limits::default(),
+            users: Vec::new(),
+            placement,
+            spread,
+            reads: Default::default(),
+        },
+    }
+}

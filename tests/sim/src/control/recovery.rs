@@ -1,0 +1,155 @@
+//! Makes the calls of `meridian recover --lost … --confirm …` for the destroyed machines.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use meridian_proto::{
+    admin::{
+        ChangeDatabaseRequest, GoOnAloneRequest, HeldReplica, ListReplicasRequest,
+        change_database_request::Change,
+    },
+    convert::bytes_of_u128,
+    meta,
+};
+use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    operator::{LOOK, Operator, ask, client},
+    world::{host_of, node_on},
+};
+use crate::invariants::Violation;
+
+/// How long the cluster may take for a step.
+const STEP: Duration = Duration::from_secs(60);
+
+/// The replicas of the surviving hosts, by shard.
+type Held = BTreeMap<ShardId, Vec<(NodeId, HeldReplica)>>;
+
+pub(super) async fn recover(operator: &mut Operator) -> Result<(), Violation> {
+    let map = operator.world.newest_map().ok_or_else(|| stuck("no node is left"))?;
+    let hosts = operator.world.destroyed.lock().clone();
+    let lost: Vec<NodeId> = hosts.iter().filter_map(|host| node_on(&map, *host)).collect();
+    let held = held(operator, &map).await?;
+    let survives = |node: NodeId| host_of(&map, node).is_some_and(|host| !hosts.contains(&host));
+    let leads = |replica: &HeldReplica| {
+        replica.leads
+            && 2 * replica.voters.iter().filter(|node| survives(NodeId(**node))).count()
+                > replica.voters.len()
+    };
+    let stopped: Vec<ShardId> = map
+        .shards
+        .iter()
+        .filter(|(shard, info)| {
+            !info.replicas.is_empty() && !held[shard].iter().any(|(_, replica)| leads(replica))
+        })
+        .map(|(shard, _)| *shard)
+        .collect();
+    operator.world.note(format!("recovers {stopped:?} without {lost:?}: {held:?}"));
+    operator.world.may_have_few_copies.store(true, Ordering::Relaxed);
+    operator.world.may_have_lost_writes.fetch_or(!stopped.is_empty(), Ordering::Relaxed);
+    if stopped.contains(&ShardId::META) {
+        operator.desired.forget();
+        go_on_alone(&map, ShardId::META, &held, &lost).await?;
+    }
+    retry(async || dismiss(operator, &lost).await).await?;
+    let mut dead = Vec::new();
+    for shard in stopped.into_iter().filter(|shard| *shard != ShardId::META) {
+        if !go_on_alone(&map, shard, &held, &lost).await? {
+            dead.push(shard.0);
+        }
+    }
+    abandon(operator, &map, dead).await
+}
+
+async fn dismiss(operator: &Operator, lost: &[NodeId]) -> Result<(), String> {
+    // The recovered meta group may have lost the entry by which a node had joined.
+    let map = operator
+        .survey
+        .lock()
+        .as_ref()
+        .map(|survey| Arc::clone(&survey.map))
+        .ok_or("no leader of the meta group")?;
+    let known: Vec<NodeId> = lost
+        .iter()
+        .copied()
+        .filter(|node| map.nodes.contains_key(node) && !map.has_dismissed(*node))
+        .collect();
+    let is_done = known.is_empty() || operator.mark(&known, NodeState::Lost).await;
+    is_done.then_some(()).ok_or_else(|| "the lost nodes are not dismissed".to_owned())
+}
+
+async fn held(operator: &Operator, map: &ClusterMap) -> Result<Held, Violation> {
+    let mut held: Held = map.shards.keys().map(|shard| (*shard, Vec::new())).collect();
+    for host in operator.running() {
+        let request = ListReplicasRequest { cluster: bytes_of_u128(map.cluster.0) };
+        for replica in retry(async || ask(client(host).list_replicas(request.clone())).await)
+            .await?
+            .into_inner()
+            .replicas
+        {
+            held.entry(ShardId(replica.shard)).or_default().push((host, replica));
+        }
+    }
+    Ok(held)
+}
+
+/// Continues a group with its best copy. Returns false if there is none.
+async fn go_on_alone(
+    map: &ClusterMap,
+    shard: ShardId,
+    held: &Held,
+    lost: &[NodeId],
+) -> Result<bool, Violation> {
+    let copies = held[&shard].iter().filter(|(_, replica)| replica.last_index > 0);
+    let Some((host, best)) = copies.max_by_key(|(_, replica)| (replica.last_term, replica.last_index)) else {
+        return Ok(false);
+    };
+    let request = GoOnAloneRequest {
+        cluster: bytes_of_u128(map.cluster.0),
+        shard: shard.0,
+        lost: lost.iter().map(|node| node.0).collect(),
+        last_term: best.last_term,
+        last_index: best.last_index,
+    };
+    retry(async || ask(client(*host).go_on_alone(request.clone())).await).await.map(|_| true)
+}
+
+async fn abandon(operator: &Operator, map: &ClusterMap, shards: Vec<u32>) -> Result<(), Violation> {
+    if shards.is_empty() {
+        return Ok(());
+    }
+    let request = ChangeDatabaseRequest {
+        cluster: bytes_of_u128(map.cluster.0),
+        change: Some(Change::Abandon(meta::AbandonShards { shards })),
+        ..ChangeDatabaseRequest::default()
+    };
+    retry(async || {
+        let mut outcome = Err("no node is left".to_owned());
+        for host in operator.running() {
+            if outcome.is_err() {
+                outcome = ask(client(host).change_database(request.clone())).await.map(drop);
+            }
+        }
+        outcome
+    })
+    .await
+}
+
+async fn retry<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, Violation> {
+    let deadline = Instant::now() + STEP;
+    loop {
+        match attempt().await {
+            Ok(done) => return Ok(done),
+            Err(error) if Instant::now() >= deadline => return Err(stuck(error)),
+            Err(_) => sleep(LOOK).await,
+        }
+    }
+}
+
+fn stuck(reason: impl Into<String>) -> Violation {
+    Violation::new("a recovery ends", reason)
+}

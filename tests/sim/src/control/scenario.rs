@@ -1,0 +1,158 @@
+//! The scenario of a seed: nodes, faults and commands with their times.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_topology::{NodeId, NodeState, Placement, Region, Survive};
+
+use crate::draw::Draw;
+
+const REGIONS: [&str; 3] = ["a", "b", "c"];
+/// Machines that the operator can add: two in each region.
+const SPARES: u64 = 6;
+/// All faults but the lasting one begin before this time, in milliseconds, and so do all commands.
+const STORM_MS: u64 = 14_000;
+/// The longest fault that passes, in milliseconds: longer than `replace_after`.
+const OUTAGE_MS_MAX: u64 = 8000;
+/// When all faults but the lasting one are over.
+pub(super) const CALM: Duration = Duration::from_millis(STORM_MS + OUTAGE_MS_MAX);
+
+/// A change of the machines or of the network. Nodes are named by their hosts.
+#[derive(Clone, Debug)]
+pub(super) enum Action {
+    /// Starts or restarts the process.
+    Start(NodeId),
+    Kill(NodeId),
+    CutPower(NodeId),
+    Cut(NodeId, NodeId),
+    Mend(NodeId, NodeId),
+    /// Sets the error of the clock, in milliseconds.
+    Skew(NodeId, i64),
+    FillDisk(NodeId, bool),
+    /// Restarts the process with a wrong or the right `advertise`.
+    Misadvertise(NodeId, bool),
+    /// The machines are lost for good.
+    Destroy(BTreeSet<NodeId>),
+}
+
+/// A command of the operator. Databases are named by one of three places, nodes by their hosts.
+#[derive(Clone, Debug)]
+pub(super) enum Command {
+    /// Creates the database, or alters it if it exists.
+    Place {
+        database: usize,
+        placement: Placement,
+        spread: u32,
+    },
+    Drop(usize),
+    Mark(NodeId, NodeState),
+}
+
+/// One run.
+#[derive(Clone, Debug)]
+pub(super) struct Scenario {
+    pub(super) seed: u64,
+    /// The nodes that `join` names.
+    pub(super) nodes: u64,
+    pub(super) actions: Vec<(Duration, Action)>,
+    pub(super) commands: Vec<(Duration, Command)>,
+    /// The chance in percent of a fault when a shard is founded or a replica is about to be promoted.
+    pub(super) strikes: u64,
+}
+
+impl Scenario {
+    pub(super) fn new(seed: u64) -> Scenario {
+        let draw = &mut Draw::new(seed, 1);
+        let (nodes, strikes) = (draw.between(3, 5), *draw.pick(&[0, 20, 60]));
+        let mut scenario = Scenario { seed, nodes, actions: Vec::new(), commands: Vec::new(), strikes };
+        for node in (1..=nodes).map(NodeId) {
+            let at = if draw.percent(25) { time(draw, 8000) } else { Duration::ZERO };
+            scenario.actions.push((at, Action::Start(node)));
+        }
+        for _ in 0..draw.between(0, 6) {
+            let latest = *draw.pick(&[1500, STORM_MS]);
+            let (at, node) = (time(draw, latest), scenario.node(draw));
+            let outage = scenario.outage(draw, node, at);
+            scenario.actions.extend(outage);
+        }
+        let lasting = scenario.lasting(draw);
+        scenario.actions.extend(lasting);
+        scenario.commands =
+            (0..draw.between(3, 10)).map(|_| (time(draw, STORM_MS), scenario.command(draw))).collect();
+        scenario.commands.sort_by_key(|(at, _)| *at);
+        scenario
+    }
+
+    /// All machines, the spare ones last.
+    pub(super) fn hosts(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=self.nodes + SPARES).map(NodeId)
+    }
+
+    /// Whether a fault may begin now, and still end before the calm.
+    pub(super) fn is_storm(now: Duration) -> bool {
+        now < Duration::from_millis(STORM_MS)
+    }
+
+    /// A fault of one node that passes.
+    pub(super) fn outage(&self, draw: &mut Draw, node: NodeId, at: Duration) -> Vec<(Duration, Action)> {
+        let longest = *draw.pick(&[500, 2500, OUTAGE_MS_MAX]);
+        let end = at + time(draw, longest);
+        let others = (1..=self.nodes).map(NodeId).filter(|other| *other != node);
+        let cut = |other| [(at, Action::Cut(node, other)), (end, Action::Mend(node, other))];
+        match draw.between(0, 3) {
+            0 => vec![(at, Action::Kill(node)), (end, Action::Start(node))],
+            1 => vec![(at, Action::CutPower(node)), (end, Action::Start(node))],
+            2 => others.flat_map(cut).collect(),
+            _ => others.filter(|_| draw.percent(50)).flat_map(cut).collect(),
+        }
+    }
+
+    fn node(&self, draw: &mut Draw) -> NodeId {
+        NodeId(draw.between(1, self.nodes))
+    }
+
+    /// The fault that stays until a remedy asks to remove it.
+    fn lasting(&self, draw: &mut Draw) -> Option<(Duration, Action)> {
+        let (node, at) = (self.node(draw), time(draw, STORM_MS));
+        let early = if draw.percent(50) { Duration::ZERO } else { at };
+        match draw.between(0, 6) {
+            0 => None,
+            1 => Some((early, Action::Skew(node, *draw.pick(&[-3_600_000, -2000, 2000, 3_600_000])))),
+            2 => Some((at, Action::FillDisk(node, true))),
+            3 => Some((at, Action::Misadvertise(node, true))),
+            4 => Some((at, Action::Destroy([node].into()))),
+            _ => Some((at, Action::Destroy((1..self.nodes).map(|_| self.node(draw)).collect()))),
+        }
+    }
+
+    fn command(&self, draw: &mut Draw) -> Command {
+        let database = draw.between(0, 2) as usize;
+        match draw.between(0, 9) {
+            0 => Command::Drop(database),
+            1 => Command::Mark(self.node(draw), *draw.pick(&[NodeState::Drained, NodeState::Leaving])),
+            2 => Command::Mark(self.node(draw), *draw.pick(&[NodeState::Drained, NodeState::Active])),
+            _ => Command::Place { database, placement: placement(draw), spread: *draw.pick(&[0, 0, 1, 2]) },
+        }
+    }
+}
+
+/// The region of a host.
+pub(super) fn region(host: NodeId) -> Region {
+    Region(REGIONS[(host.0 as usize - 1) % REGIONS.len()].into())
+}
+
+fn time(draw: &mut Draw, latest_ms: u64) -> Duration {
+    Duration::from_millis(draw.between(0, latest_ms - 1))
+}
+
+fn placement(draw: &mut Draw) -> Placement {
+    if draw.percent(30) {
+        return Placement::default();
+    }
+    let mut some_region = |chance| draw.percent(chance).then(|| region(NodeId(draw.between(1, 3))));
+    Placement {
+        home: some_region(70),
+        read_regions: some_region(30).into_iter().collect(),
+        survive: if draw.percent(40) { Survive::Region } else { Survive::Zone },
+        voters: *draw.pick(&[0, 0, 0, 1, 3]),
+    }
+}

@@ -1,0 +1,92 @@
+//! The machines of a run, and the records that the operator and the checks share.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::AtomicBool},
+};
+
+use meridian_node::Member;
+use meridian_rt::{
+    clock::Skew,
+    disk::{SimDisk, SimDisks},
+};
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
+use parking_lot::Mutex;
+
+use super::scenario::{Action, Scenario};
+use crate::{draw::Draw, invariants::Violation, scenario::node_name, trace::Trace, world::now};
+
+/// Shared by all hosts of a run. Nodes are named by their hosts.
+pub(super) struct World {
+    pub(super) scenario: Scenario,
+    pub(super) trace: Arc<Trace>,
+    pub(super) skews: BTreeMap<NodeId, Skew>,
+    /// The running nodes that belong to the cluster.
+    pub(super) members: Mutex<BTreeMap<NodeId, Arc<Member>>>,
+    pub(super) destroyed: Mutex<BTreeSet<NodeId>>,
+    pub(super) misadvertised: Mutex<Option<NodeId>>,
+    /// Actions that the driver takes at its next step.
+    pub(super) requested: Mutex<Vec<Action>>,
+    /// The keys whose writes were acknowledged.
+    pub(super) acknowledged: Mutex<Vec<(DatabaseId, String)>>,
+    /// The operator has run a command that may reduce copies.
+    pub(super) may_have_few_copies: AtomicBool,
+    /// A recovery has warned that acknowledged writes may be lost.
+    pub(super) may_have_lost_writes: AtomicBool,
+    pub(super) violation: Mutex<Option<Violation>>,
+    disks: SimDisks,
+}
+
+impl World {
+    pub(super) fn new(scenario: Scenario) -> Arc<World> {
+        Arc::new(World {
+            trace: Arc::default(),
+            skews: scenario.hosts().map(|host| (host, Skew::default())).collect(),
+            members: Mutex::default(),
+            destroyed: Mutex::default(),
+            misadvertised: Mutex::default(),
+            requested: Mutex::default(),
+            acknowledged: Mutex::default(),
+            may_have_few_copies: AtomicBool::new(false),
+            may_have_lost_writes: AtomicBool::new(false),
+            violation: Mutex::default(),
+            disks: SimDisks::new(Draw::new(scenario.seed, 2).next_u64()),
+            scenario,
+        })
+    }
+
+    pub(super) fn disk(&self, host: NodeId) -> SimDisk {
+        self.disks.host(&node_name(host))
+    }
+
+    /// Records in the trace, from inside a host.
+    pub(super) fn note(&self, event: impl AsRef<str>) {
+        self.trace.add(now(), event);
+    }
+
+    pub(super) fn request(&self, action: Action) {
+        self.requested.lock().push(action);
+    }
+
+    /// Ends the run, unless an earlier violation does.
+    pub(super) fn fail(&self, violation: Violation) {
+        self.violation.lock().get_or_insert(violation);
+    }
+
+    /// The newest map of any running node.
+    pub(super) fn newest_map(&self) -> Option<Arc<ClusterMap>> {
+        let members = self.members.lock();
+        let maps = members.values().map(|member| Arc::clone(&member.map().borrow()));
+        maps.filter(|map| map.shards.contains_key(&ShardId::META)).max_by_key(|map| map.epoch)
+    }
+}
+
+/// The host of a node: each has a zone of its own.
+pub(super) fn host_of(map: &ClusterMap, node: NodeId) -> Option<NodeId> {
+    map.nodes.get(&node)?.zone.0.parse().ok().map(NodeId)
+}
+
+/// The node on a host.
+pub(super) fn node_on(map: &ClusterMap, host: NodeId) -> Option<NodeId> {
+    map.nodes.keys().copied().rfind(|node| host_of(map, *node) == Some(host))
+}
