@@ -17,7 +17,7 @@ const PAIRS: Format = Format(2);
 
 /// How well voters are placed: what comes first counts most, and more is better.
 type Quality = [usize; 3];
-/// What speaks for a replacement: spread, replicas that the old node has more, a replica in place and whether it votes, not the leader.
+/// The score of a replacement: spread, replicas that the old node has more, a replica in place and whether it votes, not the leader.
 type Score = (Quality, usize, Option<bool>, bool);
 
 pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
