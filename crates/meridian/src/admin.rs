@@ -19,7 +19,7 @@ use meridian_topology::{AdminRole, ClusterMap, DatabaseChange, Format, NodeId};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
-use crate::{failure::Failure, output, process, tls::Access};
+use crate::{converge, failure::Failure, output, process, status, tls::Access};
 
 /// A map with thousands of shards fits.
 const MESSAGE_BYTES: usize = 64 << 20;
@@ -116,16 +116,27 @@ impl Admin {
                     Err(status) if is_passed_on(&status) && Instant::now() < until => {
                         tokio::time::sleep(RETRY).await
                     }
-                    Err(status) if is_passed_on(&status) && process::is_silence(&status) => {
-                        return Err(Status::failed_precondition(
-                            "this node reaches no leader of the meta group",
-                        ));
-                    }
-                    answer => return answer,
+                    Err(status) if is_passed_on(&status) => return Ok(Response::new(Err(status))),
+                    answer => return answer.map(|answer| answer.map(Ok)),
                 }
             }
         };
-        self.call(limit, attempts).await
+        match self.call(limit, attempts).await? {
+            Ok(answer) => Ok(answer),
+            Err(status) => Err(self.without_leader(&status).await),
+        }
+    }
+
+    /// The failure of a question that has reached no leader of the meta group: the blocker, if the group has no quorum.
+    async fn without_leader(&self, status: &Status) -> Failure {
+        let answers = status::ask_all(std::slice::from_ref(&self.address), &self.dialer).await;
+        match answers.ok().and_then(|(map, statuses)| status::meta_blocker(&map, &statuses)) {
+            Some(blocker) => Failure::blocked(converge::line(&blocker)),
+            None if process::is_silence(status) => {
+                Failure::running("this node reaches no leader of the meta group")
+            }
+            None => process::failed(&self.address, status),
+        }
     }
 
     /// Fails unless this command's credential has the role.

@@ -223,6 +223,7 @@ fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
     let first = losses.next()?;
     Some(match losses.count() {
         0 => first,
+        1 => format!("{first}; one more shard is affected"),
         more => format!("{first}; {more} more shards are affected"),
     })
 }

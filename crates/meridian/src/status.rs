@@ -18,7 +18,7 @@ use meridian_topology::ClusterMap;
 
 use crate::{failure::Failure, output, process, signals, tls::Access};
 
-pub(crate) use view::{Statuses, View};
+pub(crate) use view::{Statuses, View, meta_blocker};
 
 /// How long a node may take to answer.
 const ANSWER: Duration = Duration::from_secs(2);

@@ -305,6 +305,7 @@ impl Driver<'_> {
     /// What can be counted on now. Whoever has just come is asked whether it can be reached.
     fn look(&mut self, map: &ClusterMap, now: Instant) -> Present {
         let mut presence = self.shared.presence.lock();
+        presence.note_members(map, now);
         for node in presence.nodes_to_ask(map, now) {
             let reached = self.leaders.reach(node);
             self.asked.spawn(async move { (node, reached.await) });
@@ -328,7 +329,7 @@ impl Driver<'_> {
             tracing::warn!(
                 %node,
                 reason,
-                "a node reports, but cannot be reached at the address that it advertises: it counts for nothing"
+                "a node that has reported lately cannot be reached at the address that it advertises: it counts for nothing"
             );
         }
     }

@@ -26,6 +26,8 @@ const FAILED_CALLS: u32 = 2;
 #[derive(Default)]
 pub(crate) struct Presence {
     nodes: BTreeMap<NodeId, Heard>,
+    /// When each node was first seen in the map: it cannot have been silent for longer.
+    members_since: BTreeMap<NodeId, Instant>,
     disks: Disks,
     /// Since when it leads the meta group: nobody can have been silent towards it for longer.
     leads_since: Option<Instant>,
@@ -147,6 +149,14 @@ impl Presence {
     /// Takes how long a node's log took to sync of late. Returns whether that changes who is [slow](Present::slow).
     pub(crate) fn note_sync(&mut self, node: NodeId, sync: Duration, now: Instant) -> bool {
         self.disks.note(node, sync, now)
+    }
+
+    /// Notes the nodes that have joined or left.
+    pub(crate) fn note_members(&mut self, map: &ClusterMap, now: Instant) {
+        self.members_since.retain(|node, _| map.nodes.contains_key(node));
+        for node in map.nodes.keys() {
+            self.members_since.entry(*node).or_insert(now);
+        }
     }
 
     /// The nodes that are to be asked now at the address that they advertise.
@@ -279,7 +289,8 @@ impl Presence {
         }
         let lost_at = |node: NodeId| {
             let counted_at = self.nodes.get(&node).and_then(|heard| heard.counted_at);
-            (node, counted_at.map_or(since, |at| at.max(since)) + after)
+            let silent_since = counted_at.max(self.members_since.get(&node).copied());
+            (node, silent_since.map_or(since, |at| at.max(since)) + after)
         };
         let (lost, waited_for): (Vec<_>, Vec<_>) =
             silent.into_iter().map(lost_at).partition(|(_, at)| *at <= now);

@@ -1,14 +1,14 @@
 //! The replicated state: the cluster map and what is needed to grow it.
 //!
 //! Pure: the state after a command is a function of the state before it and the command; time comes with the command.
-//! A command that changes the map moves the epoch by one, or far ahead where nodes are declared lost; any other leaves the
-//! state as it was.
+//! A command that changes the map moves the epoch by one, or further in a recovery; any other leaves the state as it was.
 
 mod access;
 mod databases;
 mod losses;
 mod nodes;
 mod reconcile;
+mod recovery;
 mod requests;
 mod usage;
 
@@ -26,6 +26,7 @@ use meridian_topology::{
 use prost::Message;
 
 pub(crate) use databases::shard_limit;
+pub use recovery::adoption;
 use requests::Requests;
 pub(crate) use usage::Uses;
 pub use usage::{Usage, Used};
@@ -194,6 +195,9 @@ impl State {
         if let Some(answer) = self.answered(&command.request) {
             return Ok(answer);
         }
+        if let Kind::AdoptMap(map) = kind {
+            return self.adopt_map(map);
+        }
         let before = self.map.clone();
         let time_ms = self.time_ms.max(command.time_ms);
         self.fit_to_format(&mut kind, time_ms);
@@ -222,7 +226,7 @@ impl State {
     /// Executes a command that is not about one node.
     fn change_map(&mut self, kind: Kind, time_ms: u64) -> Result<(), Refused> {
         match kind {
-            Kind::Initialise(_) | Kind::AddNode(_) | Kind::AnnounceNode(_) => {}
+            Kind::Initialise(_) | Kind::AddNode(_) | Kind::AnnounceNode(_) | Kind::AdoptMap(_) => {}
             Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
             Kind::RecordGroups(command) => self.record_groups(&command)?,
             Kind::ChangeUsers(command) => {

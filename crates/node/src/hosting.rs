@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use meridian_meta::{Control, Leaders, Machine};
+use meridian_meta::{Control, Leaders, Machine, state::adoption};
 use meridian_raft::{Group, Host, OpenError};
 use meridian_router::local::Replicas;
 use meridian_rt::{blocking, clock::Instant};
@@ -324,7 +324,8 @@ impl Hosting {
         let info = info.ok_or_else(|| io::Error::other("no replica is placed here"))?;
         self.leave(shard);
         self.host.close(shard, false).await?;
-        let begun = meridian_raft::go_on_alone(log, shard, self.node).await;
+        let first = if shard == ShardId::META { adoption(&map) } else { None };
+        let begun = meridian_raft::go_on_alone(log, shard, self.node, first).await;
         self.open(&map, shard, info).await.map_err(io::Error::other)?;
         begun
     }

@@ -7,23 +7,29 @@
 
 use std::{collections::BTreeMap, io};
 
+use bytes::Bytes;
 use meridian_storage::{Log, LogPosition};
 use meridian_topology::{NodeId, ShardId};
 use openraft::{EmptyNode, EntryPayload, entry::RaftEntry};
 
 use crate::{
     log_store::wait,
-    types::{Entry, Membership, Vote},
+    types::{Entry, Membership, Proposal, Vote},
     vote_record::VoteRecord,
     wire,
 };
 
 /// Makes this node the only voter of a group, whatever its log says. Its replica must be closed; opened again, it elects
-/// itself and applies everything that it has.
+/// itself and applies everything that it has, and then the proposal `first`, before it leads.
 ///
 /// # Errors
 /// If the disk fails, or the log holds nothing to go on with.
-pub async fn go_on_alone(log: &Log, shard: ShardId, node: NodeId) -> io::Result<LogPosition> {
+pub async fn go_on_alone(
+    log: &Log,
+    shard: ShardId,
+    node: NodeId,
+    first: Option<Bytes>,
+) -> io::Result<LogPosition> {
     let group = log.group(shard.0);
     let state = group.state();
     let last = state.last.ok_or_else(|| io::Error::other("the replica has received nothing yet"))?;
@@ -37,7 +43,10 @@ pub async fn go_on_alone(log: &Log, shard: ShardId, node: NodeId) -> io::Result<
     let alone = Membership::new(vec![[node.0].into()], nodes);
     let alone = alone.map_err(|error| io::Error::other(error.to_string()))?;
     let position = LogPosition { term, index: last.index + 1 };
-    let entry = Entry::new(wire::log_id(term, position.index), EntryPayload::Membership(alone));
-    wait(|done| group.append(vec![wire::entry_to_log(entry)], done)).await?;
+    let first = first.map(|proposal| EntryPayload::Normal(Proposal(proposal)));
+    let payloads = [EntryPayload::Membership(alone)].into_iter().chain(first);
+    let entries =
+        payloads.zip(position.index..).map(|(payload, index)| Entry::new(wire::log_id(term, index), payload));
+    wait(|done| group.append(entries.map(wire::entry_to_log).collect(), done)).await?;
     Ok(position)
 }

@@ -136,6 +136,7 @@ fn node(node: &NodeView) -> [String; 8] {
     let state = match (node.up, node.draining, node.uptime_ms) {
         (true, _, _) if node.disk_full => "disk full".to_owned(),
         (true, true, _) => "draining".to_owned(),
+        (true, false, _) if node.drained => "drained".to_owned(),
         (true, false, Some(uptime)) => format!("up {}", age(Duration::from_millis(uptime))),
         _ => "no answer".to_owned(),
     };

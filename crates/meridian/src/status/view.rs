@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use meridian_meta::plan;
+use meridian_meta::plan::{self, Stalls};
 use meridian_proto::{
     admin::{Blocker, ReplicaStatus, Role, StatusResponse, blocker::Subject},
     exec::RefusedCommands,
 };
 use meridian_rt::clock;
-use meridian_topology::{ClusterMap, Format, NodeId, ReplicaRole, ShardId, ShardInfo};
+use meridian_topology::{ClusterMap, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -22,7 +22,7 @@ pub(crate) struct View {
     pub(super) format: u32,
     pub(super) nodes: Vec<NodeView>,
     pub(super) shards: Vec<ShardView>,
-    /// Absent if no leader of the meta group tells them.
+    /// Absent if the meta group has a quorum and no leader yet, or one of an earlier version.
     pub(super) blockers: Option<Vec<BlockerView>>,
     /// Commands that were refused with CROSSSLOT, by all processes; the most frequent first.
     pub(super) crossslot: Vec<RefusedView>,
@@ -76,6 +76,8 @@ pub(super) struct NodeView {
     /// It has answered.
     pub(super) up: bool,
     pub(super) draining: bool,
+    /// An administrator has drained it, or is removing it.
+    pub(super) drained: bool,
     /// Its disk has no room for more log.
     pub(super) disk_full: bool,
     /// Other machines can call it without a secret or a certificate.
@@ -176,6 +178,18 @@ pub(super) struct ReplicaView {
 /// What the nodes have said; `None`: one has not answered.
 pub(crate) type Statuses = BTreeMap<NodeId, Option<StatusResponse>>;
 
+/// The blocker of a meta group of which no quorum answers: it has no leader that could name it.
+pub(crate) fn meta_blocker(map: &ClusterMap, statuses: &Statuses) -> Option<Blocker> {
+    let answering = statuses.iter().filter(|(_, status)| status.is_some()).map(|(node, _)| *node).collect();
+    let review = plan::with_view(map, &answering, |view| plan::review(view, &Stalls::default()));
+    let of_meta = Some(Subject::Shard(ShardId::META.0));
+    review
+        .describe(map)
+        .blockers
+        .into_iter()
+        .find(|blocker| blocker.shard_is_down && blocker.subject == of_meta)
+}
+
 impl View {
     pub(crate) fn new(map: &ClusterMap, statuses: &Statuses) -> View {
         let shards: Vec<ShardView> =
@@ -193,6 +207,7 @@ impl View {
                 format: status.map_or(node.format, |status| Format::from(status.format)).0,
                 up: status.is_some(),
                 draining: status.is_some_and(|status| status.draining),
+                drained: matches!(node.state, NodeState::Drained | NodeState::Leaving),
                 disk_full: status.is_some_and(|status| status.disk_full),
                 unprotected: status.is_some_and(|status| status.unprotected),
                 salvage: status.map(|status| status.salvage.clone()).unwrap_or_default(),
@@ -208,7 +223,10 @@ impl View {
         let (crossslot, open_processes) = (refused(statuses), open(statuses));
         let leader = shards.iter().find(|shard| shard.id == ShardId::META.0).and_then(|meta| meta.leader);
         let review = leader.and_then(|leader| statuses.get(&NodeId(leader))?.as_ref()?.review.as_ref());
-        let blockers = review.map(|review| review.blockers.iter().map(BlockerView::from).collect());
+        let blockers = match review {
+            Some(review) => Some(review.blockers.iter().map(BlockerView::from).collect()),
+            None => meta_blocker(map, statuses).map(|blocker| vec![BlockerView::from(&blocker)]),
+        };
         View {
             cluster,
             epoch,

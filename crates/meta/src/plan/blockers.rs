@@ -107,21 +107,30 @@ impl Cause {
         }
     }
 
+    /// How the node gets well again, if the cause is about one.
+    fn repair(self) -> Option<String> {
+        Some(match self {
+            Cause::Silent(node) => format!("Start node {node}"),
+            Cause::Unreachable(node) => format!("Correct the firewall or the `advertise` of node {node}"),
+            Cause::DiskFull(node) => format!("Free disk space on node {node}"),
+            Cause::Stopped(node) => format!("See the log of node {node}"),
+            Cause::TooFewNodes(_) => return None,
+        })
+    }
+
     fn remedy(self, map: &ClusterMap) -> String {
         let drained = map.nodes.values().find(|node| node.state == NodeState::Drained);
         let or_undo = drained
             .map(|node| format!(", or run `meridian node drain --undo {}`", node.id))
             .unwrap_or_default();
-        match self {
-            Cause::Silent(node) => {
-                format!("Start node {node}, or add a node and run `meridian node remove {node}`")
-            }
-            Cause::Unreachable(node) => format!("Correct the firewall or the `advertise` of node {node}"),
-            Cause::DiskFull(node) => format!("Free disk space on node {node}, or add a node"),
-            Cause::Stopped(node) => format!("See the log of node {node}"),
+        let with_other_nodes = match self {
+            Cause::Silent(node) => format!(", or add a node and run `meridian node remove {node}`"),
+            Cause::DiskFull(_) => ", or add a node".to_owned(),
+            Cause::Unreachable(_) | Cause::Stopped(_) => String::new(),
             Cause::TooFewNodes(1) => format!("Start another node with `--join`{or_undo}"),
             Cause::TooFewNodes(count) => format!("Start {count} more nodes with `--join`{or_undo}"),
-        }
+        };
+        self.repair().unwrap_or_default() + &with_other_nodes
     }
 }
 
@@ -193,8 +202,8 @@ impl Problem {
         }
     }
 
-    /// `database` is the name of one that it affects.
-    fn remedy(&self, map: &ClusterMap, database: &str) -> String {
+    /// `database` is the name of one that it affects. `has_voters`: its subject is a shard whose voters are chosen.
+    fn remedy(&self, map: &ClusterMap, database: &str, has_voters: bool) -> String {
         let give_up = format!("or cancel the change with `meridian db move {database} --give-up`");
         match self {
             Problem::NoQuorum(causes) => {
@@ -209,6 +218,10 @@ impl Problem {
                 format!(
                     "Start a node in {region}, or change the placement with `meridian db alter {database}`"
                 )
+            }
+            // Only a leader could replace them.
+            Problem::NotFounded { cause, .. } if has_voters => {
+                cause.repair().unwrap_or_else(|| cause.remedy(map))
             }
             Problem::NotFounded { cause, .. }
             | Problem::CannotChange(cause)
@@ -242,11 +255,12 @@ impl Blocker {
             }
             Subject::Shard(shard) => (blocker::Subject::Shard(shard.0), shard_with_names(shard, &names)),
         };
+        let has_voters = matches!(self.subject, Subject::Shard(shard) if map.shards.get(&shard).is_some_and(|info| !info.replicas.is_empty()));
         admin::Blocker {
             why: self.problem.why().to_owned(),
             subject: Some(subject),
             text: format!("{words} {}", self.problem.text(map)),
-            remedy: self.problem.remedy(map, first),
+            remedy: self.problem.remedy(map, first, has_voters),
             only_redundancy: self.problem.is_only_redundancy(),
             shard_is_down: matches!(
                 self.problem,

@@ -482,3 +482,22 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
     assert_eq!(database.placement, state.map.shards[&ShardId(2)].placement);
     assert_eq!((database.slots.shards(), database.next), (vec![ShardId(2)], None));
 }
+
+#[test]
+fn a_recovered_group_adopts_a_newer_map_and_reuses_none_of_its_ids() {
+    let mut lagging = three_nodes();
+    let raise = meta::RaiseFormat { format: Format::NEWEST.0, epoch: lagging.map().epoch.0 };
+    lagging.apply(command(Kind::RaiseFormat(raise))).unwrap();
+    let (older, mut newest) = (lagging.map().clone(), lagging.clone());
+    let create = meta::CreateDatabase { name: "shop".into(), spread: 2, ..Default::default() };
+    let joins = Some(meta::Node { format: Format::NEWEST.0, ..node("d:1", 1) });
+    newest.apply(command(Kind::CreateDatabase(create))).unwrap();
+    newest.apply(command(Kind::AddNode(meta::AddNode { node: joins, token: bytes_of_u128(4) }))).unwrap();
+    let adopt = |map| meta::Command::decode(adoption(map).unwrap()).unwrap();
+
+    assert!(lagging.apply(adopt(newest.map())).unwrap().changed);
+    assert!(!lagging.apply(adopt(&older)).unwrap().changed);
+    assert_eq!(lagging.map(), newest.map());
+    let next = |state: &State| (state.next_node, state.next_shard, state.next_database);
+    assert_eq!(next(&lagging), next(&newest));
+}

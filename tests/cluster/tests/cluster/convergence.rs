@@ -98,6 +98,9 @@ fn a_node_is_recovered_while_writes_wait_and_commands_outlast_a_failover() {
         (0..3).filter(|node| *node != left).for_each(|node| cluster.node(node).kill());
         writers.iter_mut().try_for_each(|writer| writer.send(&["SET", "k", "v"]))?;
         let (lost, address) = (lost.join(","), cluster.nodes()[left].listen().to_string());
+        for command in [&["db", "create", "late"][..], &["node", "drain", "1"]] {
+            expect(cluster, left, command, 3, "the meta group has no quorum")?;
+        }
         let report = cluster.command(&["recover", "--lost", &lost, "--address", &address])?;
         let report = String::from_utf8_lossy(&report.stdout).into_owned();
         let id = report.split_whitespace().last().unwrap_or_default();

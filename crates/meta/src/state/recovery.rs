@@ -1,0 +1,35 @@
+//! Carries the newest known map over into a recovered meta group. Since format 5.
+//!
+//! Nodes learn maps faster than a replica of the meta group catches up, and act on them: they open shards, and hand slots
+//! over. A recovered group that went on from an older map would have them remove data that has survived.
+
+use bytes::Bytes;
+use meridian_proto::meta::{self, command::Kind};
+use meridian_topology::{ClusterMap, Format};
+use prost::Message;
+
+use super::{Applied, Refused, State};
+
+/// The log entry that makes a recovered meta group continue from `known`, unless the cluster's format has none.
+pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
+    (known.format >= Format::CONVERGENCE).then(|| {
+        let kind = Some(Kind::AdoptMap(known.into()));
+        meta::Command { kind, format: known.format.0, ..meta::Command::default() }.encode_to_vec().into()
+    })
+}
+
+impl State {
+    pub(super) fn adopt_map(&mut self, map: meta::ClusterMap) -> Result<Applied, Refused> {
+        let map = ClusterMap::try_from(map).map_err(|_| Refused::Invalid("the map is invalid"))?;
+        let changed = map.cluster == self.map.cluster && map.epoch > self.map.epoch;
+        if changed {
+            let nodes = map.nodes.keys().chain(&map.removed);
+            self.next_node = nodes.map(|node| node.0 + 1).fold(self.next_node, u64::max);
+            self.next_shard = map.shards.keys().map(|shard| shard.0 + 1).fold(self.next_shard, u32::max);
+            self.next_database = map.databases.keys().map(|id| id.0 + 1).fold(self.next_database, u32::max);
+            self.tokens.retain(|_, node| map.nodes.contains_key(node));
+            self.map = map;
+        }
+        Ok(Applied { epoch: self.map.epoch, changed, node: None })
+    }
+}
