@@ -1,5 +1,7 @@
 //! Reads near the client: replicas answer them, and nobody reads anything older than it may.
 
+use std::time::Instant;
+
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{CallError, Client, Cluster, HttpClient, Setup, Value, until};
 
@@ -51,20 +53,23 @@ fn a_session_goes_from_process_to_process_and_sees_what_it_has_written() {
         let mut clients = (0..3).map(|node| cluster.client(node)).collect::<Result<Vec<_>>>()?;
         until_replica_answers(cluster)?;
         let mut token = shown(&mut clients[0])?.2;
-        let (mut reads, mut near) = (0, 0);
-        for round in 0..200 {
+        let (begun, mut near) = (Instant::now(), 0);
+        for round in 0_usize.. {
+            // A replica that has let a read wait is passed over for a while, which may outlast the first rounds.
+            if round >= 200 && near > 0 {
+                break;
+            }
+            ensure!(round < 200 || begun.elapsed() < WITHIN, "no replica has answered any of {round} reads");
             let client = &mut clients[round % 3];
             read_at(client, &["SESSION", &token])?;
             let (key, before) = (format!("k{}", round % 5), round.checked_sub(5));
             let seen = get(client, &key)?;
             near += usize::from(shown(client)?.1 > 0);
-            reads += 1;
             ensure!(seen == before.map(|before| before.to_string()), "round {round}: {key} is {seen:?}");
             client.call(&["SET", &key, &round.to_string()])?;
             ensure!(get(client, &key)? == Some(round.to_string()), "round {round}: its own write is missing");
             token = shown(client)?.2;
         }
-        ensure!(near > 0, "no replica has answered any of {reads} reads");
         let refused = clients[0].call(&["CLIENT", "CONSISTENCY", "SESSION", "%%%"]);
         ensure!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         over_http(cluster, &mut clients[0])
