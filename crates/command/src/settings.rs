@@ -10,6 +10,9 @@ pub mod eviction;
 use self::eviction::Policy;
 use crate::number::{parse_i64, parse_memory};
 
+/// The default of `script-max-instructions`.
+const USUAL_INSTRUCTIONS: i64 = 100_000_000;
+
 /// The values. All of them fit 64 bits with a sign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -63,12 +66,21 @@ pub struct Settings {
     pub zset_max_listpack_value: i64,
 }
 
+impl Settings {
+    /// Units of work of one command, transaction or script. A `script-max-instructions` above its default raises them: it was
+    /// the only limit of scripts before format 5.
+    pub fn max_work(&self) -> u64 {
+        let raised = Some(self.script_max_instructions).filter(|limit| *limit > USUAL_INSTRUCTIONS);
+        self.command_max_work.max(raised.unwrap_or(0)).cast_unsigned()
+    }
+}
+
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
             batch_max_work: 5_000_000,
             command_max_memory: 512 << 20,
-            command_max_work: 100_000_000,
+            command_max_work: 50_000_000,
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
             hll_sparse_max_bytes: 3000,
@@ -81,7 +93,7 @@ impl Default for Settings {
             maxmemory_samples: 5,
             notify_keyspace_events: 0,
             proto_max_bulk_len: 512 << 20,
-            script_max_instructions: 100_000_000,
+            script_max_instructions: USUAL_INSTRUCTIONS,
             script_max_memory: 128 << 20,
             set_max_intset_entries: 512,
             set_max_listpack_entries: 128,
@@ -157,7 +169,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "command-max-work",
         old_name: None,
-        summary: "Units of work, about 10 ns each, of one command or transaction.",
+        summary: "Units of work, about 10 ns each, of one command, transaction or script.",
         kind: Kind::Number { least: 1_000_000, most: i64::MAX },
         field: |settings| &mut settings.command_max_work,
     },

@@ -68,8 +68,7 @@ impl Limits {
             limit.map_or(usize::MAX, |limit| (limit / BATCH_GROWTH_SHARE).max(least))
         };
         Limits {
-            // A script that may run longer has to fit into a command.
-            work: settings.command_max_work.max(settings.script_max_instructions).cast_unsigned(),
+            work: settings.max_work(),
             memory,
             growth: growth.min(memory.saturating_mul(2).saturating_add(GROWTH_BEYOND_QUOTA)),
             batch_work: settings.batch_max_work.cast_unsigned(),

@@ -188,8 +188,7 @@ mod timed {
             admin.call(&["CONFIG", "SET", "maxmemory", "200mb"])?;
             if crate::is_debug_build() {
                 // A unit of work takes several times as long in this build.
-                let work = "10000000";
-                admin.call(&["CONFIG", "SET", "command-max-work", work, "script-max-instructions", work])?;
+                admin.call(&["CONFIG", "SET", "command-max-work", "10000000"])?;
             }
             let mut neighbours = Vec::new();
             for index in 0..NEIGHBOURS {
