@@ -29,7 +29,7 @@ use crate::{
     control::{Asked, Error, Leaders, Shared},
     plan::{self, Assessment, Members, Next, SlotStep, Step, View},
     presence::Present,
-    state::Refused,
+    state::{Refused, would_change},
 };
 use handover::Handover;
 use refusals::Refusals;
@@ -149,6 +149,10 @@ impl Driver<'_> {
         self.raise_format(&map).await?;
         let present = self.look(&map, now);
         let handover = self.handover.look(self.shared, now).await;
+        if !self.shared.group.can_propose() {
+            // This leader is handing over or cut off: it could record no outcome, and would take the same steps again.
+            return Ok(Some(now + PAUSE_FIRST));
+        }
         self.shards.retain(|shard, pending| {
             let arrived = pending.moving_to.is_some()
                 && map.shards.get(shard).is_some_and(|info| info.leader_hint == pending.moving_to);
@@ -382,48 +386,66 @@ impl Driver<'_> {
 
     /// Takes over the outcome of a step, and of all others that are done by now.
     async fn finished(&mut self, first: Result<Done, tokio::task::JoinError>) {
-        let mut records = Vec::new();
+        let mut outcomes = Vec::new();
         let mut next = Some(first);
         while let Some(done) = next {
             match done {
-                Ok(done) => records.extend(self.note(done)),
+                Ok(done) => outcomes.push(done),
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => {}
             }
             next = self.jobs.try_join_next();
         }
-        if let Err(error) = self.shared.record(records).await {
-            // The next report says the same again.
-            tracing::info!(%error, "the outcome of a step was not written down");
+        let now = Instant::now();
+        let records = outcomes.iter().filter_map(|done| done.result.clone().ok()).collect();
+        let recorded = self.shared.record(records).await;
+        let map = Arc::clone(&self.shared.machine.map().borrow());
+        for Done { shard, result } in outcomes {
+            if let Some(pending) = self.shards.get_mut(&shard) {
+                pending.end(shard, result.and_then(|record| check_recorded(&map, &record, &recorded)), now);
+            }
         }
     }
+}
 
-    fn note(&mut self, done: Done) -> Option<GroupRecord> {
-        let pending = self.shards.get_mut(&done.shard)?;
-        pending.running = false;
-        match done.result {
-            Ok(record) => {
-                (pending.failures, pending.error) = (0, None);
-                if pending.moving_to.is_some() {
-                    pending.until = Instant::now() + SETTLE;
-                }
-                Some(record)
+/// A step has succeeded only once the map shows its outcome: otherwise the planner names it again, and that needs a backoff.
+fn check_recorded(
+    map: &ClusterMap,
+    record: &GroupRecord,
+    recorded: &Result<(), Error>,
+) -> Result<(), String> {
+    let info = map.shards.get(&ShardId(record.shard));
+    if info.is_none_or(|info| info.leader_term <= record.term && !would_change(info, record)) {
+        return Ok(());
+    }
+    Err(match recorded {
+        Ok(()) => format!("the map does not show what its leader of term {} has done", record.term),
+        Err(error) => format!("the outcome of its step was not written down: {error}"),
+    })
+}
+
+impl Pending {
+    /// Notes the end of the step, and when the shard is planned anew.
+    fn end(&mut self, shard: ShardId, outcome: Result<(), String>, now: Instant) {
+        self.running = false;
+        let Err(error) = outcome else {
+            (self.failures, self.error) = (0, None);
+            if self.moving_to.is_some() {
+                self.until = now + SETTLE;
             }
-            Err(error) => {
-                pending.moving_to = None;
-                // A large replica takes several attempts to catch up.
-                pending.error = (pending.until.elapsed() < CATCH_UP).then(|| error.clone());
-                let pause = PAUSE_FIRST.saturating_mul(1 << pending.failures.min(10)).min(PAUSE_LAST);
-                pending.until = Instant::now() + pause;
-                pending.failures += 1;
-                // Said once: what cannot be done now is tried again and again.
-                if pending.failures == 1 {
-                    tracing::info!(shard = %done.shard, error, "a step failed and will be planned anew");
-                } else {
-                    tracing::debug!(shard = %done.shard, error, ?pause, "a step failed again");
-                }
-                None
-            }
+            return;
+        };
+        self.moving_to = None;
+        // A large replica takes several attempts to catch up.
+        self.error = (now < self.until + CATCH_UP).then(|| error.clone());
+        let pause = PAUSE_FIRST.saturating_mul(1 << self.failures.min(10)).min(PAUSE_LAST);
+        self.until = now + pause;
+        self.failures += 1;
+        // Said once: what cannot be done now is tried again and again.
+        if self.failures == 1 {
+            tracing::info!(%shard, error, "a step failed and will be planned anew");
+        } else {
+            tracing::debug!(%shard, error, ?pause, "a step failed again");
         }
     }
 }
@@ -432,5 +454,36 @@ async fn sleep_until(at: Option<Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at).await,
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::{ReplicaRole, ShardInfo};
+
+    use super::*;
+
+    #[test]
+    fn a_step_whose_outcome_is_not_in_the_map_is_retried_with_backoff() {
+        let shard = ShardId(1);
+        let replicas = [(NodeId(1), ReplicaRole::Voter)].into();
+        let info =
+            ShardInfo { replicas, leader_hint: Some(NodeId(1)), leader_term: 5, ..ShardInfo::default() };
+        let map = ClusterMap { shards: [(shard, info)].into(), ..ClusterMap::default() };
+        let record =
+            |term, voters| GroupRecord { shard: 1, leader: 1, term, voters, ..GroupRecord::default() };
+        let now = Instant::now();
+        let mut pending = Pending { running: true, moving_to: None, until: now, failures: 0, error: None };
+
+        let refused = Err(Error::NotLeader(None));
+        pending.end(shard, check_recorded(&map, &record(5, vec![1, 2]), &refused), now);
+        assert_eq!(pending.until, now + PAUSE_FIRST);
+        // The map ignores an earlier term without an error.
+        pending.end(shard, check_recorded(&map, &record(4, vec![1, 2]), &Ok(())), now);
+        assert_eq!(pending.until, now + 2 * PAUSE_FIRST);
+        assert!(pending.error.is_some(), "it becomes a blocker if it lasts");
+        // A report was faster.
+        pending.end(shard, check_recorded(&map, &record(5, vec![1]), &refused), now);
+        assert_eq!((pending.failures, pending.error), (0, None));
     }
 }
