@@ -186,6 +186,11 @@ impl Control {
             open: report.open,
             forgetful: report.forgetful,
             stopped: report.stopped,
+            logged_voters: report
+                .logged_voters
+                .into_iter()
+                .map(|one| (ShardId(one.shard), one.voters.into_iter().map(NodeId).collect()))
+                .collect(),
             stalled_moves: report
                 .stalled_moves
                 .into_iter()

@@ -42,6 +42,8 @@ pub struct View<'a> {
     pub troubles: &'a BTreeMap<NodeId, Trouble>,
     /// Replicas that have stopped by an error.
     pub stopped: &'a BTreeSet<(NodeId, ShardId)>,
+    /// Replicas that do not lead with a quorum, and whose logs name other voters than the map.
+    pub logged_voters: &'a LoggedVoters,
     /// Replicas that are open, where they were placed.
     pub open: &'a BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost what they had confirmed: they vote for nobody until their group has gone on without them.
@@ -54,6 +56,9 @@ pub struct View<'a> {
     /// node that will lead it.
     pub busy: &'a BTreeMap<ShardId, Option<NodeId>>,
 }
+
+/// For a replica, the sets of voters of which it needs a majority each: two during a change of voters.
+pub type LoggedVoters = BTreeMap<(NodeId, ShardId), Vec<BTreeSet<NodeId>>>;
 
 /// The fault of a node that reports. None of them is given leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -235,6 +240,7 @@ pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnO
         present,
         troubles: &BTreeMap::new(),
         stopped: &BTreeSet::new(),
+        logged_voters: &BTreeMap::new(),
         open: &replicas.filter(|(node, _)| present.contains(node)).collect(),
         forgetful: &BTreeSet::new(),
         lost: &BTreeSet::new(),

@@ -10,7 +10,7 @@ use std::{
 use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, Epoch, Format, NodeId, NodeInfo, ShardId};
 
-use crate::plan::{Trouble, View};
+use crate::plan::{LoggedVoters, Trouble, View};
 use disks::Disks;
 
 /// A node that has not reported for so long is not counted on; three reports may be lost.
@@ -68,6 +68,8 @@ pub(crate) struct Said {
     pub(crate) forgetful: Vec<u32>,
     /// The shards whose replica there has stopped by an error.
     pub(crate) stopped: Vec<u32>,
+    /// The sets of voters in its logs that differ from the map.
+    pub(crate) logged_voters: Vec<(ShardId, BTreeSet<NodeId>)>,
     /// Moves whose steps keep failing there, with the last error.
     pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
 }
@@ -79,6 +81,7 @@ pub(crate) struct Present {
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) troubles: BTreeMap<NodeId, Trouble>,
     pub(crate) stopped: BTreeSet<(NodeId, ShardId)>,
+    pub(crate) logged_voters: LoggedVoters,
     pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
     /// Replicas that they have open, and close only if a later map no longer places them there.
     pub(crate) open: BTreeSet<(NodeId, ShardId)>,
@@ -98,8 +101,9 @@ impl Present {
         map: &'a ClusterMap,
         busy: &'a BTreeMap<ShardId, Option<NodeId>>,
     ) -> View<'a> {
-        let Present { nodes: present, troubles, stopped, open, forgetful, lost, slow, .. } = self;
-        View { map, present, troubles, stopped, open, forgetful, lost, slow, busy }
+        let Present { nodes: present, troubles, stopped, logged_voters, open, forgetful, lost, slow, .. } =
+            self;
+        View { map, present, troubles, stopped, logged_voters, open, forgetful, lost, slow, busy }
     }
 }
 
@@ -247,6 +251,9 @@ impl Presence {
                 continue;
             }
             present.stopped.extend(said.stopped.iter().map(|shard| (*node, ShardId(*shard))));
+            for (shard, voters) in &said.logged_voters {
+                present.logged_voters.entry((*node, *shard)).or_default().push(voters.clone());
+            }
             present.stalled_moves.extend(said.stalled_moves.clone());
             present.nodes.insert(*node);
             // A node from which a replica was taken and to which it was given back may not have heard of either, and is

@@ -283,6 +283,7 @@ mod tests {
             log_bytes: 0,
             snapshot_bytes: 0,
             voters: [voter].into(),
+            voter_sets: vec![[voter].into()],
             changing: false,
             half: BTreeSet::new(),
             learners: [restoring, behind, silent, ready].into(),

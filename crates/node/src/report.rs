@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_meta::control::{Control, Error, REPORT_INTERVAL};
 use meridian_proto::{
-    admin::{HeldDatabase, ReportRequest, ReportResponse, StalledMove},
+    admin::{HeldDatabase, LoggedVoters, ReportRequest, ReportResponse, StalledMove},
     convert::bytes_of_u128,
     meta::{ClusterMap, GroupRecord},
 };
@@ -171,10 +171,19 @@ impl Reporter {
         // What has stopped is not counted on.
         let (mut open, mut stopped, unfit) = (Vec::new(), Vec::new(), self.hosting.unfit.lock().clone());
         let mut forgetful: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
+        let (map, mut logged_voters) = (self.hosting.known.map(), Vec::new());
         for (shard, group) in &*self.hosting.groups.read() {
             let status = group.status();
             if unfit.contains(shard) {
                 continue;
+            }
+            // A change of voters that lost its quorum half way never reaches the map.
+            let by_map = map.shards.get(shard).map(|info| info.voters().collect());
+            if status.voter_sets != by_map.as_slice() && !group.can_propose() {
+                logged_voters.extend(status.voter_sets.iter().map(|voters| LoggedVoters {
+                    shard: shard.0,
+                    voters: voters.iter().map(|node| node.0).collect(),
+                }));
             }
             // The control plane takes such a replica out of its group, and places a new one.
             if status.forgetful
@@ -197,6 +206,7 @@ impl Reporter {
             open,
             forgetful,
             stopped,
+            logged_voters,
             stalled_moves: stalled
                 .map(|(database, reason)| StalledMove { database: database.0, reason })
                 .collect(),

@@ -41,9 +41,12 @@ pub enum OpenError {
 /// Why a shard could not be started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
-    /// The replica has a log or has voted.
+    /// The replica has a log, or had one.
     #[error("the shard was started before")]
     NotEmpty,
+    /// The replica has voted and has no log, see [`crate::bootstrap_closed`].
+    #[error("the replica has voted already")]
+    Voted,
     /// This node is not among the voters.
     #[error("this node is not among the voters")]
     NotAVoter,

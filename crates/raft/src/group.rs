@@ -81,6 +81,8 @@ pub struct GroupStatus {
     pub snapshot_bytes: u64,
     /// Who votes; during a change of voters, both the old and the new ones.
     pub voters: BTreeSet<NodeId>,
+    /// The sets of which the group needs a majority each: its voters, or during a change the old and the new ones.
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
     /// Whether a change of voters is under way.
     pub changing: bool,
     /// Of the voters, those who vote only with the old ones or only with the new ones.
@@ -127,7 +129,7 @@ impl Group {
     /// Starts the shard with its first voters. Done once, on one of them, while all their replicas are empty.
     ///
     /// # Errors
-    /// If this replica is not empty, not among `voters`, or has stopped.
+    /// If this replica is not empty, has voted, is not among `voters`, or has stopped.
     pub fn bootstrap(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), BootstrapError>> {
         async move {
             if self.0.record.removed.is_some() || !self.0.takes_part() {
@@ -138,7 +140,10 @@ impl Group {
                 voters.into_iter().map(|voter| (voter.0, EmptyNode::new())).collect();
             match self.0.raft.initialize(nodes).await {
                 Ok(()) => Ok(()),
-                Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(BootstrapError::NotEmpty),
+                Err(RaftError::APIError(InitializeError::NotAllowed(found))) => match found.last_log_id {
+                    Some(_) => Err(BootstrapError::NotEmpty),
+                    None => Err(BootstrapError::Voted),
+                },
                 Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(BootstrapError::NotAVoter),
                 Err(RaftError::Fatal(fatal)) => Err(BootstrapError::Stopped(fatal.to_string())),
             }
@@ -242,6 +247,7 @@ impl Group {
             log_bytes: replica.progress.log_bytes(),
             snapshot_bytes: replica.snapshots.length(),
             voters: membership.voter_ids().map(NodeId).collect(),
+            voter_sets: sets.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect(),
             changing: sets.len() > 1,
             half: membership.voter_ids().filter(|node| !votes_in_all(node)).map(NodeId).collect(),
             learners: membership.learner_ids().map(NodeId).collect(),

@@ -8,6 +8,7 @@
 
 mod age;
 mod applying;
+mod bootstrap;
 mod candidacy;
 mod compaction;
 mod error;
@@ -36,6 +37,7 @@ mod wire;
 mod witness;
 
 pub use applying::Applying;
+pub use bootstrap::bootstrap_closed;
 pub use error::{BootstrapError, MembershipError, OpenError, ProposeError, TransferError};
 pub use group::{Done, Group, GroupStatus, Leadership, Role};
 pub use host::{Host, HostOptions, RaftServer, SNAPSHOT_LOG_BYTES};

@@ -190,6 +190,23 @@ mod tests {
     }
 
     #[test]
+    fn a_group_that_lost_a_new_voter_during_a_change_is_recovered() {
+        let replicas = [(NodeId(2), ReplicaRole::Voter), (NodeId(4), ReplicaRole::Learner)].into();
+        let shards = [(ShardId(1), ShardInfo { replicas, ..ShardInfo::default() })].into();
+        let map = ClusterMap { shards, ..ClusterMap::default() };
+        let held = [(NodeId(2), vec![HeldReplica { changing: true, ..replica((1, 9), &[2, 4], false) }])];
+        let found = stopped(&map, &held.into(), &[NodeId(4)].into());
+        assert!(found[0].is_explained());
+        assert_eq!(found[0].left, [(1, 9, NodeId(2))]);
+    }
+
+    #[test]
+    fn a_new_shard_with_a_surviving_majority_is_not_abandoned() {
+        let empty = || replica((0, 0), &[], false);
+        assert!(!look(&[2, 3, 4], &[(3, empty()), (4, empty())])[0].is_explained());
+    }
+
+    #[test]
     fn a_group_of_which_nothing_is_left_is_named() {
         let found = look(&[2, 3], &[]);
         assert!(found[0].is_explained() && found[0].to_string().contains("no surviving node"));

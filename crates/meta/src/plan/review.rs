@@ -76,11 +76,25 @@ fn holds_up_a_drain(view: &View<'_>, shard: ShardId) -> bool {
     view.map.shards[&shard].replicas.keys().any(|node| !view.map.is_active(*node))
 }
 
-/// The problem of a shard that has voters, of which no majority works.
+/// The problem of a shard that has voters, of which no majority works: by the map, or by the logs of its replicas.
 pub(super) fn quorum_problem(view: &View<'_>, shard: ShardId) -> Option<Problem> {
-    let voters = view.map.shards.get(&shard)?.voters();
-    let faults: Vec<Cause> = voters.clone().filter_map(|node| view.fault(node, shard)).collect();
-    (!faults.is_empty() && 2 * faults.len() >= voters.count()).then_some(Problem::NoQuorum(faults))
+    let info = view.map.shards.get(&shard)?;
+    let lacks_quorum = |voters: &BTreeSet<NodeId>| {
+        let faulty = voters.iter().filter(|node| view.fault(**node, shard).is_some()).count();
+        faulty > 0 && 2 * faulty >= voters.len()
+    };
+    let mut voters: BTreeSet<NodeId> = info.voters().collect();
+    if !lacks_quorum(&voters) {
+        // A follower may only lag behind. So the last leader decides, and without it one voter that could be elected is enough.
+        let leader = info.leader_hint.filter(|leader| view.fault(*leader, shard).is_none());
+        for candidate in leader.map_or_else(|| view.copies(shard).collect(), |leader| vec![leader]) {
+            let sets = view.logged_voters.get(&(candidate, shard))?;
+            sets.iter().find(|voters| lacks_quorum(voters))?;
+            voters.extend(sets.iter().flatten());
+        }
+    }
+    let faults: Vec<Cause> = voters.into_iter().filter_map(|node| view.fault(node, shard)).collect();
+    (!faults.is_empty()).then_some(Problem::NoQuorum(faults))
 }
 
 /// The worst way in which a shard that serves falls short of its placement.

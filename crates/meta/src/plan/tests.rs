@@ -61,7 +61,18 @@ struct Known {
 impl Known {
     fn plan(&self, map: &ClusterMap, open: &BTreeSet<(NodeId, ShardId)>) -> Vec<Step> {
         let Known { present, troubles, lost, forgetful, slow, busy } = self;
-        plan(&View { map, present, troubles, stopped: &BTreeSet::new(), open, forgetful, lost, slow, busy })
+        plan(&View {
+            map,
+            present,
+            troubles,
+            stopped: &BTreeSet::new(),
+            logged_voters: &BTreeMap::new(),
+            open,
+            forgetful,
+            lost,
+            slow,
+            busy,
+        })
     }
 }
 

@@ -3,8 +3,9 @@
 //! Until the shard has had a leader, all maps name the same voters. So each of them may bootstrap its empty replica with that
 //! list: no single node is needed, and no particular version of the map has to be seen.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use meridian_raft::BootstrapError;
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 
@@ -16,26 +17,63 @@ const HEAD_START: Duration = Duration::from_secs(1);
 const OPENING: Duration = Duration::from_millis(20);
 
 /// Bootstraps the open replica of a shard, unless the shard gets a leader first.
-pub(super) async fn run(hosting: Arc<Hosting>, shard: ShardId) {
+///
+/// Boxed, because it may open the replica again, which starts it anew.
+pub(super) fn run(hosting: Arc<Hosting>, shard: ShardId) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        // The replica is opened again, which leads here.
+        if let Err(error) = bootstrap(&hosting, shard).await {
+            tracing::error!(%shard, %error, "the shard cannot be bootstrapped");
+        }
+    })
+}
+
+async fn bootstrap(hosting: &Arc<Hosting>, shard: ShardId) -> io::Result<()> {
     // A disk that was restored from an old image must not start a second group by its old map.
     hosting.known.until_fresh().await;
     let map = hosting.known.map();
     let Some(voters) = first_voters(&map, shard).filter(|voters| voters.contains(&hosting.node)) else {
-        return;
+        return Ok(());
     };
     if voters.len() > 1 {
         let is_preferred = preferred(&map, shard, &voters) == Some(hosting.node);
         tokio::time::sleep(if is_preferred { OPENING } else { HEAD_START }).await;
     }
+    if attempt(hosting, shard).await? == Attempt::Over {
+        return Ok(());
+    }
+    // The candidate that has its vote sends the first entry, unless it is lost before.
+    tokio::time::sleep(HEAD_START).await;
+    let _turn = hosting.turn.lock().await;
+    let Attempt::Voted(voters) = attempt(hosting, shard).await? else { return Ok(()) };
+    let map = hosting.known.map();
+    let Some(info) = map.shards.get(&shard) else { return Ok(()) };
+    tracing::info!(%shard, "the first candidate has sent nothing: bootstrapping the replica that voted for it");
+    hosting.leave(shard);
+    hosting.host.close(shard, false).await?;
+    let written = meridian_raft::bootstrap_closed(&hosting.log, shard, &voters).await;
+    hosting.open(&map, shard, info).await.map_err(io::Error::other)?;
+    written
+}
+
+#[derive(PartialEq, Eq)]
+enum Attempt {
+    /// The replica knows its voters, or need not be told them any more.
+    Over,
+    /// It has voted for one of these first voters, and has no log.
+    Voted(BTreeSet<NodeId>),
+}
+
+async fn attempt(hosting: &Hosting, shard: ShardId) -> io::Result<Attempt> {
     let (Some(voters), Some(group)) = (first_voters(&hosting.known.map(), shard), hosting.group(shard))
     else {
-        return;
+        return Ok(Attempt::Over);
     };
-    match group.bootstrap(voters).await {
-        // It has voted for another one, or was restarted before the map heard of the leader.
-        Ok(()) | Err(BootstrapError::NotEmpty) => {}
-        // The replica is opened again, which leads here.
-        Err(error) => tracing::error!(%shard, %error, "the shard cannot be bootstrapped"),
+    match group.bootstrap(voters.clone()).await {
+        // It follows another one, or was restarted before the map heard of the leader.
+        Ok(()) | Err(BootstrapError::NotEmpty) => Ok(Attempt::Over),
+        Err(BootstrapError::Voted) => Ok(Attempt::Voted(voters)),
+        Err(error) => Err(io::Error::other(error)),
     }
 }
 

@@ -215,3 +215,37 @@ async fn snapshots_of_a_removed_replica_do_not_outlive_it() {
     cluster.kill(1).await;
     assert_eq!(cluster.open(1).1.groups(), [0_u32; 0]);
 }
+
+/// Node 9 has bootstrapped the shard, got the votes of the others, and was lost before it had sent an entry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_of_a_lost_first_candidate_elect_another_leader() {
+    let mut cluster = Cluster::new([1]);
+    let voters = [1, 2, 9].map(NodeId);
+    for node in [1, 2] {
+        cluster.start(node).await;
+        let request = pb::VoteRequest {
+            envelope: Some(pb::Envelope { cluster_low: 77, from: 9, to: node, ..Default::default() }),
+            shard: 1,
+            vote: Some(pb::Vote { term: 1, node: 9, committed: false }),
+            last: Some(pb::LogPosition { term: 0, index: 0 }),
+            ..Default::default()
+        };
+        let mut candidate = RaftServiceClient::new(net::channel(cluster.address(node)).unwrap());
+        assert!(candidate.vote(request).await.unwrap().into_inner().granted);
+        assert_eq!(cluster.group(node, 1).bootstrap(voters.into()).await, Err(BootstrapError::Voted));
+        cluster.kill(node).await;
+    }
+    for node in [1, 2] {
+        let (log, _) = cluster.open(node);
+        meridian_raft::bootstrap_closed(&log, ShardId(1), &voters.into()).await.unwrap();
+        log.close().await.unwrap();
+    }
+    for node in [1, 2] {
+        cluster.start(node).await;
+    }
+    cluster.write(1, entry(1, b"without the first candidate")).await;
+    let leader = cluster.group(cluster.leader(1).await, 1);
+    assert!(leader.status().term > 1, "the votes of the first term are kept");
+    assert_eq!(leader.status().voter_sets, [voters.into()]);
+    assert_eq!(leader.bootstrap(voters.into()).await, Err(BootstrapError::NotEmpty));
+}

@@ -35,10 +35,13 @@ pub(super) async fn recover(operator: &mut Operator) -> Result<(), Violation> {
     let lost: Vec<NodeId> = hosts.iter().filter_map(|host| node_on(&map, *host)).collect();
     let held = held(operator, &map).await?;
     let survives = |node: NodeId| host_of(&map, node).is_some_and(|host| !hosts.contains(&host));
-    let leads = |replica: &HeldReplica| {
-        replica.leads
-            && 2 * replica.voters.iter().filter(|node| survives(NodeId(**node))).count()
-                > replica.voters.len()
+    let has_majority =
+        |voters: &[u64]| 2 * voters.iter().filter(|node| survives(NodeId(**node))).count() > voters.len();
+    let leads = |replica: &HeldReplica| replica.leads && has_majority(&replica.voters);
+    // The command leaves a group alone whose majority survives: it has to elect a leader by itself.
+    let can_elect = |shard: &ShardId| match best(&held, *shard) {
+        Some((_, replica)) => !replica.changing && has_majority(&replica.voters),
+        None => has_majority(&map.shards[shard].voters().map(|node| node.0).collect::<Vec<_>>()),
     };
     let stopped: Vec<ShardId> = map
         .shards
@@ -47,6 +50,7 @@ pub(super) async fn recover(operator: &mut Operator) -> Result<(), Violation> {
             !info.replicas.is_empty() && !held[shard].iter().any(|(_, replica)| leads(replica))
         })
         .map(|(shard, _)| *shard)
+        .filter(|shard| !can_elect(shard))
         .collect();
     operator.world.note(format!("recovers {stopped:?} without {lost:?}: {held:?}"));
     operator.world.may_have_few_copies.store(true, Ordering::Relaxed);
@@ -97,6 +101,12 @@ async fn held(operator: &Operator, map: &ClusterMap) -> Result<Held, Violation> 
     Ok(held)
 }
 
+/// The most complete copy of a shard, with its host.
+fn best(held: &Held, shard: ShardId) -> Option<&(NodeId, HeldReplica)> {
+    let copies = held[&shard].iter().filter(|(_, replica)| replica.last_index > 0);
+    copies.max_by_key(|(_, replica)| (replica.last_term, replica.last_index))
+}
+
 /// Continues a group with its best copy. Returns false if there is none.
 async fn go_on_alone(
     map: &ClusterMap,
@@ -104,8 +114,7 @@ async fn go_on_alone(
     held: &Held,
     lost: &[NodeId],
 ) -> Result<bool, Violation> {
-    let copies = held[&shard].iter().filter(|(_, replica)| replica.last_index > 0);
-    let Some((host, best)) = copies.max_by_key(|(_, replica)| (replica.last_term, replica.last_index)) else {
+    let Some((host, best)) = best(held, shard) else {
         return Ok(false);
     };
     let request = GoOnAloneRequest {

@@ -228,3 +228,41 @@ proptest! {
         }
     }
 }
+
+/// The nodes that a shard without a quorum misses, if the log of one replica has these sets of voters.
+fn missed(map: &ClusterMap, present: &[u64], replica: u64, sets: &[&[u64]]) -> Option<Vec<u64>> {
+    let nodes = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
+    let logged_voters = [((NodeId(replica), ShardId(1)), sets.iter().map(|set| nodes(set)).collect())].into();
+    let review = with_view(map, &nodes(present), |view| {
+        review(&View { logged_voters: &logged_voters, ..*view }, &Stalls::default())
+    });
+    review.blockers.into_iter().find_map(|blocker| match blocker {
+        Blocker { subject: Subject::Shard(ShardId(1)), problem: Problem::NoQuorum(causes) } => {
+            Some(causes.into_iter().filter_map(|cause| Some(cause.node()?.0)).collect())
+        }
+        _ => None,
+    })
+}
+
+#[test]
+fn a_change_of_voters_that_lost_its_new_majority_is_a_lost_quorum() {
+    let mut map = cluster(4, 1, 3);
+    let info = map.shards.get_mut(&ShardId(1)).unwrap();
+    info.replicas = [(NodeId(2), ReplicaRole::Voter), (NodeId(4), ReplicaRole::Learner)].into();
+    info.leader_hint = Some(NodeId(2));
+    assert_eq!(missed(&map, &[1, 2, 3], 2, &[&[2], &[2, 4]]), Some(vec![4]));
+    // The second half of the change was logged, and its leader restarted before it reported that.
+    assert_eq!(missed(&map, &[1, 2, 3], 2, &[&[2, 4]]), Some(vec![4]));
+    assert_eq!(missed(&map, &[1, 2, 3], 2, &[&[2], &[2, 3, 4]]), None);
+    assert_eq!(missed(&map, &[1, 2, 3, 4], 2, &[&[2], &[2, 4]]), None);
+}
+
+#[test]
+fn a_follower_that_lags_behind_a_change_of_voters_is_no_lost_quorum() {
+    let mut map = cluster(4, 1, 3);
+    let info = map.shards.get_mut(&ShardId(1)).unwrap();
+    info.replicas = [1, 2, 3].map(|node| (NodeId(node), ReplicaRole::Voter)).into();
+    info.leader_hint = Some(NodeId(1));
+    assert_eq!(missed(&map, &[1, 2, 3], 2, &[&[2, 4]]), None);
+    assert_eq!(missed(&map, &[2, 3], 2, &[&[2, 4]]), None, "node 3 can be elected");
+}

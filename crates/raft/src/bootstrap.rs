@@ -1,0 +1,39 @@
+//! Bootstraps a replica that has voted before it got its first entry.
+//!
+//! Such a replica knows no voters, so it never stands for election, and openraft refuses to bootstrap it. If its candidate is
+//! lost before it has sent anything, a majority of such replicas would wait for ever.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use meridian_storage::Log;
+use meridian_topology::{NodeId, ShardId};
+use openraft::{EmptyNode, EntryPayload, entry::RaftEntry};
+
+use crate::{
+    log_store::wait,
+    types::{Entry, Membership},
+    wire,
+};
+
+/// Gives an empty log the entry that [`crate::Group::bootstrap`] writes, after that has answered
+/// [`crate::BootstrapError::Voted`]. The replica must be closed. A log that has entries by now stays as it is.
+///
+/// The vote stays too. The entry is the same on all first voters, so the result is a replica that has bootstrapped first and
+/// voted then.
+///
+/// # Errors
+/// If the disk fails, or there are no voters.
+pub async fn bootstrap_closed(log: &Log, shard: ShardId, voters: &BTreeSet<NodeId>) -> io::Result<()> {
+    let group = log.group(shard.0);
+    if group.state().last.is_some() {
+        return Ok(());
+    }
+    let nodes: BTreeMap<u64, EmptyNode> = voters.iter().map(|voter| (voter.0, EmptyNode::new())).collect();
+    let first = Membership::new(vec![nodes.keys().copied().collect()], nodes);
+    let first = first.map_err(|error| io::Error::other(error.to_string()))?;
+    let entry = Entry::new(wire::log_id(0, 0), EntryPayload::Membership(first));
+    wait(|done| group.append(vec![wire::entry_to_log(entry)], done)).await
+}
