@@ -190,13 +190,25 @@ impl Rest {
         let state = meta::NodeState::Lost.into();
         let request = SetNodeStateRequest { cluster: bytes_of_u128(self.map.cluster.0), nodes: lost, state };
         if !request.nodes.is_empty() {
-            self.at_any_node("the lost nodes cannot be removed", async |admin| {
-                // The recovered meta group may have lost the entry by which a node had joined.
-                let (map, mut request) = (admin.survey(ANSWER).await?.map, request.clone());
-                request.nodes.retain(|node| map.nodes.contains_key(&NodeId(*node)));
-                admin.call(ANSWER, |mut client| async move { client.set_node_state(request).await }).await
-            })
-            .await?;
+            let before = self
+                .at_any_node("the lost nodes cannot be removed", async |admin| {
+                    // The recovered meta group may have lost the entry by which a node had joined.
+                    let (map, mut request) = (admin.survey(ANSWER).await?.map, request.clone());
+                    request.nodes.retain(|node| map.nodes.contains_key(&NodeId(*node)));
+                    admin
+                        .call(ANSWER, |mut client| async move { client.set_node_state(request).await })
+                        .await?;
+                    Ok(map)
+                })
+                .await?;
+            let survives = |node: &&NodeId| !self.lost.contains(node) && !before.has_dismissed(**node);
+            let survivors = before.nodes.keys().filter(survives);
+            if !survivors.clone().any(|node| before.is_active(*node)) {
+                output::print(&format!(
+                    "nodes {}: active again, because no other node is left to hold the data\n",
+                    list(survivors)
+                ))?;
+            }
         }
         let (explained, unexplained): (Vec<&Stopped>, Vec<&Stopped>) =
             stopped.iter().partition(|group| group.is_explained());
@@ -214,7 +226,9 @@ impl Rest {
         })
         .await?;
         self.abandon(dead.iter().map(|group| group.shard).collect()).await?;
-        match unexplained.first() {
+        // A new shard may only have waited for the meta group.
+        let remaining = if unexplained.is_empty() { Vec::new() } else { self.stopped().await? };
+        match remaining.iter().find(|group| unexplained.iter().any(|earlier| earlier.shard == group.shard)) {
             Some(group) => Err(Failure::blocked(format!("the other shards are recovered, but not {group}"))),
             None => output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",

@@ -22,7 +22,15 @@ impl State {
         }
         let stays = |node: &NodeInfo| node.state == NodeState::Active && !command.nodes.contains(&node.id.0);
         if state != NodeState::Active && !self.map.nodes.values().any(stays) {
-            return Err(Refused::NobodyLeft);
+            // A loss is a fact, not a request: the survivors have the only copies, whatever was planned for them.
+            let survives =
+                |node: &NodeInfo| node.state != NodeState::Lost && !command.nodes.contains(&node.id.0);
+            if state != NodeState::Lost || !self.converges() || !self.map.nodes.values().any(survives) {
+                return Err(Refused::NobodyLeft);
+            }
+            for node in self.map.nodes.values_mut().filter(|node| survives(node)) {
+                node.state = NodeState::Active;
+            }
         }
         for node in self.map.nodes.values_mut().filter(|node| command.nodes.contains(&node.id.0)) {
             node.state = state;

@@ -272,6 +272,27 @@ fn somebody_is_left_to_hold_the_data() {
 }
 
 #[test]
+fn drained_and_leaving_nodes_become_active_if_no_other_survives() {
+    let mut state = three_nodes();
+    state.apply(set_state(&[1], NodeState::Drained)).unwrap();
+    state.apply(set_state(&[2], NodeState::Leaving)).unwrap();
+    assert_eq!(state.apply(set_state(&[3], NodeState::Lost)), Err(Refused::NobodyLeft), "in an old format");
+    let raise = meta::RaiseFormat { format: Format::CONVERGENCE.0, epoch: state.map().epoch.0 };
+    state.apply(command(Kind::RaiseFormat(raise))).unwrap();
+    assert_eq!(state.apply(set_state(&[3], NodeState::Drained)), Err(Refused::NobodyLeft));
+    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Lost)), Err(Refused::NobodyLeft));
+    let states = |state: &State| state.map().nodes.values().map(|node| node.state).collect::<Vec<_>>();
+
+    let mut with_an_active_one = state.clone();
+    with_an_active_one.apply(set_state(&[2], NodeState::Lost)).unwrap();
+    assert_eq!(states(&with_an_active_one), [NodeState::Drained, NodeState::Lost, NodeState::Active]);
+
+    state.apply(set_state(&[3], NodeState::Lost)).unwrap();
+    assert_eq!(states(&state), [NodeState::Active, NodeState::Active, NodeState::Lost]);
+    assert_eq!(state.apply(set_state(&[1, 2], NodeState::Lost)), Err(Refused::NobodyLeft));
+}
+
+#[test]
 fn who_was_declared_lost_cannot_overtake_the_map_of_the_others() {
     let mut state = three_nodes();
     let before = state.map().epoch;
