@@ -325,7 +325,7 @@ impl Hosting {
         self.leave(shard);
         self.host.close(shard, false).await?;
         let first = if shard == ShardId::META { adoption(&map) } else { None };
-        let begun = meridian_raft::go_on_alone(log, shard, self.node, first).await;
+        let begun = meridian_raft::go_on_alone(log, shard, self.node, info.leader_term, first).await;
         self.open(&map, shard, info).await.map_err(io::Error::other)?;
         begun
     }

@@ -22,19 +22,23 @@ use crate::{
 /// Makes this node the only voter of a group, whatever its log says. Its replica must be closed; opened again, it elects
 /// itself and applies everything that it has, and then the proposal `first`, before it leads.
 ///
+/// Its term is above `known_term`, the highest that the caller knows of: this replica may have missed elections, and the map
+/// records no leader of an earlier term.
+///
 /// # Errors
 /// If the disk fails, or the log holds nothing to go on with.
 pub async fn go_on_alone(
     log: &Log,
     shard: ShardId,
     node: NodeId,
+    known_term: u64,
     first: Option<Bytes>,
 ) -> io::Result<LogPosition> {
     let group = log.group(shard.0);
     let state = group.state();
     let last = state.last.ok_or_else(|| io::Error::other("the replica has received nothing yet"))?;
     let (vote, _) = VoteRecord::load(&group)?;
-    let term = last.term.max(vote.map_or(0, |vote| vote.leader_id.term)) + 1;
+    let term = last.term.max(vote.map_or(0, |vote| vote.leader_id.term)).max(known_term) + 1;
     // In this order: a vote without the entry is one that nobody has heard of. What is saved beside it binds the replica to
     // others, who are gone.
     let vote = VoteRecord::default().encode(&Vote::new(term, node.0));

@@ -249,3 +249,20 @@ async fn voters_of_a_lost_first_candidate_elect_another_leader() {
     assert_eq!(leader.status().voter_sets, [voters.into()]);
     assert_eq!(leader.bootstrap(voters.into()).await, Err(BootstrapError::NotEmpty));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_that_missed_elections_goes_on_in_a_later_term() {
+    let mut cluster = Cluster::of_three([1]).await;
+    cluster.write(1, entry(1, b"before the loss")).await;
+    cluster.converged(1, 1).await;
+    for node in [1, 2, 3] {
+        cluster.kill(node).await;
+    }
+    let (log, _) = cluster.open(1);
+    meridian_raft::go_on_alone(&log, ShardId(1), NodeId(1), 500, None).await.unwrap();
+    log.close().await.unwrap();
+    drop(log);
+    cluster.start(1).await;
+    cluster.write(1, entry(2, b"alone")).await;
+    assert!(cluster.group(1, 1).status().term > 500);
+}

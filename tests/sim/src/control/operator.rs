@@ -87,7 +87,9 @@ pub(super) fn client(host: NodeId) -> Client {
 
 /// The answer, or the reason why none has come.
 pub(super) async fn ask<T>(call: impl Future<Output = Result<T, impl Debug>>) -> Result<T, String> {
-    timeout(ANSWER, call).await.map_err(|_| "timeout".to_owned())?.map_err(|error| format!("{error:?}"))
+    let answer = timeout(ANSWER, call).await.map_err(|_| "timeout".to_owned())?;
+    // The metadata of a status holds the real date, and traces are compared between runs.
+    answer.map_err(|error| format!("{error:?}").split(", metadata:").next().unwrap_or_default().to_owned())
 }
 
 /// Surveys the cluster for ever, and stays with a node as long as it answers.
