@@ -4,6 +4,8 @@
 
 mod arrays;
 mod budget;
+mod counters;
+mod fields;
 mod outcome;
 mod scripting;
 mod streams;

@@ -34,4 +34,4 @@ pub use table::{Command, Container, EngineCommand, ProxyCommand, lookup, resolve
 pub use wait::Wait;
 
 /// The version of Redis that clients and scripts are told, because they choose by it what they may use.
-pub const REDIS_VERSION: &str = "7.4.0";
+pub const REDIS_VERSION: &str = "8.8.0";

@@ -6,9 +6,11 @@
 mod big;
 mod extended;
 mod memory;
+mod shortest;
 
 pub use extended::Extended;
 pub use memory::parse_memory;
+pub use shortest::shortest;
 
 /// Reads a 64-bit integer. Strict: no spaces, no `+`, no leading zeroes, nothing behind it; what [`parse_i64`] accepts
 /// is exactly what formatting an integer yields.

@@ -29,6 +29,7 @@ pub struct ReplyWriter<'a> {
     long: usize,
     on_long: fn(),
     lenient: bool,
+    legacy: bool,
 }
 
 impl<'a> ReplyWriter<'a> {
@@ -41,7 +42,7 @@ impl<'a> ReplyWriter<'a> {
     /// then on: what was written is no reply.
     pub fn bounded(buffer: &'a mut Vec<u8>, protocol: Protocol, bytes: usize) -> ReplyWriter<'a> {
         let end = buffer.len().saturating_add(bytes);
-        ReplyWriter { buffer, protocol, end, long: end, on_long: || {}, lenient: false }
+        ReplyWriter { buffer, protocol, end, long: end, on_long: || {}, lenient: false, legacy: false }
     }
 
     /// Has `on_long` called once, before the reply grows by `bytes` or more.
@@ -56,8 +57,11 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes into a buffer of its own what will stand in this reply, and no more than there is room for here.
     pub fn beside<'b>(&self, buffer: &'b mut Vec<u8>) -> ReplyWriter<'b> {
-        let mut beside =
-            ReplyWriter { lenient: self.lenient, ..ReplyWriter::bounded(buffer, self.protocol, self.room()) };
+        let mut beside = ReplyWriter {
+            lenient: self.lenient,
+            legacy: self.legacy,
+            ..ReplyWriter::bounded(buffer, self.protocol, self.room())
+        };
         beside.warn_after(self.long.saturating_sub(self.buffer.len()), self.on_long);
         beside
     }
@@ -107,6 +111,17 @@ impl<'a> ReplyWriter<'a> {
     /// See [`ReplyWriter::is_lenient`]; not at first.
     pub fn set_lenient(&mut self, lenient: bool) {
         self.lenient = lenient;
+    }
+
+    /// Whether the command belongs to a log entry before format 5. It then has the options and the replies of that time, as
+    /// on replicas of earlier versions: doubles of 17 digits, and nothing that Redis 8.6 and 8.8 have added.
+    pub fn is_legacy(&self) -> bool {
+        self.legacy
+    }
+
+    /// See [`ReplyWriter::is_legacy`]; not at first.
+    pub fn set_legacy(&mut self, legacy: bool) {
+        self.legacy = legacy;
     }
 
     /// How many bytes the buffer holds; with [`ReplyWriter::rewind`] a half-written reply is taken back.

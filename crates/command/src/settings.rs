@@ -8,8 +8,15 @@ pub mod events;
 pub mod eviction;
 
 use self::eviction::Policy;
-use crate::number::{parse_i64, parse_memory};
+use crate::{
+    EngineCommand,
+    number::{parse_i64, parse_memory},
+};
 
+/// The largest `stream-idmp-duration`, in seconds, and `stream-idmp-maxsize`.
+pub const IDMP_DURATION_MAX: i64 = 86_400;
+/// See [`IDMP_DURATION_MAX`].
+pub const IDMP_SIZE_MAX: i64 = 10_000;
 /// The default of `script-max-instructions`.
 const USUAL_INSTRUCTIONS: i64 = 100_000_000;
 
@@ -56,6 +63,10 @@ pub struct Settings {
     pub set_max_listpack_entries: i64,
     /// Bytes of a member of such a set.
     pub set_max_listpack_value: i64,
+    /// Seconds for which a stream remembers the ids of `XADD IDMP`.
+    pub stream_idmp_duration: i64,
+    /// How many of them it remembers for each producer.
+    pub stream_idmp_maxsize: i64,
     /// Bytes of a node of a stream.
     pub stream_node_max_bytes: i64,
     /// Entries of a node of a stream.
@@ -98,6 +109,8 @@ impl Default for Settings {
             set_max_intset_entries: 512,
             set_max_listpack_entries: 128,
             set_max_listpack_value: 64,
+            stream_idmp_duration: 100,
+            stream_idmp_maxsize: 100,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
             zset_max_listpack_entries: 128,
@@ -293,6 +306,20 @@ pub const SETTINGS: &[Setting] = &[
         field: |settings| &mut settings.set_max_listpack_value,
     },
     Setting {
+        name: "stream-idmp-duration",
+        old_name: None,
+        summary: "Seconds for which a stream remembers the ids of `XADD IDMP`, unless `XCFGSET` says otherwise.",
+        kind: Kind::Number { least: 1, most: IDMP_DURATION_MAX },
+        field: |settings| &mut settings.stream_idmp_duration,
+    },
+    Setting {
+        name: "stream-idmp-maxsize",
+        old_name: None,
+        summary: "How many of these ids it remembers for each producer.",
+        kind: Kind::Number { least: 1, most: IDMP_SIZE_MAX },
+        field: |settings| &mut settings.stream_idmp_maxsize,
+    },
+    Setting {
         name: "stream-node-max-bytes",
         old_name: None,
         summary: "Bytes of a node of a stream.",
@@ -353,14 +380,26 @@ impl Setting {
         }
     }
 
-    /// Whether only replicas that know budgets know this setting.
-    pub fn needs_budgets(&self) -> bool {
-        matches!(self.name, "batch-max-work" | "command-max-memory" | "command-max-work")
+    /// The first format whose replicas know this setting.
+    pub fn format(&self) -> u8 {
+        let is_new = matches!(
+            self.name,
+            "batch-max-work"
+                | "command-max-memory"
+                | "command-max-work"
+                | "stream-idmp-duration"
+                | "stream-idmp-maxsize"
+        );
+        if is_new { 5 } else { 1 }
     }
 
-    /// Whether only replicas that know arrays can have this value.
-    pub fn needs_arrays(&self, text: &[u8]) -> bool {
-        matches!(self.kind, Kind::Events) && text.contains(&events::ARRAYS)
+    /// The first format whose replicas can have this value.
+    pub fn format_of(&self, text: &[u8]) -> u8 {
+        match self.kind {
+            Kind::Events if events::REPLACED.iter().any(|letter| text.contains(letter)) => 5,
+            Kind::Events if text.contains(&events::ARRAYS) => EngineCommand::Arset.spec().format,
+            _ => 1,
+        }
     }
 
     /// Gives it the value that [`Setting::get`] has answered; false if there is no such value.
@@ -420,7 +459,7 @@ mod tests {
             let own = setting.text(&settings);
             setting.set(&mut settings, own.as_bytes()).expect("its own value");
             assert_eq!(settings, Settings::default(), "{}", setting.name);
-            let other = if setting.needs_budgets() { 70_000_000 } else { 7 };
+            let other = if setting.name.contains("-max-work") { 70_000_000 } else { 7 };
             assert!(setting.put(&mut settings, other));
             assert_eq!(setting.get(&settings), other);
             assert!(setting.set(&mut settings, b"?").is_err());

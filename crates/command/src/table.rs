@@ -309,6 +309,11 @@ commands!(
         Throttle = 489 => internal::THROTTLE,
         Check = 490 => internal::CHECK,
         Verdict = 491 => internal::VERDICT,
+        Increx = 492 => string::INCREX,
+        Delifeq = 493 => string::DELIFEQ,
+        Xnack = 494 => stream::XNACK,
+        Xcfgset = 495 => stream::XCFGSET,
+        Xidmprecord = 496 => stream::XIDMPRECORD,
 
         // Transactions and blocking: what proxies send to shards.
         ExecuteAll = 380 => transactions::EXECUTE_ALL,

@@ -82,6 +82,10 @@ pub enum EventClass {
     New,
     /// `m`
     Missed,
+    /// `o`
+    Overwritten,
+    /// `c`
+    TypeChanged,
 }
 
 impl EventClass {
@@ -101,6 +105,8 @@ impl EventClass {
             EventClass::Evicted => 'e',
             EventClass::New => 'n',
             EventClass::Missed => 'm',
+            EventClass::Overwritten => 'o',
+            EventClass::TypeChanged => 'c',
         }
     }
 }

@@ -31,6 +31,9 @@ pub(crate) const FORMAT_OF_OWNERSHIP: u8 = FORMAT_OF_BUDGETS;
 /// From this format on, moves and ranges by name do not depend on how a replica has laid out its memory.
 pub(crate) const FORMAT_OF_CONTENTS: u8 = FORMAT_OF_BUDGETS;
 
+/// From this format on, commands and replies are those of Redis 8.8; before, see `ReplyWriter::is_legacy`.
+pub(crate) const FORMAT_OF_REDIS_8: u8 = Format::REDIS_8.0 as u8;
+
 /// From this format on there is a rolling hash, and every command has random numbers of its own.
 pub(crate) const FORMAT_OF_CONSISTENCY: u8 = Format::CONSISTENCY.0 as u8;
 

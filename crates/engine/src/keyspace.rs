@@ -54,6 +54,7 @@ use crate::{
     garbage::Garbage,
     local::Footprint,
     moves::Home,
+    rdb,
     scripts::Scripts,
     settings::Settings,
     snapshot::Walks,
@@ -309,6 +310,8 @@ pub(crate) struct Keyspace {
     expiry_sum_ms: u128,
     /// Keys of whose values parts expire.
     expiring_parts: usize,
+    /// Keys that no Redis before 8.8 can read.
+    of_redis_8: usize,
     record_bytes: Footprint,
     /// Bytes of leaves and their tables.
     leaf_bytes: usize,
@@ -381,6 +384,7 @@ impl Default for Keyspace {
             expiring: 0,
             expiry_sum_ms: 0,
             expiring_parts: 0,
+            of_redis_8: 0,
             record_bytes: Footprint::default(),
             leaf_bytes: 0,
         }
@@ -407,6 +411,15 @@ impl Keyspace {
     /// How many of them have a value of which parts expire.
     pub(crate) fn expiring_parts(&self) -> usize {
         self.expiring_parts
+    }
+
+    /// The least version of Redis' snapshot files that can hold all keys.
+    pub(crate) fn rdb_version(&self) -> u16 {
+        match (self.of_redis_8, self.expiring_parts) {
+            (0, 0) => rdb::VERSION,
+            (0, _) => rdb::VERSION_FIELD_EXPIRY,
+            _ => rdb::VERSION_ARRAY,
+        }
     }
 
     /// Bytes of all records.
@@ -510,6 +523,7 @@ impl Keyspace {
         self.expiring -= usize::from(record.expiry().is_some());
         self.expiry_sum_ms -= u128::from(record.expiry().unwrap_or_default());
         self.expiring_parts -= usize::from(record.part_due().is_some());
+        self.of_redis_8 -= usize::from(record.needs_redis_8());
         self.record_bytes -= record.heap_size();
         Some(record)
     }
@@ -520,6 +534,7 @@ impl Keyspace {
         self.expiring += usize::from(record.expiry().is_some());
         self.expiry_sum_ms += u128::from(record.expiry().unwrap_or_default());
         self.expiring_parts += usize::from(record.part_due().is_some());
+        self.of_redis_8 += usize::from(record.needs_redis_8());
         self.record_bytes += record.heap_size();
         let (leaf, at) = split(place.slot);
         let place_of_leaf = &mut self.leaves[leaf];

@@ -47,7 +47,10 @@ pub use garbage::Garbage;
 pub use keyspace::Size;
 pub use moves::{Answer as MoveAnswer, Lent, NoSuchMove, Order as MoveOrder};
 pub use observer::{Observed, Observer};
-pub use rdb::{RdbError, RdbFile, RdbItem, resigned};
+pub use rdb::{
+    Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,
+    PlainProducers, PlainStream, RdbError, RdbFile, RdbItem,
+};
 pub use running::RunningScripts;
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};

@@ -1,7 +1,7 @@
 //! Values in the format of Redis' snapshots, as DUMP gives and RESTORE takes them.
 //!
-//! A payload is `type | value | version (2 bytes) | CRC-64 (8 bytes)`. All encodings that Redis up to 8.0 writes are
-//! read, and those of arrays, into a [`Plain`] value that knows none of them; the plainest one that 7.0 reads is written. Nothing is
+//! A payload is `type | value | version (2 bytes) | CRC-64 (8 bytes)`. All encodings that Redis up to 8.8 and Valkey 9
+//! write are read into a [`Plain`] value that knows none of them; the plainest one that can hold it is written. Nothing is
 //! allocated from a length that a payload declares, and what does not add up is [`Corrupt`].
 
 mod array;
@@ -13,20 +13,20 @@ mod large;
 mod listpack;
 mod lzf;
 mod old;
+mod portable;
 mod read;
 mod stream;
 mod value;
 mod write;
 
 pub(crate) use export::items;
-pub use file::{RdbError, RdbFile, RdbItem, resigned};
+pub use file::{RdbError, RdbFile, RdbItem};
 pub(crate) use large::Export;
+pub use portable::{Dialect, PlainJson};
 pub(crate) use read::read;
-pub(crate) use stream::{PlainConsumer, PlainGroup, PlainPending, PlainStream};
+pub use stream::{PlainConsumer, PlainGroup, PlainPending, PlainProducers, PlainStream};
 pub(crate) use value::{NotRestored, extend, plain, restored};
 pub(crate) use write::write;
-
-use crate::value::json::Json;
 
 /// The newest version that is read: that of Redis 8.8.
 const VERSION_MAX: u16 = 14;
@@ -35,19 +35,25 @@ const VERSION_MAX: u16 = 14;
 const VERSION_MAX_BEFORE_ARRAYS: u16 = 12;
 
 /// What is written: the version of Redis 7.0.
-const VERSION: u16 = 10;
+pub(crate) const VERSION: u16 = 10;
 
 /// What is written where fields of a hash have expiries, which no earlier Redis than 7.4 knows.
-const VERSION_FIELD_EXPIRY: u16 = 12;
+pub(crate) const VERSION_FIELD_EXPIRY: u16 = 12;
 
-/// What is written for arrays, which no earlier Redis than 8.8 knows.
-const VERSION_ARRAY: u16 = 14;
+/// What is written for arrays and for streams with producers or released entries, which no earlier Redis than 8.8 knows.
+pub(crate) const VERSION_ARRAY: u16 = 14;
+
+/// The version of Valkey 9.
+const VERSION_VALKEY: u16 = 80;
 
 /// Bytes behind the value.
 const FOOTER: usize = 10;
 
 /// What a file holds besides keys, by the byte in front of it.
 mod mark {
+    /// Of Redis Enterprise: when a key in its flash storage was used.
+    pub(super) const FLASH_USE: u8 = 107;
+    /// In Valkey a slot import, in Redis what a module keeps beside a key.
     pub(super) const SLOT_IMPORT: u8 = 243;
     pub(super) const SLOT_INFO: u8 = 244;
     pub(super) const FUNCTION: u8 = 245;
@@ -74,26 +80,36 @@ pub(crate) enum Corrupt {
 }
 
 /// A field of a hash: name, value, and when it expires.
-pub(crate) type PlainField = (Vec<u8>, Vec<u8>, Option<u64>);
+pub type PlainField = (Vec<u8>, Vec<u8>, Option<u64>);
 
 /// A value without any encoding. Members and fields are distinct, and no collection is empty but a stream.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Plain {
+pub enum Plain {
+    /// A string.
     Text(Vec<u8>),
+    /// The elements of a list.
     List(Vec<Vec<u8>>),
+    /// The members of a set.
     Set(Vec<Vec<u8>>),
+    /// The fields of a hash.
     Hash(Vec<PlainField>),
+    /// Members with their scores.
     SortedSet(Vec<(Vec<u8>, f64)>),
+    /// A stream with its groups.
     Stream(PlainStream),
+    /// An array.
     Array(PlainArray),
-    Json(Json),
+    /// A JSON document.
+    Json(PlainJson),
 }
 
-/// An array: where the next text is put that names no index, and what stands at indexes.
+/// An array.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct PlainArray {
-    pub(crate) next: u64,
-    pub(crate) elements: Vec<(u64, Vec<u8>)>,
+pub struct PlainArray {
+    /// Where the next text is put that names no index.
+    pub next: u64,
+    /// Indexes with their texts.
+    pub elements: Vec<(u64, Vec<u8>)>,
 }
 
 /// The types of values, by the number in front of them.
@@ -118,6 +134,10 @@ mod kind {
     pub(super) const STREAM_LISTPACKS_2: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
     pub(super) const STREAM_LISTPACKS_3: u8 = 21;
+    /// Hashes with expiring fields of the release candidates of Redis 7.4. Valkey has its own under the first number.
+    pub(super) const HASH_METADATA_EARLY: u8 = 22;
+    pub(super) const HASH_LISTPACK_EX_EARLY: u8 = 23;
+    pub(super) const HASH_VALKEY: u8 = 22;
     pub(super) const HASH_METADATA: u8 = 24;
     pub(super) const HASH_LISTPACK_EX: u8 = 25;
     pub(super) const STREAM_LISTPACKS_4: u8 = 26;
@@ -136,6 +156,11 @@ mod module {
     pub(super) const END: u64 = 0;
     pub(super) const UNSIGNED: u64 = 2;
     pub(super) const STRING: u64 = 5;
+
+    /// The name of the module that a number stands for.
+    pub(super) fn name(id: u64) -> String {
+        (0..NAME.len()).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect()
+    }
 
     /// The number that stands for RedisJSON and a version of its form.
     pub(super) const fn json(form: u64) -> u64 {

@@ -3,7 +3,7 @@
 //! A backup has one snapshot file of Redis for each database ([`manifest`]), and is whole once its manifest is there, which is
 //! written last. The command itself is a router of the cluster ([`cluster`]): it needs no Redis client and no password.
 
-mod cluster;
+pub(crate) mod cluster;
 mod create;
 mod list;
 mod manifest;

@@ -7,7 +7,7 @@ use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::E
 use crate::{
     administrators, audit, backup, cert, check, complaint,
     config::{self, Config, Settings},
-    db, dev, drill,
+    db, dev, drill, export,
     failure::Failure,
     import, init, node, output, recover, run, start, status,
 };
@@ -45,8 +45,10 @@ enum Verb {
     Recover(recover::Arguments),
     /// Back up all databases to a folder or to S3, check backups, and restore them
     Backup(backup::Arguments),
-    /// Import data from a snapshot file of Redis or Valkey, or from a server that runs
+    /// Import data from a Redis or Valkey server, a cluster, or a file, and check that it has arrived
     Import(import::Arguments),
+    /// Write a database to a snapshot file of Redis or to JSON Lines
+    Export(export::Arguments),
     /// Give administrators tokens with a role, list them, and revoke them
     Admin(administrators::Arguments),
     /// Make certificates for TLS: an authority (CA), nodes and administrators
@@ -115,6 +117,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Recover(arguments) => recover::run(&arguments),
         Verb::Backup(arguments) => backup::run(&arguments),
         Verb::Import(arguments) => import::run(&arguments),
+        Verb::Export(arguments) => export::run(&arguments),
         Verb::Admin(arguments) => administrators::run(&arguments),
         Verb::Cert(arguments) => cert::run(&arguments),
         Verb::Audit(arguments) => audit::check(&arguments),

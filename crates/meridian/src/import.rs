@@ -1,174 +1,311 @@
-//! `meridian import`: brings data in from a snapshot file, or from a server that runs.
+//! `meridian import`: copies the keys and functions of a file or a server to a server.
 //!
-//! Both give keys as payloads of DUMP, which RESTORE takes: nothing of a value is lost or understood on the way. A server is read
-//! with SCAN, so keys that change meanwhile may arrive as they were before or after.
+//! The source is read twice: once to write its keys, and once to compare each with the target. Exit code 0 follows from that
+//! comparison, not from the replies to the writes.
 
-mod client;
+mod compare;
+mod connection;
+mod pieces;
+mod request;
+mod scan;
+mod server;
 mod source;
+mod tls;
+mod url;
+mod write;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use meridian_command::ReplyError;
-use meridian_engine::RdbItem;
+use bytes::Bytes;
 use meridian_resp::Value;
+use meridian_rt::{clock::wall_ms, random};
 
-use crate::{failure::Failure, output, progress::Progress};
-use client::{Client, Url};
+use crate::{
+    failure::Failure,
+    output,
+    progress::Progress,
+    transfer::{Key, Omissions, open::open, snapshot::Contents},
+};
+use compare::{Clock, Difference};
+use request::Request;
+use server::Server;
 use source::Source;
+use tls::TlsOptions;
+use url::Url;
+use write::{Outcome, Writer};
 
-/// What is sent before replies are read.
-const BATCH_BYTES: usize = 1 << 20;
-const BATCH_COMMANDS: usize = 500;
-
-/// How a server refuses a payload, which is no reason to leave out the keys behind it.
-const UNKNOWN_VALUE: [ReplyError; 2] = [ReplyError::PAYLOAD, ReplyError::PAYLOAD_FOOTER];
+const DEFAULT_TARGET: &str = "redis://127.0.0.1:6379";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Snapshot file (.rdb) of Redis or Valkey 4 to 9, or the address of a server: redis://user:password@host:port
+    /// A server, any node of a cluster, or a sentinel: redis://user:password@host:port/number. Or a snapshot file (.rdb), an
+    /// append-only file or folder, or JSON Lines, which may be compressed with gzip; - is standard input
     #[arg(value_name = "FILE|URL")]
     from: String,
-    /// Where the data goes. With user and password of a database, it goes to that one
-    #[arg(
-        long,
-        value_name = "URL",
-        default_value = "redis://127.0.0.1:6379",
-        env = "REDIS_URL",
-        hide_env_values = true
-    )]
-    to: Url,
-    /// Overwrite keys that exist. Without it, they stay as they are
+    /// The target; with user and password of a database, that database. Default: REDIS_URL, or redis://127.0.0.1:6379, if
+    /// that is a meridian
+    #[arg(long, value_name = "URL")]
+    to: Option<String>,
+    /// Overwrite keys and functions that exist. Without it, they stay as they are
     #[arg(long)]
     replace: bool,
-    /// File with the certificates of authorities (CA) that are trusted with rediss://
-    #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
-    ca: std::path::PathBuf,
+    /// Import only this numbered database of the source
+    #[arg(long, value_name = "NUMBER")]
+    source_db: Option<u64>,
+    #[command(flatten)]
+    tls: TlsOptions,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let mut source = Source::open(&arguments.from, &arguments.ca)?;
-    let target = Client::connect(&arguments.to, &arguments.ca)?;
+    let parse = |name: &str, text: &str| {
+        text.parse::<Url>().map_err(|error| Failure::usage(format!("{name}: {error}")))
+    };
+    let from = arguments.from.contains("://").then(|| parse("the source", &arguments.from)).transpose()?;
+    let variable = std::env::var("REDIS_URL").ok().filter(|url| !url.trim().is_empty());
+    let (origin, to) = match (&arguments.to, &variable) {
+        (Some(to), _) => ("--to", to.as_str()),
+        (None, Some(to)) => ("REDIS_URL", to.as_str()),
+        (None, None) => ("the default of --to", DEFAULT_TARGET),
+    };
+    let to = parse(origin, to)?;
+    let (only, into) = (arguments.source_db.or(from.as_ref().and_then(|from| from.db)), to.db);
+    let mut source = match from {
+        Some(url) => {
+            let server = Server::connect(url, &arguments.tls)?;
+            output::note(&format!("source: {server}"));
+            Source::Server(Box::new(server))
+        }
+        None => {
+            output::note(&format!(
+                "source: {}",
+                if arguments.from == "-" { "standard input" } else { &arguments.from }
+            ));
+            Source::File(open(&arguments.from)?)
+        }
+    };
+    let mut target = Server::connect(to, &arguments.tls)?;
+    output::note(&format!("target: {target}"));
+    if arguments.to.is_none() && !target.is_meridian() {
+        return Err(Failure::usage(format!(
+            "{origin} names {}, which is no meridian: nothing was written. Name the target with --to",
+            target.entry
+        )));
+    }
+    let mut omissions = Omissions::default();
+    let contents = source.contents(&mut omissions)?;
+    check_databases(&mut target, &contents, only, into)?;
+    if let Source::Server(server) = &mut source {
+        check_distinct(server, &mut target, only.unwrap_or(0), into.or(only).unwrap_or(0))?;
+    }
+    let server_ms = target
+        .field("server_time_usec")
+        .and_then(|micros| micros.parse::<i64>().ok())
+        .map(|micros| micros / 1000);
+    let clock = Clock(server_ms.map_or(0, |ms| ms - target.info_at_ms.cast_signed()));
+    let total = contents
+        .databases
+        .iter()
+        .filter(|(db, _)| only.is_none_or(|only| only == **db))
+        .map(|(_, keys)| keys)
+        .sum();
+    let writer = Writer::new(&target, arguments.replace);
     let mut import = Import {
         target,
+        writer,
         replace: arguments.replace,
-        batch: Vec::new(),
-        bytes: 0,
+        only,
+        into,
+        clock,
+        total,
         counts: Counts::default(),
-        refused: None,
-        progress: Progress::new(),
     };
-    let result = import.take_all(&mut source);
-    let Import { counts: Counts { keys, existing, expired, libraries }, refused, progress, .. } = import;
-    drop(progress);
-    let mut said = format!("{keys} keys imported");
-    for (count, what) in [(libraries, "libraries of functions"), (expired, "had expired")] {
-        if count > 0 {
-            said += &format!(", {count} {what}");
-        }
+    let result = import.all(&mut source, &contents, &mut omissions);
+    output::print(&import.counts.summary())?;
+    result
+        .map_err(|failure| failure.with_advice("the import is incomplete, and a second run continues it"))?;
+    output::note(&format!("compared: {} keys of the source are equal in the target", import.counts.equal));
+    omissions.into_result()
+}
+
+/// Checks that every numbered database of the source has a place of its own at the target.
+fn check_databases(
+    target: &mut Server,
+    contents: &Contents,
+    only: Option<u64>,
+    into: Option<u64>,
+) -> Result<(), Failure> {
+    let (wanted, others): (Vec<u64>, Vec<u64>) =
+        contents.databases.keys().partition(|db| only.is_none_or(|only| only == **db));
+    if !others.is_empty() {
+        output::note(&format!(
+            "only database {} is imported; the source also has keys in {others:?}",
+            only.unwrap_or(0)
+        ));
     }
-    if existing > 0 {
-        said += &format!(", {existing} exist already and stay as they are (--replace overwrites them)");
+    if let (Some(into), [_, _, ..]) = (into, &wanted[..]) {
+        return Err(Failure::usage(format!(
+            "the source has the databases {wanted:?}, and the target's URL names only {into}: remove that number, or choose one with --source-db"
+        )));
     }
-    output::print(&(said + "\n"))?;
-    result?;
-    match refused {
-        None => Ok(()),
-        Some(Refused { count, first, why }) => {
-            let first = first.escape_ascii();
-            Err(Failure::running(format!("{count} keys are not taken. The first is \"{first}\": {why}")))
-        }
+    for db in wanted {
+        let selected = target.call(into.unwrap_or(db), Request::at(&target.entry, &[b"PING"]));
+        selected.map_err(|failure| failure.with_advice("nothing was written. Choose a database with --source-db, and its place with a number in --to"))?;
+    }
+    Ok(())
+}
+
+/// Refuses a target that is the source, under whichever address.
+fn check_distinct(source: &mut Server, target: &mut Server, from: u64, into: u64) -> Result<(), Failure> {
+    let is_same = if !source.is_meridian()
+        && source.field("run_id").is_some_and(|id| Some(id) == target.field("run_id"))
+    {
+        from == into
+    } else {
+        // The nodes of a cluster have different ids, and the databases of a meridian share one. Only a key tells.
+        let probe = format!("meridian-import:{:016x}:{}", random::next_u64(), wall_ms()).into_bytes();
+        target.call(into, Request::keyed(&[b"SET", &probe, b"", b"PX", b"60000"]))?;
+        let seen = source.call(from, Request::keyed(&[b"PTTL", &probe]));
+        target.call(into, Request::keyed(&[b"DEL", &probe]))?;
+        seen?.as_integer().is_some_and(|left| left >= 0)
+    };
+    if is_same {
+        Err(Failure::usage("the source and the target are the same database: name the target with --to"))
+    } else {
+        Ok(())
     }
 }
 
 #[derive(Debug, Default)]
 struct Counts {
-    keys: u64,
+    written: u64,
     existing: u64,
     expired: u64,
     libraries: u64,
+    equal: u64,
 }
 
-/// Keys with values that the target does not know.
-#[derive(Debug)]
-struct Refused {
-    count: u64,
-    first: Vec<u8>,
-    why: String,
+impl Counts {
+    fn summary(&self) -> String {
+        let mut line = format!("{} keys imported", self.written);
+        for (count, text) in [
+            (self.libraries, "libraries of functions"),
+            (self.expired, "had expired"),
+            (self.existing, "exist already and stay as they are (--replace overwrites them)"),
+        ] {
+            if count > 0 {
+                line += &format!(", {count} {text}");
+            }
+        }
+        line + "\n"
+    }
 }
 
 struct Import {
-    target: Client,
+    target: Server,
+    writer: Writer,
     replace: bool,
-    /// Names of what was sent and is not answered yet.
-    batch: Vec<Vec<u8>>,
-    bytes: usize,
+    /// The one numbered database of the source to import, and the one of the target that gets it.
+    only: Option<u64>,
+    into: Option<u64>,
+    clock: Clock,
+    /// Keys in the source at the beginning.
+    total: u64,
     counts: Counts,
-    refused: Option<Refused>,
-    progress: Progress,
 }
 
 impl Import {
-    fn take_all(&mut self, source: &mut Source) -> Result<(), Failure> {
-        while let Some(item) = source.next_item()? {
-            match item {
-                RdbItem::Database(number) => {
-                    self.settle()?;
-                    self.target.ask(&[b"SELECT", number.to_string().as_bytes()])?;
+    fn all(
+        &mut self,
+        source: &mut Source,
+        contents: &Contents,
+        omissions: &mut Omissions,
+    ) -> Result<(), Failure> {
+        for module in &contents.modules {
+            omissions.other(format!("the data that the module {module} keeps besides keys, such as indexes"));
+        }
+        self.libraries(&contents.libraries, omissions)?;
+        let (mut progress, mut done) = (Progress::new(), 0);
+        source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
+            done += keys.len();
+            progress.show(|| format!("{done} of {} keys", self.total));
+            self.write(keys, omissions)
+        })?;
+        let mut slots = server::SlotMap::new();
+        if let Source::Server(server) = source
+            && !server.slots.is_empty()
+        {
+            slots = server.read_slots()?;
+            server.slots.clone_from(&slots);
+            scan::check_slots_at_rest(server, &slots)?;
+        }
+        let is_live = matches!(source, Source::Server(_));
+        source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
+            progress.show(|| format!("{} of {} keys compared", self.counts.equal, self.total));
+            self.compare(keys, is_live, omissions)
+        })?;
+        if let Source::Server(server) = source { scan::check_slots_at_rest(server, &slots) } else { Ok(()) }
+    }
+
+    fn libraries(&mut self, libraries: &[Bytes], omissions: &mut Omissions) -> Result<(), Failure> {
+        'libraries: for code in libraries {
+            for node in self.target.masters() {
+                let words: &[&[u8]] = if self.replace {
+                    &[b"FUNCTION", b"LOAD", b"REPLACE", code]
+                } else {
+                    &[b"FUNCTION", b"LOAD", code]
+                };
+                let Value::Error(error) = self.target.call(0, Request::at(&node, words))? else { continue };
+                if !scan::libraries(&mut self.target, &node)?.is_ok_and(|there| there.contains(code)) {
+                    let head = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                    omissions.other(format!("the library of functions \"{}\": {error}", head.escape_ascii()));
+                    continue 'libraries;
                 }
-                RdbItem::Library(text) => {
-                    self.settle()?;
-                    self.target.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &text])?;
-                    self.counts.libraries += 1;
-                }
-                RdbItem::Key { key, payload, expires_at } => self.restore(key, &payload, expires_at)?,
-                RdbItem::Piece { .. } => unreachable!("a source reads whole keys"),
             }
-            let keys = self.counts.keys;
-            self.progress.show(|| {
-                let part = source.part().map(|part| format!("{:.0} %, ", part * 100.0)).unwrap_or_default();
-                format!("{part}{keys} keys")
-            });
+            self.counts.libraries += 1;
         }
-        self.settle()
+        Ok(())
     }
 
-    fn restore(&mut self, key: Vec<u8>, payload: &[u8], expires_at: Option<u64>) -> Result<(), Failure> {
-        if expires_at.is_some_and(|at| at <= now_ms()) {
-            self.counts.expired += 1;
-            return Ok(());
-        }
-        let time = expires_at.unwrap_or(0).to_string();
-        let mut words: Vec<&[u8]> = vec![b"RESTORE", &key, time.as_bytes(), payload, b"ABSTTL"];
-        if self.replace {
-            words.push(b"REPLACE");
-        }
-        self.target.send(&words)?;
-        self.bytes += payload.len();
-        self.batch.push(key);
-        if self.bytes >= BATCH_BYTES || self.batch.len() >= BATCH_COMMANDS { self.settle() } else { Ok(()) }
-    }
-
-    /// Reads the replies to what was sent.
-    fn settle(&mut self) -> Result<(), Failure> {
-        self.bytes = 0;
-        for key in std::mem::take(&mut self.batch) {
-            match self.target.read()? {
-                Value::Error(text) if text.starts_with("BUSYKEY") => self.counts.existing += 1,
-                Value::Error(why) if UNKNOWN_VALUE.iter().any(|known| known.text() == why) => {
-                    self.refused.get_or_insert(Refused { count: 0, first: key, why }).count += 1;
-                }
-                Value::Error(text) => {
-                    let key = key.escape_ascii();
-                    return Err(Failure::running(format!("the key \"{key}\" is not taken: {text}")));
-                }
-                _ => self.counts.keys += 1,
+    fn write(&mut self, keys: &[Key], omissions: &mut Omissions) -> Result<(), Failure> {
+        let (db, live) = (self.into.unwrap_or(keys[0].db), self.unexpired(keys));
+        self.counts.expired += (keys.len() - live.len()) as u64;
+        for (key, outcome) in live.iter().zip(self.writer.write(&mut self.target, db, &live)?) {
+            match outcome {
+                Outcome::Written => self.counts.written += 1,
+                Outcome::Exists => self.counts.existing += 1,
+                Outcome::Refused(reason) => omissions.key(key.db, &key.name, reason),
             }
         }
         Ok(())
     }
-}
 
-fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+    fn compare(&mut self, keys: &[Key], is_live: bool, omissions: &mut Omissions) -> Result<(), Failure> {
+        let (db, live) = (self.into.unwrap_or(keys[0].db), self.unexpired(keys));
+        let cause = match (self.replace, is_live) {
+            (false, false) => "; --replace overwrites it",
+            (false, true) => "; it was there before or has changed meanwhile, and --replace overwrites it",
+            (true, _) => "; it has changed meanwhile",
+        };
+        for (key, difference) in
+            live.iter().zip(compare::compare(&mut self.target, db, &live, self.clock, self.writer.piece)?)
+        {
+            let reason = match difference {
+                None => {
+                    self.counts.equal += 1;
+                    continue;
+                }
+                Some(Difference::Missing) => {
+                    "the target lacks it: it is new at the source, or was evicted or deleted".to_owned()
+                }
+                Some(Difference::Value) => format!("the target has another value{cause}"),
+                Some(Difference::Expiry) => format!("the target has another expiry{cause}"),
+                Some(Difference::Unknown(refusal)) => format!("it cannot be compared: {refusal}"),
+            };
+            omissions.key(key.db, &key.name, reason);
+        }
+        Ok(())
+    }
+
+    fn unexpired(&self, keys: &[Key]) -> Vec<Key> {
+        let now = self.clock.now_ms();
+        keys.iter().filter(|key| key.expires_at.is_none_or(|at| at > now)).cloned().collect()
+    }
 }

@@ -18,6 +18,7 @@ mod converge;
 mod db;
 mod dev;
 mod drill;
+mod export;
 mod failure;
 mod import;
 mod init;
@@ -34,6 +35,7 @@ mod start;
 mod status;
 mod telemetry;
 mod tls;
+mod transfer;
 mod wan;
 
 use std::process::ExitCode;

@@ -60,6 +60,7 @@ impl Copies for Service {
         let event = caller.event("copy database", &name.unwrap_or_default(), names);
         let mut copy = audited(&self.audit, event, begin(&member, first)).await?;
         let begun = CopyResponse {
+            rdb_version: copy.rdb_version().into(),
             libraries: copy.take_libraries().into_iter().map(Into::into).collect(),
             ..CopyResponse::default()
         };

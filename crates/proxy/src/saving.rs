@@ -107,7 +107,8 @@ impl Snapshot {
     /// If a shard has no leader for some seconds.
     pub async fn begin(router: &Router, database: DatabaseId) -> Result<Snapshot, CopyError> {
         let copy = router.copy_database(database).await?;
-        Ok(Snapshot { copy, writer: Some(RdbWriter::default()), begun: false, without_keys: false, keys: 0 })
+        let writer = Some(RdbWriter::new(copy.rdb_version));
+        Ok(Snapshot { copy, writer, begun: false, without_keys: false, keys: 0 })
     }
 
     /// Only libraries of functions are wanted.

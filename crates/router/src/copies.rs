@@ -36,6 +36,8 @@ pub struct CopyError(String);
 pub struct DatabaseCopy {
     /// The texts of its libraries of functions.
     pub libraries: Vec<Bytes>,
+    /// The least version of Redis' snapshot files that can hold its keys; 0 if no shard has said so.
+    pub rdb_version: u32,
     /// One of each shard, read one after the other: a value may come in several pieces.
     rest: Vec<Streaming<CopyResponse>>,
 }
@@ -66,6 +68,7 @@ fn reason(status: &Status) -> CopyError {
 struct Begun {
     go_on: mpsc::Sender<CopyRequest>,
     libraries: Vec<Bytes>,
+    rdb_version: u32,
     rest: Streaming<CopyResponse>,
 }
 
@@ -118,7 +121,8 @@ impl Router {
         // Every shard knows the same.
         let libraries =
             begun.first_mut().map(|first| std::mem::take(&mut first.libraries)).unwrap_or_default();
-        Ok(DatabaseCopy { libraries, rest: begun.into_iter().map(|one| one.rest).collect() })
+        let rdb_version = begun.iter().map(|one| one.rdb_version).max().unwrap_or(0);
+        Ok(DatabaseCopy { libraries, rdb_version, rest: begun.into_iter().map(|one| one.rest).collect() })
     }
 
     async fn begin_copy(&self, shard: ShardId, request: CopyRequest) -> Result<Begun, Status> {
@@ -131,8 +135,8 @@ impl Router {
             Some((requests.recv().await?, requests))
         });
         let mut rest = CopiesClient::new(channel).copy(requests).await?.into_inner();
-        let libraries = answer(&mut rest).await?.libraries;
-        Ok(Begun { go_on, libraries, rest })
+        let CopyResponse { libraries, rdb_version, .. } = answer(&mut rest).await?;
+        Ok(Begun { go_on, libraries, rdb_version, rest })
     }
 }
 

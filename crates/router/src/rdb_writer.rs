@@ -4,7 +4,9 @@ use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Digest};
 
 /// The version of files that Redis 7.0 reads.
-const HEAD: &[u8] = b"REDIS0010";
+const VERSION_MIN: u32 = 10;
+/// From this version on, files are those of Valkey.
+const VALKEY: u32 = 80;
 /// What follows, by the byte in front of it.
 const FUNCTION: u8 = 245;
 const NOTE: u8 = 250;
@@ -14,19 +16,22 @@ static SUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 
 /// Makes the beginning and the end of a file, and sums up what comes in between.
 pub struct RdbWriter {
+    version: u32,
     sum: Digest<'static, u64>,
 }
 
-impl Default for RdbWriter {
-    fn default() -> RdbWriter {
-        RdbWriter { sum: SUM.digest() }
-    }
-}
-
 impl RdbWriter {
+    /// For a file whose keys need this version.
+    pub fn new(version: u32) -> RdbWriter {
+        RdbWriter { version: version.max(VERSION_MIN), sum: SUM.digest() }
+    }
+
     /// The beginning of a file that is made at a time, in seconds since 1970: with the version of Redis, and libraries of functions.
     pub fn begin(&mut self, now_s: u64, version: &str, libraries: &[Bytes]) -> Vec<u8> {
-        let mut out = HEAD.to_vec();
+        let number = self.version;
+        let mut out =
+            if number < VALKEY { format!("REDIS{number:04}") } else { format!("VALKEY{number:03}") }
+                .into_bytes();
         for (name, value) in [("redis-ver", version), ("redis-bits", "64"), ("ctime", &now_s.to_string())] {
             out.push(NOTE);
             put_text(&mut out, name.as_bytes());

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use meridian_command::{Protocol, REDIS_VERSION};
+use meridian_command::Protocol;
 use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::{
@@ -11,6 +11,8 @@ use crate::{
     order, raise, work,
 };
 
+/// The version of Redis whose functions for scripts there are. Scripts in old log entries can read it, so it stays.
+const REDIS_VERSION: &str = "7.4.0";
 /// Levels of `redis.log`.
 const LEVELS: [(&str, i64); 4] =
     [("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)];

@@ -284,7 +284,7 @@ fn word(value: &Value) -> Option<Vec<u8>> {
 fn number(number: f64) -> Vec<u8> {
     match float::integer(number) {
         Some(integer) => integer.to_string().into_bytes(),
-        None => float::general(number, 17).into_bytes(),
+        None => float::exact(number).into_bytes(),
     }
 }
 

@@ -1,6 +1,15 @@
-//! Numbers as C's `%.{n}g` prints them.
+//! Numbers as texts.
 
-/// Formats with `precision` significant digits.
+use meridian_command::number::shortest;
+
+use crate::work;
+
+/// A text that reads back as the same number. Its shortest form has come with the same format as the full prices.
+pub(crate) fn exact(value: f64) -> String {
+    if work::has_full_prices() { shortest(value) } else { general(value, 17) }
+}
+
+/// Formats with `precision` significant digits, as C's `%.{n}g`.
 pub(crate) fn general(value: f64, precision: usize) -> String {
     let sign = if value.is_sign_negative() { "-" } else { "" };
     if value.is_nan() {

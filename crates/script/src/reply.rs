@@ -206,7 +206,7 @@ fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth
         return Ok(());
     }
     if let Some(number) = order::number(&table.raw_get("double")?) {
-        out.double_text(&float::general(number, 17));
+        out.double_text(&float::exact(number));
         return Ok(());
     }
     for (name, is_map) in [("map", true), ("set", false)] {

@@ -30,10 +30,28 @@ impl RedisServer {
     /// # Errors
     /// If there is one, but it does not start.
     pub fn start(arguments: &[&str]) -> Result<Option<RedisServer>> {
+        RedisServer::of("redis-server", arguments)
+    }
+
+    /// The programs of real servers: redis-server, and those of `MERIDIAN_PEERS`, which is written like `PATH`.
+    pub fn programs() -> Vec<String> {
+        let peers = std::env::var("MERIDIAN_PEERS").unwrap_or_default();
+        ["redis-server"]
+            .into_iter()
+            .chain(peers.split(':').filter(|peer| !peer.is_empty()))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// As [`RedisServer::start`], with another program.
+    ///
+    /// # Errors
+    /// If the program exists, but does not start.
+    pub fn of(program: &str, arguments: &[&str]) -> Result<Option<RedisServer>> {
         let folder = tempfile::tempdir()?;
         let mut addresses = Addresses::new()?;
         let address = addresses.take();
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         command.args(["--bind", &address.ip().to_string(), "--port", &address.port().to_string()]);
         command
             .args(["--save", "", "--appendonly", "no", "--loglevel", "warning", "--dir"])

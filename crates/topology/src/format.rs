@@ -19,7 +19,7 @@ use std::{
 /// | 2 | sections of log entries say with which slot map they were planned and on which lane; forgotten sessions leave a trace; nodes can be drained, taken out and declared lost; two nodes share a shard; large requests travel in pieces |
 /// | 3 | there are more databases than the first, with settings of their own in their shards; shards keep the answers to writes with an idempotency key |
 /// | 4 | shards and databases have placements; replicas may be there for reads only; databases move from shard to shard; there are arrays; nodes announce their named listeners; clients over HTTP may call some commands in ways that Redis refuses |
-/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in pieces; tokens have labels and expiries; databases have allow-lists; administrators have tokens; shards refuse slots that they have handed over; moves and ranges by name do not depend on memory layout; shards keep a rolling hash and the verdict of their consistency checks; idempotency records of split commands and the order of blocked clients survive moves; scripts are refused commands that see only their own shard; shards are founded with all their voters and can be abandoned; databases have revisions and are altered atomically |
+/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in pieces; tokens have labels and expiries; databases have allow-lists; administrators have tokens; shards refuse slots that they have handed over; moves and ranges by name do not depend on memory layout; shards keep a rolling hash and the verdict of their consistency checks; idempotency records of split commands and the order of blocked clients survive moves; scripts are refused commands that see only their own shard; shards are founded with all their voters and can be abandoned; databases have revisions and are altered atomically; doubles have their shortest form; the commands and options of Redis 8.8 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Format(pub u32);
 
@@ -42,6 +42,8 @@ impl Format {
     pub const CONSISTENCY: Format = Format(5);
     /// Since this one shards are founded with their voters, and the desired state of a database survives failures.
     pub const CONVERGENCE: Format = Format(5);
+    /// Since this one commands and replies in the log are those of Redis 8.8.
+    pub const REDIS_8: Format = Format(5);
 }
 
 impl Default for Format {

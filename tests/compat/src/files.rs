@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use meridian_command::{CommandSpec, EngineCommand, Flags, ProxyCommand};
+use meridian_command::{CommandSpec, EngineCommand, Flags, Group, ProxyCommand};
 
 fn path_of(spec: &CommandSpec) -> PathBuf {
     let file = spec.name.to_ascii_lowercase().replace('|', "-") + ".case";
@@ -57,6 +57,20 @@ fn each_of<'s>(
             each(spec, &path, &text);
         }
     }
+}
+
+/// The text with every number in its shortest form, if the command's replies hold doubles: Redis 7.0 prints 17 digits.
+pub fn with_shortest_doubles(spec: &CommandSpec, text: &str) -> String {
+    if !matches!(spec.group, Group::SortedSet | Group::Geo | Group::Scripting) {
+        return text.to_owned();
+    }
+    let is_end = |char: char| !(char.is_ascii_digit() || ".e+-".contains(char));
+    let parts = text.split_inclusive(is_end).map(|part| {
+        let number = part.trim_end_matches(is_end);
+        let double = number.parse::<f64>().ok().filter(|_| number.contains(['.', 'e']) || number.len() > 15);
+        double.map_or_else(|| part.to_owned(), |double| format!("{double}{}", &part[number.len()..]))
+    });
+    parts.collect()
 }
 
 /// The first line that differs, with what stands before it; `None` if nothing does.

@@ -25,6 +25,56 @@ impl ReplyError {
         ))
     }
 
+    /// An option that XNACK does not have.
+    pub fn xnack_option(option: &[u8]) -> ReplyError {
+        ReplyError::from_bytes(
+            [b"ERR Unrecognized XNACK option '", quoted(option, usize::MAX), b"'"].concat(),
+        )
+    }
+
+    /// An empty id of a producer or a message in an option of XADD.
+    pub fn idmp_empty(option: &str, id: &str) -> ReplyError {
+        ReplyError::from_text(format!("ERR syntax error, {option} requires a non-empty {id} ID"))
+    }
+
+    /// An option of XCFGSET that stands twice.
+    pub fn xcfgset_twice(option: &str) -> ReplyError {
+        ReplyError::from_text(format!("ERR {option} specified multiple times"))
+    }
+
+    /// An option of XCFGSET out of its range.
+    pub fn xcfgset_range(option: &str, most: i64, unit: &str) -> ReplyError {
+        ReplyError::from_text(format!("ERR {option} must be between 1 and {most} {unit}"))
+    }
+
+    /// XCFGSET without an option.
+    pub const XCFGSET_NOTHING: ReplyError = ReplyError::new("ERR At least one parameter must be specified");
+    /// Two of IDMP and IDMPAUTO.
+    pub const IDMP_TWICE: ReplyError =
+        ReplyError::new("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
+    /// One of them with another id than `*`.
+    pub const IDMP_EXPLICIT_ID: ReplyError =
+        ReplyError::new("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
+    /// XIDMPRECORD with an empty producer.
+    pub const IDMP_NO_PRODUCER: ReplyError = ReplyError::new("ERR producer ID must be non-empty");
+    /// XIDMPRECORD with an empty id of the message.
+    pub const IDMP_NO_MESSAGE: ReplyError = ReplyError::new("ERR idempotent ID must be non-empty");
+    /// XIDMPRECORD for an entry that is not there.
+    pub const IDMP_NO_ENTRY: ReplyError = ReplyError::new("ERR No such message in stream");
+    /// XIDMPRECORD for a message that has another entry.
+    pub const IDMP_OTHER_ENTRY: ReplyError =
+        ReplyError::new("ERR IID already exists for this producer with a different stream ID");
+    /// XNACK with an unknown mode.
+    pub const XNACK_MODE: ReplyError = ReplyError::new("ERR mode must be SILENT, FAIL, or FATAL");
+    /// Its count of ids is none.
+    pub const XNACK_COUNT: ReplyError = ReplyError::new("ERR numids must be a positive integer");
+    /// It has fewer ids than their count says.
+    pub const XNACK_TOO_FEW: ReplyError = ReplyError::new("ERR number of IDs doesn't match numids");
+    /// It has no ids.
+    pub const XNACK_NO_IDS: ReplyError = ReplyError::new("ERR syntax error, expected IDS keyword");
+    /// Its RETRYCOUNT is negative.
+    pub const XNACK_RETRY_COUNT: ReplyError = ReplyError::new("ERR Invalid RETRYCOUNT value, must be >= 0");
+
     /// An option that XCLAIM does not have.
     pub fn xclaim_option(option: &[u8]) -> ReplyError {
         let text = b"ERR Unrecognized XCLAIM option '";

@@ -39,6 +39,9 @@ enum Size {
 }
 
 impl Extended {
+    /// The largest finite number.
+    pub const MAX: Extended =
+        Extended { negative: false, size: Size::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
     const ZERO: Extended =
         Extended { negative: false, size: Size::Finite { mantissa: 0, exponent: EXPONENT_MIN } };
 
@@ -83,6 +86,12 @@ impl Extended {
         let scale =
             if exponent > 1023 { f64::INFINITY } else { f64::from_bits((1023 + exponent as u64) << 52) };
         Some(mantissa as f64 * if self.negative { -scale } else { scale })
+    }
+
+    /// The same with the other sign.
+    #[must_use]
+    pub const fn negated(self) -> Extended {
+        Extended { negative: !self.negative, ..self }
     }
 
     /// Whether it is an infinity.

@@ -8,9 +8,11 @@ pub const KEYEVENT: i64 = 1 << 1;
 /// Letters of classes that `A` stands for, in the order in which they are shown; their bits follow those above.
 const ALL: &str = "g$lshzxetd";
 /// Those that have no place among its bits. `A` stands for [`ARRAYS`] all the same.
-const OTHERS: &str = "nma";
+const OTHERS: &str = "nmaoc";
 /// The class of arrays. It came later than `A`, so whoever has that in their settings has no bit of this one.
 pub(super) const ARRAYS: u8 = b'a';
+/// The classes of keys that are overwritten, and that change their type.
+pub(super) const REPLACED: [u8; 2] = *b"oc";
 
 /// What is said of a text with a letter that means nothing.
 pub const UNKNOWN_CLASS: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
@@ -54,7 +56,14 @@ pub(super) fn text(bits: i64) -> String {
     } else {
         text.extend(ALL.chars().chain([char::from(ARRAYS)]).filter(|letter| bits & class(*letter) != 0));
     }
-    for (letter, bit) in [('n', class('n')), ('K', KEYSPACE), ('E', KEYEVENT), ('m', class('m'))] {
+    for (letter, bit) in [
+        ('n', class('n')),
+        ('o', class('o')),
+        ('c', class('c')),
+        ('K', KEYSPACE),
+        ('E', KEYEVENT),
+        ('m', class('m')),
+    ] {
         if bits & bit != 0 {
             text.push(letter);
         }
@@ -81,7 +90,7 @@ mod tests {
             assert_eq!(parse(given.as_bytes()).map(text).as_deref(), Some(shown), "{given}");
         }
         assert_eq!(parse(b"Kq"), None);
-        assert_eq!(parse(b"KEAnma"), Some(KNOWN));
+        assert_eq!(parse(b"KEAnmaoc"), Some(KNOWN));
     }
 
     #[test]

@@ -98,6 +98,15 @@ pub(super) const XADD: Row = Row::write("XADD", Stream, AtLeast(5))
         KEY,
         Arg::word("nomkstream", "NOMKSTREAM").since("6.2.0").optional(),
         REFERENCES.since("8.2.0"),
+        Arg::one_of(
+            "idempotency",
+            &[
+                Arg::string("producer").token("IDMPAUTO"),
+                Arg::block("idmp", &[Arg::string("producer"), Arg::string("message")]).token("IDMP"),
+            ],
+        )
+        .since("8.6.0")
+        .optional(),
         TRIM.optional(),
         Arg::one_of("id_or_auto", &[Arg::word("auto_id", "*"), Arg::string("id")]),
         Arg::block("field_value", &[Arg::string("field"), Arg::string("value")]).multiple(),
@@ -184,6 +193,50 @@ pub(super) const XACKDEL: Row = Row::write("XACKDEL", Stream, AtLeast(6))
         "8.2.0",
         "Acknowledges entries and deletes them, as far as other groups allow.",
         "O(log P) for each id and group, where P is the number of entries not acknowledged.",
+    );
+
+pub(super) const XNACK: Row = Row::write("XNACK", Stream, AtLeast(7))
+    .keys(UPDATED_KEY)
+    .fast()
+    .since_format(5)
+    .args(&[
+        KEY,
+        GROUP,
+        Arg::one_of(
+            "mode",
+            &[Arg::word("silent", "SILENT"), Arg::word("fail", "FAIL"), Arg::word("fatal", "FATAL")],
+        ),
+        COUNTED_IDS,
+        Arg::integer("count").token("RETRYCOUNT").optional(),
+        Arg::word("force", "FORCE").optional(),
+    ])
+    .doc(
+        "8.8.0",
+        "Releases pending entries, so that any consumer can claim them at once.",
+        "O(log P) for each id, where P is the number of entries not acknowledged.",
+    );
+
+pub(super) const XCFGSET: Row = Row::write("XCFGSET", Stream, AtLeast(2))
+    .keys(UPDATED_KEY)
+    .fast()
+    .since_format(5)
+    .args(&[
+        KEY,
+        Arg::integer("duration").token("IDMP-DURATION").optional(),
+        Arg::integer("maxsize").token("IDMP-MAXSIZE").optional(),
+    ])
+    .doc("8.6.0", "Sets how long a stream remembers the ids of its producers, and how many.", "O(1)");
+
+pub(super) const XIDMPRECORD: Row = Row::write("XIDMPRECORD", Stream, Exactly(5))
+    .keys(UPDATED_KEY)
+    .denyoom()
+    .fast()
+    .since_format(5)
+    .args(&[KEY, Arg::string("producer"), Arg::string("message"), Arg::string("id")])
+    .doc(
+        "8.6.2",
+        "Notes a producer's id for an entry, as append-only files do.",
+        "O(log N) where N is the number of entries.",
     );
 
 pub(super) const XPENDING: Row = Row::read("XPENDING", Stream, AtLeast(3))

@@ -273,6 +273,43 @@ pub(super) const INCRBYFLOAT: Row = Row::write("INCRBYFLOAT", String, Exactly(3)
     .args(&[KEY, Arg::double("increment")])
     .doc("2.6.0", "Adds to the float that a key holds.", "O(1)");
 
+pub(super) const INCREX: Row = Row::write("INCREX", String, AtLeast(2))
+    .keys(COUNTER_KEY)
+    .denyoom()
+    .fast()
+    .since_format(5)
+    .args(&[
+        KEY,
+        Arg::one_of(
+            "increment",
+            &[Arg::double("float").token("BYFLOAT"), Arg::integer("integer").token("BYINT")],
+        )
+        .optional(),
+        Arg::word("saturate", "SATURATE").optional(),
+        Arg::integer("lowerbound").token("LBOUND").optional(),
+        Arg::integer("upperbound").token("UBOUND").optional(),
+        Arg::one_of(
+            "expiration",
+            &[
+                Arg::integer("seconds").token("EX"),
+                Arg::integer("milliseconds").token("PX"),
+                Arg::unix_time("unix-time-seconds").token("EXAT"),
+                Arg::unix_time("unix-time-milliseconds").token("PXAT"),
+                Arg::word("persist", "PERSIST"),
+            ],
+        )
+        .optional(),
+        Arg::word("enx", "ENX").optional(),
+    ])
+    .doc("8.8.0", "Adds to the number that a key holds, within bounds, and sets its expiry.", "O(1)");
+
+pub(super) const DELIFEQ: Row = Row::write("DELIFEQ", String, Exactly(3))
+    .keys(&[KeySpec::at(1, COMPARED_AND_DELETED)])
+    .fast()
+    .since_format(5)
+    .args(&[KEY, VALUE])
+    .doc("9.0.0", "Deletes a key if its value is the one given, as in Valkey.", "O(1)");
+
 pub(super) const LCS: Row = Row::read("LCS", String, AtLeast(3))
     .keys(&[KeySpec::run(1, 2, KeyFlags::READ)])
     .args(&[

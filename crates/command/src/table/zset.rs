@@ -348,7 +348,12 @@ pub(super) const ZUNION: Row = Row::read("ZUNION", SortedSet, AtLeast(3))
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of(
             "aggregate",
-            &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
+            &[
+                Arg::word("sum", "SUM"),
+                Arg::word("min", "MIN"),
+                Arg::word("max", "MAX"),
+                Arg::word("count", "COUNT").since("8.8.0"),
+            ],
         )
         .token("AGGREGATE")
         .optional(),
@@ -362,7 +367,7 @@ pub(super) const ZUNION: Row = Row::read("ZUNION", SortedSet, AtLeast(3))
 
 pub(super) const ZINTER: Row = Row::read("ZINTER", SortedSet, AtLeast(3))
 .keys(&[KeySpec::counted(1, KeyFlags::READ)]).flags(Flags::MOVABLE_KEYS)
-.args(&[Arg::integer("numkeys"), Arg::key("key", 0).multiple(), Arg::integer("weight").token("WEIGHTS").optional().multiple(), Arg::one_of("aggregate", &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")]).token("AGGREGATE").optional(), Arg::word("withscores", "WITHSCORES").optional()])
+.args(&[Arg::integer("numkeys"), Arg::key("key", 0).multiple(), Arg::integer("weight").token("WEIGHTS").optional().multiple(), Arg::one_of("aggregate", &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX"), Arg::word("count", "COUNT").since("8.8.0")]).token("AGGREGATE").optional(), Arg::word("withscores", "WITHSCORES").optional()])
 .doc("6.2.0", "Returns the intersection of sorted sets.", "O(N*K)+O(M*log(M)) where N is the size of the smallest, K their number and M the size of the result.");
 
 pub(super) const ZDIFF: Row = Row::read("ZDIFF", SortedSet, AtLeast(3))
@@ -395,7 +400,12 @@ pub(super) const ZUNIONSTORE: Row = Row::write("ZUNIONSTORE", SortedSet, AtLeast
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of(
             "aggregate",
-            &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")],
+            &[
+                Arg::word("sum", "SUM"),
+                Arg::word("min", "MIN"),
+                Arg::word("max", "MAX"),
+                Arg::word("count", "COUNT").since("8.8.0"),
+            ],
         )
         .token("AGGREGATE")
         .optional(),
@@ -408,7 +418,7 @@ pub(super) const ZUNIONSTORE: Row = Row::write("ZUNIONSTORE", SortedSet, AtLeast
 
 pub(super) const ZINTERSTORE: Row = Row::write("ZINTERSTORE", SortedSet, AtLeast(4))
 .keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]).denyoom().flags(Flags::MOVABLE_KEYS)
-.args(&[Arg::key("destination", 0), Arg::integer("numkeys"), Arg::key("key", 1).multiple(), Arg::integer("weight").token("WEIGHTS").optional().multiple(), Arg::one_of("aggregate", &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX")]).token("AGGREGATE").optional()])
+.args(&[Arg::key("destination", 0), Arg::integer("numkeys"), Arg::key("key", 1).multiple(), Arg::integer("weight").token("WEIGHTS").optional().multiple(), Arg::one_of("aggregate", &[Arg::word("sum", "SUM"), Arg::word("min", "MIN"), Arg::word("max", "MAX"), Arg::word("count", "COUNT").since("8.8.0")]).token("AGGREGATE").optional()])
 .doc("2.0.0", "Stores the intersection of sorted sets.", "O(N*K)+O(M*log(M)) where N is the size of the smallest, K their number and M the size of the result.");
 
 pub(super) const ZDIFFSTORE: Row = Row::write("ZDIFFSTORE", SortedSet, AtLeast(4))

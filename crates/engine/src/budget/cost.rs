@@ -13,7 +13,10 @@ use super::{Meter, REPLY_BYTES_MAX};
 use crate::{
     dispatch::is_local,
     keyspace::{Keyspace, Reader, Record},
-    value::{Amount, ValueRef, stream::StreamId},
+    value::{
+        Amount, ValueRef,
+        stream::{Producers, StreamId},
+    },
 };
 
 /// To find a key and to dispatch.
@@ -38,6 +41,8 @@ const REGEX_STATES_MAX: usize = 50_000;
 const SMALL_REPLY: usize = 1024;
 /// The bytes of an error that may have been formatted; the rest is copied.
 const ERROR_BYTES: usize = 1024;
+/// The arguments of XADD and XTRIM up to the last option.
+const XADD_OPTIONS: usize = 11;
 /// To turn a reply into a value of Lua, besides its bytes.
 const SCRIPT_REPLY: usize = 40;
 
@@ -128,7 +133,8 @@ fn may_walk(command: EngineCommand, args: Args<'_>) -> bool {
         C::Spop | C::Zpopmin | C::Zpopmax | C::Lpop | C::Rpop => args.len() > 1,
         C::Pfadd => true,
         C::Set => args.len() > 3 && compares_digest(args.from(2)),
-        C::Xadd => args.iter().take(3).any(looks_at_groups),
+        C::Xadd => args.iter().take(XADD_OPTIONS).any(looks_at_groups),
+        C::Xnack | C::Xidmprecord | C::Xcfgset => true,
         C::Digest | C::Delex | C::Xdel | C::Xdelex | C::Xackdel | C::Xclaim | C::Xautoclaim | C::Xsetid => {
             true
         }
@@ -277,11 +283,14 @@ fn of_stream(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
     let walk = |id: StreamId| stream.node_bytes_at(id) / NODE_BYTES_PER_UNIT;
     let look_ups = || args.iter().skip(1).filter_map(id).map(walk).sum::<usize>();
     match command {
-        C::Xdel | C::Xclaim | C::Xrange | C::Xrevrange => look_ups(),
+        C::Xdel | C::Xclaim | C::Xrange | C::Xrevrange | C::Xidmprecord => look_ups(),
+        C::Xnack => look_ups() + args.len() * ELEMENT,
+        C::Xcfgset => stream.producers().map_or(0, Producers::len) * ELEMENT,
         C::Xsetid => walk(StreamId::MAX),
-        C::Xtrim | C::Xadd if args.iter().take(8).any(looks_at_groups) => {
+        C::Xtrim | C::Xadd if args.iter().take(XADD_OPTIONS).any(looks_at_groups) => {
             // An approximate trim stops after a hundred nodes.
-            let entries = if args.iter().take(8).any(|word| word == b"~") { 10_000 } else { usize::MAX };
+            let entries =
+                if args.iter().take(XADD_OPTIONS).any(|word| word == b"~") { 10_000 } else { usize::MAX };
             entries.min(stream.len()).saturating_mul(groups) / 4 + walk(StreamId::MIN)
         }
         C::Xdelex | C::Xackdel => args.len().saturating_mul(groups) * 4 + look_ups(),
@@ -294,7 +303,11 @@ fn of_stream(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
             count.saturating_mul(10).min(pending()) * ELEMENT + claimed.map(|(id, _)| walk(id)).sum::<usize>()
         }
         C::Xtrim => walk(StreamId::MIN),
-        C::XinfoStream => stream.node_count().min(1000) * 20 + groups * 20,
+        C::XinfoStream => {
+            stream.node_count().min(1000) * 20
+                + groups * 20
+                + stream.producers().map_or(0, Producers::len) * 2
+        }
         _ => 0,
     }
 }

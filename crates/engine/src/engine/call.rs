@@ -10,6 +10,7 @@ use crate::{
     attention::{Origin, Rank},
     budget::{BATCH_REPLY_BYTES, Meter, cost},
     dispatch::{Handler, answer_locally, handler},
+    entry::FORMAT_OF_REDIS_8,
     keyspace::{NUMBERED_COUNT, Reader, Writer},
 };
 
@@ -26,7 +27,7 @@ pub(crate) fn exceeds_quota(writer: &Writer<'_>, command: EngineCommand, args: &
     writer.is_far_over_quota()
         && match (command, args) {
             (C::Rename | C::Renamenx, [from, to]) => to.len() > from.len(),
-            (C::Xreadgroup | C::Xclaim | C::Xautoclaim, _) => true,
+            (C::Xreadgroup | C::Xclaim | C::Xautoclaim | C::Xnack, _) => true,
             _ => command.spec().flags.contains(Flags::DENYOOM),
         }
 }
@@ -84,6 +85,7 @@ fn handle(
     writer.leave_untouched(untouched(call));
     // Earlier versions do not know of it, and apply the same entries.
     reply.set_lenient(call.manner.lenient && u32::from(writer.format()) >= Format::LENIENCE.0);
+    reply.set_legacy(writer.format() < FORMAT_OF_REDIS_8);
     // A client that waits is served in any case.
     if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)
         && exceeds_quota(writer, command, args.as_slice())

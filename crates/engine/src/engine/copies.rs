@@ -8,6 +8,7 @@ use super::Engine;
 use crate::{
     digest::Digest,
     entry::FORMAT_OF_OWNERSHIP,
+    keyspace::{Keyspace, NUMBERED_COUNT},
     rdb,
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
 };
@@ -21,6 +22,8 @@ pub struct Copying {
     pub time_ms: u64,
     /// The texts of the database's libraries of functions.
     pub libraries: Vec<Vec<u8>>,
+    /// The least version of Redis' snapshot files that can hold its keys.
+    pub rdb_version: u16,
 }
 
 /// A part of a copy.
@@ -97,14 +100,30 @@ impl Engine {
         let libraries = known.into_iter().flat_map(|known| known.libraries().iter());
         let libraries = libraries.map(|(_, library)| library.program.text().to_vec()).collect();
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
-        is_begun.then_some(Copying { number, time_ms: self.time_ms, libraries })
+        is_begun.then_some(Copying {
+            number,
+            time_ms: self.time_ms,
+            libraries,
+            rdb_version: self.rdb_version(database),
+        })
     }
 
     /// Begins to copy the keys of a database as they are now, also those of slots that are not served here. `number` is as for
     /// [`Engine::begin_copy`]; `None` if it is taken.
     pub fn begin_export(&mut self, database: DatabaseId, number: u64) -> Option<Copying> {
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
-        is_begun.then_some(Copying { number, time_ms: self.time_ms, libraries: Vec::new() })
+        is_begun.then_some(Copying {
+            number,
+            time_ms: self.time_ms,
+            libraries: Vec::new(),
+            rdb_version: self.rdb_version(database),
+        })
+    }
+
+    fn rdb_version(&self, database: DatabaseId) -> u16 {
+        let database = self.store.databases.get(&database.0);
+        let keyspaces = (0..NUMBERED_COUNT).filter_map(|numbered| database?.keyspace(numbered));
+        keyspaces.map(Keyspace::rdb_version).fold(rdb::VERSION, u16::max)
     }
 
     /// Begins a digest of the state as it is now, with a sum for each key in the runs of slots of `detail`. It is complete once
@@ -114,7 +133,8 @@ impl Engine {
         number: u64,
         detail: BTreeSet<(DatabaseId, u16)>,
     ) -> Option<(Copying, Digest)> {
-        let copying = Copying { number, time_ms: self.time_ms, libraries: Vec::new() };
+        let copying =
+            Copying { number, time_ms: self.time_ms, libraries: Vec::new(), rdb_version: rdb::VERSION };
         let is_begun = self.store.shared.walks.begin(number, Walk::of_keys());
         is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))
     }

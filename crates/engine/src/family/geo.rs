@@ -13,7 +13,10 @@ pub(crate) use search::{
     georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
 };
 
-use meridian_command::{ReplyError, ReplyWriter, number::parse_f64};
+use meridian_command::{
+    ReplyError, ReplyWriter,
+    number::{parse_f64, shortest},
+};
 
 use grid::{LATITUDE_MAX, LONGITUDE_MAX, Place};
 
@@ -43,6 +46,10 @@ fn write_distance(reply: &mut ReplyWriter<'_>, metres: f64, unit: f64) {
 fn write_place(reply: &mut ReplyWriter<'_>, place: Place) {
     reply.array(2);
     for degrees in [place.longitude, place.latitude] {
+        if !reply.is_legacy() {
+            reply.double_text(&shortest(degrees));
+            continue;
+        }
         let text = format!("{degrees:.17}");
         let text = text.trim_end_matches('0').trim_end_matches('.');
         reply.double_text(if text == "-0" { "0" } else { text });

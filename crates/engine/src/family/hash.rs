@@ -3,6 +3,7 @@
 pub(crate) mod exchange;
 pub(crate) mod expire;
 pub(crate) mod increment;
+mod options;
 pub(crate) mod random;
 pub(crate) mod read;
 pub(crate) mod scan;

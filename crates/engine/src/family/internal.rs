@@ -7,7 +7,6 @@ use meridian_command::{
 
 use super::Outcome;
 use crate::{
-    entry::{FORMAT_OF_ARRAYS, FORMAT_OF_BUDGETS},
     keyspace::{Fill, Reader, Writer},
     snapshot::Input,
     verdict::Verdict,
@@ -15,9 +14,9 @@ use crate::{
 
 pub(crate) fn setting(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let name = &args[0];
-    let is_known = |setting: &&Setting| writer.format() >= FORMAT_OF_BUDGETS || !setting.needs_budgets();
+    let is_known = |setting: &&Setting| writer.format() >= setting.format();
     let setting = find(name).filter(is_known).ok_or_else(|| ReplyError::unknown_setting(name))?;
-    if writer.format() < FORMAT_OF_ARRAYS && setting.needs_arrays(&args[1]) {
+    if writer.format() < setting.format_of(&args[1]) {
         return Err(ReplyError::setting_refused(name, UNKNOWN_CLASS));
     }
     if let Some(mut own) = writer.own_settings() {

@@ -21,7 +21,10 @@ pub(crate) use read::{zcard, zcount, zlexcount, zmscore, zrank, zrevrank, zscore
 pub(crate) use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
 pub(crate) use scan::zscan;
 
-use meridian_command::{Protocol, ReplyWriter, number::write_f64};
+use meridian_command::{
+    Protocol, ReplyWriter,
+    number::{shortest, write_f64},
+};
 
 use crate::{
     effect::EventClass,
@@ -29,8 +32,11 @@ use crate::{
     value::{Collection, SortedSet},
 };
 
-/// A score as Redis 7.0 writes it.
-fn score_text(score: f64) -> String {
+/// A score as it stands in this reply.
+fn score_text(reply: &ReplyWriter<'_>, score: f64) -> String {
+    if !reply.is_legacy() {
+        return shortest(score);
+    }
     let mut text = Vec::new();
     write_f64(&mut text, score);
     String::from_utf8_lossy(&text).into_owned()
@@ -38,7 +44,7 @@ fn score_text(score: f64) -> String {
 
 /// Answers a score.
 pub(super) fn write_score(reply: &mut ReplyWriter<'_>, score: f64) {
-    reply.double_text(&score_text(score));
+    reply.double_text(&score_text(reply, score));
 }
 
 /// Opens an array of members, with or without their scores.
@@ -77,8 +83,10 @@ pub(super) fn store(
 ) -> super::Outcome {
     writer.meter().grow(result.amount().stored_bytes())?;
     let (existed, len) = (writer.exists(key), result.len());
+    let replaced = writer.replaced(key);
     writer.put_collection(key, result, None);
     if len > 0 {
+        writer.tell_replaced(key, replaced);
         writer.event(EventClass::SortedSet, event, key);
     } else if existed {
         writer.event(EventClass::Generic, "del", key);

@@ -355,6 +355,16 @@ impl Record {
         self.part_due_after(0)
     }
 
+    /// Whether no Redis before 8.8 can read its value.
+    #[inline]
+    pub(crate) fn needs_redis_8(&self) -> bool {
+        match self.value() {
+            ValueRef::Array(_) => true,
+            ValueRef::Stream(stream) => stream.needs_redis_8(),
+            _ => false,
+        }
+    }
+
     /// When the first part of the value falls due that does later than `after_ms`.
     #[inline]
     pub(crate) fn part_due_after(&self, after_ms: u64) -> Option<u64> {

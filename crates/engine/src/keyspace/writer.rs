@@ -6,6 +6,7 @@
 
 mod attention;
 mod moving;
+mod replacing;
 
 use std::sync::Arc;
 
@@ -299,12 +300,13 @@ impl<'a> Writer<'a> {
         let keyspace = self.database.keyspace_or_new(self.numbered);
         let Some(table) = keyspace.table_mut(key.place.slot) else { return Err(ReplyError::WRONG_TYPE) };
         let record = table.at_mut(position);
-        let (size, old) = (record.heap_size(), dues(record));
+        let (size, old, was_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
         let settings = &self.shared.settings;
         let ((outcome, changed), empty) = record
             .change_collection(|collection| change(collection, settings))
             .ok_or(ReplyError::WRONG_TYPE)?;
-        let (grown, new) = (record.heap_size(), dues(record));
+        let (grown, new, is_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
+        keyspace.of_redis_8 = keyspace.of_redis_8 + usize::from(is_newest) - usize::from(was_newest);
         keyspace.resized(size, grown);
         keyspace.dues_changed(old, new);
         self.reindex(key.place, old, new);
@@ -393,12 +395,13 @@ impl<'a> Writer<'a> {
                 if self.uses.count(key.place) || !access.counts() {
                     access.touch(record, now_ms);
                 }
-                let (size, old) = (record.heap_size(), dues(record));
+                let (size, old, was_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
                 self.shared.garbage.add_value_of(record);
                 record.set_string(value, form, expiry);
                 let grown = record.heap_size();
                 keyspace.resized(size, grown);
                 keyspace.dues_changed(old, [expiry, None]);
+                keyspace.of_redis_8 -= usize::from(was_newest);
                 old
             }
         };

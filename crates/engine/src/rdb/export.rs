@@ -3,8 +3,9 @@
 use meridian_topology::Slot;
 
 use super::{
-    FOOTER, Plain, mark, plain,
-    write::{put_length, put_text, write},
+    Plain, mark, plain,
+    portable::put_item,
+    write::{put_length, write},
 };
 use crate::snapshot::{CorruptSnapshot, Input, RunHead, decode_record};
 
@@ -35,15 +36,7 @@ pub(crate) fn items(
                 put_length(&mut out, run.numbered.into());
                 selected = Some(run.numbered);
             }
-            if let Some(at_ms) = record.expiry() {
-                out.push(mark::EXPIRY_MS);
-                out.extend(at_ms.to_le_bytes());
-            }
-            let payload = write(&value);
-            let (kind, value) = payload[..payload.len() - FOOTER].split_at(1);
-            out.extend_from_slice(kind);
-            put_text(&mut out, record.key());
-            out.extend_from_slice(value);
+            put_item(&mut out, record.key(), &write(&value), record.expiry());
             count += 1;
         }
     }

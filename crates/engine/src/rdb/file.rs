@@ -8,12 +8,12 @@ mod stream;
 
 use std::io::{self, Read};
 
-use super::{FOOTER, VERSION_ARRAY, VERSION_FIELD_EXPIRY, checksum::crc64, kind, lzf, mark};
+use super::{
+    VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, checksum::Summed, kind, lzf, mark, module, write,
+};
 
-/// Valkey's hash with expiring fields. Redis has used the number for a form that it never released.
-const VALKEY_HASH: u8 = 22;
-/// From this version on a file is Valkey's.
-const VALKEY: u32 = 80;
+/// Files have a checksum from this version on.
+const CHECKSUM: u16 = 5;
 /// Texts are read in pieces: nothing is allocated from a length that a file declares.
 const PIECE: u64 = 1 << 20;
 
@@ -26,6 +26,9 @@ pub enum RdbError {
     /// It is something else.
     #[error("this is no snapshot file of Redis or Valkey")]
     NotRdb,
+    /// It has changed since it was written.
+    #[error("its checksum is wrong: the file is damaged")]
+    Checksum,
     /// Some part of it does not add up, or is of a later version.
     #[error("{0}")]
     Unknown(String),
@@ -64,8 +67,10 @@ pub enum RdbItem {
 /// A snapshot file that is being read.
 #[derive(Debug)]
 pub struct RdbFile<R> {
-    from: R,
-    version: u32,
+    from: Summed<R>,
+    version: u16,
+    /// Modules whose own data was passed over.
+    modules: Vec<String>,
     position: u64,
     /// What was read of the value at hand.
     value: Vec<u8>,
@@ -86,7 +91,8 @@ impl<R: Read> RdbFile<R> {
     ///
     /// # Errors
     /// If it is no snapshot file.
-    pub fn open(mut from: R) -> Result<RdbFile<R>, RdbError> {
+    pub fn open(from: R) -> Result<RdbFile<R>, RdbError> {
+        let mut from = Summed::new(from);
         let mut head = [0; 9];
         from.read_exact(&mut head).map_err(|_| RdbError::NotRdb)?;
         let version = head.strip_prefix(b"REDIS").or_else(|| head.strip_prefix(b"VALKEY"));
@@ -95,6 +101,7 @@ impl<R: Read> RdbFile<R> {
         Ok(RdbFile {
             from,
             version,
+            modules: Vec::new(),
             position: head.len() as u64,
             value: Vec::new(),
             in_pieces: false,
@@ -107,10 +114,20 @@ impl<R: Read> RdbFile<R> {
         self.position
     }
 
+    /// The modules that have data of their own, such as indexes, in the part that was read. No item stands for that data.
+    pub fn modules(&self) -> &[String] {
+        &self.modules
+    }
+
+    /// The input behind the part that was read.
+    pub fn into_rest(self) -> R {
+        self.from.into_inner()
+    }
+
     /// What comes next; `None` at the end.
     ///
     /// # Errors
-    /// If the file ends too early or holds what is not known.
+    /// If the file ends too early, holds what is not known, or has a wrong checksum at its end.
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbError> {
         if let Some(rest) = self.rest.take() {
             return self.next_piece(rest, false).map(Some);
@@ -119,25 +136,31 @@ impl<R: Read> RdbFile<R> {
         loop {
             self.value.clear();
             match self.byte()? {
-                mark::END => return Ok(None),
+                mark::END => return self.check_sum().map(|()| None),
                 mark::DATABASE => return Ok(Some(RdbItem::Database(self.count()?))),
                 mark::FUNCTION => return Ok(Some(RdbItem::Library(self.text()?))),
                 mark::EXPIRY => expires_at = Some(u64::from(u32::from_le_bytes(self.array()?)) * 1000),
                 mark::EXPIRY_MS => expires_at = Some(u64::from_le_bytes(self.array()?)),
                 mark::SIZE => self.counts(2)?,
                 mark::SLOT_INFO => self.counts(3)?,
-                mark::IDLE => self.counts(1)?,
+                mark::IDLE | mark::FLASH_USE => self.counts(1)?,
                 mark::FREQUENCY => drop(self.byte()?),
                 mark::NOTE => {
                     self.skip_text()?;
                     self.skip_text()?;
                 }
                 mark::MODULE => {
-                    self.counts(3)?;
-                    self.module_parts()?;
+                    let id = self.count()?;
+                    self.counts(2)?;
+                    if self.module_parts()? {
+                        self.modules.push(module::name(id));
+                    }
+                }
+                mark::SLOT_IMPORT if self.version >= VERSION_VALKEY => {
+                    return Err(self.unknown("it was written while slots were imported: write it again"));
                 }
                 mark::SLOT_IMPORT => {
-                    return Err(self.unknown("it was written while slots were imported: write it again"));
+                    return Err(self.unknown("a key has metadata of a module, which cannot be imported"));
                 }
                 kind => {
                     self.value.clear();
@@ -153,6 +176,13 @@ impl<R: Read> RdbFile<R> {
         }
     }
 
+    /// A checksum of 0 stands for none.
+    fn check_sum(&mut self) -> Result<(), RdbError> {
+        let sum = self.from.sum();
+        let written = if self.version >= CHECKSUM { u64::from_le_bytes(self.array()?) } else { 0 };
+        if written == 0 || written == sum { Ok(()) } else { Err(RdbError::Checksum) }
+    }
+
     fn unknown(&self, what: &str) -> RdbError {
         RdbError::Unknown(format!("byte {} (version {}): {what}", self.position, self.version))
     }
@@ -161,7 +191,12 @@ impl<R: Read> RdbFile<R> {
     fn payload(&mut self, kind: u8) -> Result<Vec<u8>, RdbError> {
         self.value = vec![kind];
         self.measure(kind)?;
-        Ok(sealed(std::mem::take(&mut self.value)))
+        let value = std::mem::take(&mut self.value);
+        Ok(if self.version >= VERSION_VALKEY && kind == kind::HASH_VALKEY {
+            write::sealed(value, VERSION_VALKEY)
+        } else {
+            sealed(value)
+        })
     }
 
     /// Reads a value to its end.
@@ -174,6 +209,7 @@ impl<R: Read> RdbFile<R> {
             | kind::ZSET_ZIPLIST
             | kind::HASH_ZIPLIST
             | kind::HASH_LISTPACK
+            | kind::HASH_LISTPACK_EX_EARLY
             | kind::ZSET_LISTPACK
             | kind::SET_LISTPACK => self.skip_text(),
             kind::LIST | kind::SET | kind::HASH | kind::ZSET_2 => self.repeat(|file| file.element(kind)),
@@ -190,9 +226,12 @@ impl<R: Read> RdbFile<R> {
             }),
             kind::MODULE_2 => {
                 self.counts(1)?;
-                self.module_parts()
+                self.module_parts().map(drop)
             }
-            VALKEY_HASH if self.version >= VALKEY => self.valkey_hash(),
+            kind::HASH_VALKEY if self.version >= VERSION_VALKEY => {
+                self.repeat(|file| file.element(kind::HASH).and_then(|()| file.bytes(8)))
+            }
+            kind::HASH_METADATA_EARLY => self.repeat(|file| file.element(kind::HASH_METADATA)),
             kind::HASH_METADATA => {
                 self.bytes(8)?;
                 self.repeat(|file| file.element(kind))
@@ -240,40 +279,19 @@ impl<R: Read> RdbFile<R> {
         Ok(())
     }
 
-    /// The parts of a module's value, up to the mark of its end.
-    fn module_parts(&mut self) -> Result<(), RdbError> {
+    /// The parts of a module's value, up to the mark of its end. Returns whether they hold a text, and not only counts.
+    fn module_parts(&mut self) -> Result<bool, RdbError> {
+        let mut has_text = false;
         loop {
             match self.count()? {
-                0 => return Ok(()),
+                0 => return Ok(has_text),
                 1 | 2 => self.counts(1)?,
                 3 => self.bytes(4)?,
                 4 => self.bytes(8)?,
-                5 => self.skip_text()?,
+                5 => has_text = self.skip_text().map(|()| true)?,
                 _ => return Err(self.unknown("a part of a module's value is not known")),
             }
         }
-    }
-
-    /// Valkey writes when each field expires behind its value, Redis before its name and from the earliest on.
-    fn valkey_hash(&mut self) -> Result<(), RdbError> {
-        let mut fields = Vec::new();
-        for _ in 0..self.count()? {
-            self.value.clear();
-            self.skip_text()?;
-            self.skip_text()?;
-            let text = std::mem::take(&mut self.value);
-            let expires_at = i64::from_le_bytes(self.array()?);
-            fields.push((text, u64::try_from(expires_at).ok()));
-        }
-        let earliest = fields.iter().filter_map(|(_, expires_at)| *expires_at).min().unwrap_or_default();
-        self.value = vec![kind::HASH_METADATA];
-        self.value.extend(earliest.to_le_bytes());
-        put_count(&mut self.value, fields.len() as u64);
-        for (text, expires_at) in fields {
-            put_count(&mut self.value, expires_at.map_or(0, |at| at - earliest + 1));
-            self.value.extend(text);
-        }
-        Ok(())
     }
 
     fn repeat(&mut self, mut one: impl FnMut(&mut Self) -> Result<(), RdbError>) -> Result<(), RdbError> {
@@ -373,26 +391,10 @@ impl<R: Read> RdbFile<R> {
     }
 }
 
-/// A payload that DUMP of another server has given, as one that replicas here read.
-///
-/// # Errors
-/// If its value is not known.
-pub fn resigned(payload: &[u8]) -> Result<Vec<u8>, RdbError> {
-    let (value, footer) = payload.split_at(payload.len().saturating_sub(FOOTER));
-    let version = footer.first_chunk().map_or(0, |version| u16::from_le_bytes(*version).into());
-    let mut file =
-        RdbFile { from: value, version, position: 0, value: Vec::new(), in_pieces: false, rest: None };
-    let kind = file.byte()?;
-    let payload = file.payload(kind)?;
-    if file.from.is_empty() { Ok(payload) } else { Err(file.unknown("there is more than a value")) }
-}
-
-/// Puts the footer behind a value.
-fn sealed(mut payload: Vec<u8>) -> Vec<u8> {
-    let version = if payload.first() == Some(&kind::ARRAY) { VERSION_ARRAY } else { VERSION_FIELD_EXPIRY };
-    payload.extend(version.to_le_bytes());
-    payload.extend(crc64(&payload).to_le_bytes());
-    payload
+/// Puts the footer of a version of Redis behind a value.
+fn sealed(value: Vec<u8>) -> Vec<u8> {
+    let is_newest = value.first().is_some_and(|kind| *kind >= kind::STREAM_LISTPACKS_4);
+    write::sealed(value, if is_newest { VERSION_ARRAY } else { VERSION_FIELD_EXPIRY })
 }
 
 fn put_count(buffer: &mut Vec<u8>, count: u64) {
@@ -406,7 +408,7 @@ mod tests {
     use crate::{
         budget::Meter,
         entry::FORMAT_OF_ARRAYS,
-        rdb::{Plain, PlainArray, read, write},
+        rdb::{Dialect, FOOTER, Plain, PlainArray, checksum::crc64, read, write::write},
     };
 
     fn file(magic: &[u8], parts: &[&[u8]]) -> Vec<u8> {
@@ -440,21 +442,38 @@ mod tests {
     }
 
     #[test]
-    fn valkeys_hashes_become_those_of_redis() {
-        let mut hash = vec![VALKEY_HASH, 1, b'h', 2, 1, b'a', 1, b'1'];
+    fn hashes_of_valkey_are_read_and_written() {
+        let mut hash = vec![kind::HASH_VALKEY, 1, b'h', 2, 1, b'a', 1, b'1'];
         hash.extend((-1_i64).to_le_bytes());
         hash.extend([1, b'b', 1, b'2']);
         hash.extend(9_000_i64.to_le_bytes());
         let items = items(&file(b"VALKEY080", &[&hash]));
         let [RdbItem::Key { payload, .. }] = &items[..] else { panic!("{items:?}") };
-        // As DUMP gives it: without a key, with the version behind it.
-        let dumped = [&[VALKEY_HASH], &hash[3..], &[VALKEY as u8, 0], &[0; 8]].concat();
-        assert_eq!(resigned(&dumped).unwrap(), *payload);
         let field = |name: &[u8], value: &[u8], at| (name.to_vec(), value.to_vec(), at);
+        let hash = Plain::Hash(vec![field(b"a", b"1", None), field(b"b", b"2", Some(9000))]);
+        assert_eq!(hash.payload(Dialect::Valkey), *payload);
+        assert_eq!(Plain::of_payload(payload), Some(hash));
+    }
+
+    #[test]
+    fn records_of_release_candidates_and_of_redis_enterprise_are_read() {
+        let hash = [mark::FLASH_USE, 5, kind::HASH_METADATA_EARLY, 1, b'h', 1, 9, 1, b'f', 1, b'v'];
+        let items = items(&file(b"REDIS0012", &[&hash]));
+        let [RdbItem::Key { payload, .. }] = &items[..] else { panic!("{items:?}") };
         assert_eq!(
-            read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited()),
-            Ok(Plain::Hash(vec![field(b"a", b"1", None), field(b"b", b"2", Some(9000))]))
+            Plain::of_payload(payload),
+            Some(Plain::Hash(vec![(b"f".to_vec(), b"v".to_vec(), Some(9))]))
         );
+    }
+
+    #[test]
+    fn a_changed_byte_fails_the_checksum() {
+        let mut bytes = [&b"REDIS0011"[..], &[kind::STRING, 1, b'k', 1, b'1', mark::END]].concat();
+        bytes.extend(crc64(&bytes).to_le_bytes());
+        assert_eq!(items(&bytes).len(), 1);
+        bytes[13] = b'9';
+        let mut file = RdbFile::open(&bytes[..]).unwrap();
+        assert!(file.next_item().is_ok() && matches!(file.next_item(), Err(RdbError::Checksum)));
     }
 
     #[test]
@@ -468,7 +487,6 @@ mod tests {
         let items = items(&file(b"REDIS0014", &parts));
         let [RdbItem::Key { payload, .. }, RdbItem::Key { .. }] = &items[..] else { panic!("{items:?}") };
         assert_eq!(read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited()), Ok(array));
-        assert_eq!(resigned(payload).unwrap(), *payload);
     }
 
     #[test]

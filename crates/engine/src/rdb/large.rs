@@ -64,7 +64,7 @@ impl Export {
                 nodes += stream::nodes(&piece).len() as u64;
             }
             self.next = Some(Place::Entry(StreamId::MIN));
-            return Some((kind::STREAM_LISTPACKS_2, nodes));
+            return Some((stream::kind_of(entries.needs_redis_8()), nodes));
         }
         let (mut found, mut count, mut next) = (None, 0, Some(Cursor::default()));
         while let Some(cursor) = next {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Corrupt, FOOTER, Plain, PlainField, VERSION_MAX, VERSION_MAX_BEFORE_ARRAYS, array, checksum::crc64,
-    input::Input, kind, listpack, module, old, stream,
+    Corrupt, FOOTER, Plain, PlainField, PlainJson, VERSION_MAX, VERSION_MAX_BEFORE_ARRAYS, VERSION_VALKEY,
+    array, checksum::crc64, input::Input, kind, listpack, module, old, stream,
 };
 use crate::{
     budget::Meter,
-    entry::FORMAT_OF_ARRAYS,
+    entry::{FORMAT_OF_ARRAYS, FORMAT_OF_REDIS_8},
     value::{FIELD_EXPIRY_MAX_MS, json},
 };
 
@@ -23,13 +23,20 @@ pub(crate) fn read(payload: &[u8], format: u8, meter: &Meter) -> Result<Plain, C
     let (signed, crc) = payload.split_at(length + 2);
     let (value, version) = signed.split_at(length);
     let version = version.try_into().map(u16::from_le_bytes).map_err(|_| Corrupt::Footer)?;
-    if version > newest || crc != crc64(signed).to_le_bytes() {
+    let is_valkey = version == VERSION_VALKEY && format >= FORMAT_OF_REDIS_8;
+    if version > newest && !is_valkey || crc != crc64(signed).to_le_bytes() {
         return Err(Corrupt::Footer);
     }
     let mut input = Input::metered(value, meter);
     let kind = input.byte()?;
     let value = match kind {
         kind::ARRAY if newest == VERSION_MAX => Plain::Array(array::read(&mut input)?),
+        kind::HASH_VALKEY if is_valkey => valkey_table(&mut input)?,
+        kind::HASH_METADATA_EARLY if format >= FORMAT_OF_REDIS_8 => expiring_table(&mut input, 1)?,
+        kind::HASH_LISTPACK_EX_EARLY if format >= FORMAT_OF_REDIS_8 => expiring_listpack(&mut input)?,
+        kind::STREAM_LISTPACKS_4 | kind::STREAM_LISTPACKS_5 if format >= FORMAT_OF_REDIS_8 => {
+            Plain::Stream(stream::read(kind, &mut input)?)
+        }
         kind => value_of(kind, &mut input)?,
     };
     if input.is_empty() { Ok(value) } else { Err(Corrupt::Value) }
@@ -51,8 +58,8 @@ fn value_of(kind: u8, input: &mut Input<'_>) -> Result<Plain, Corrupt> {
         kind::HASH_ZIPMAP => fields(input.container(old::zipmap)?)?,
         kind::HASH_ZIPLIST => fields(input.container(old::ziplist)?)?,
         kind::HASH_LISTPACK => fields(input.container(listpack::entries)?)?,
-        kind::HASH_METADATA => expiring_table(input)?,
-        kind::HASH_LISTPACK_EX => expiring_listpack(input)?,
+        kind::HASH_METADATA => input.time_ms().and_then(|earliest| expiring_table(input, earliest))?,
+        kind::HASH_LISTPACK_EX => input.time_ms().and_then(|_| expiring_listpack(input))?,
         kind::STREAM_LISTPACKS | kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_3 => {
             Plain::Stream(stream::read(kind, input)?)
         }
@@ -172,8 +179,7 @@ fn hash_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
 }
 
 /// Fields with expiries as distances from the earliest, plus 1; 0 for none.
-fn expiring_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
-    let earliest = input.time_ms()?;
+fn expiring_table(input: &mut Input<'_>, earliest: u64) -> Result<Plain, Corrupt> {
     let mut fields = Vec::new();
     for _ in 0..input.count()? {
         let expiry = match input.length()? {
@@ -185,9 +191,21 @@ fn expiring_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     hash(fields)
 }
 
+/// Fields with their expiries behind them; -1 for none.
+fn valkey_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
+    let mut fields = Vec::new();
+    for _ in 0..input.count()? {
+        fields.push((
+            input.text()?,
+            input.text()?,
+            Some(u64::from_le_bytes(input.array()?)).filter(|at_ms| *at_ms != u64::MAX),
+        ));
+    }
+    hash(fields)
+}
+
 /// Names, values and expiries (0 for none) in turn.
 fn expiring_listpack(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
-    let _earliest = input.time_ms()?;
     let entries = input.container(listpack::entries)?;
     if !entries.len().is_multiple_of(3) {
         return Err(Corrupt::Value);
@@ -222,7 +240,7 @@ fn json_value(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
         return Err(Corrupt::Value);
     }
     input.charge(memchr::memchr3_iter(b',', b'[', b'{', &text).count(), 0)?;
-    json::parse(&text).map(Plain::Json).map_err(|_| Corrupt::Value)
+    json::parse(&text).map(|json| Plain::Json(PlainJson(json))).map_err(|_| Corrupt::Value)
 }
 
 fn module_text(input: &mut Input<'_>) -> Result<Vec<u8>, Corrupt> {

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_command::settings::{IDMP_DURATION_MAX, IDMP_SIZE_MAX};
+
 use super::{
     Corrupt,
     input::Input,
@@ -34,41 +36,98 @@ type Id = (u64, u64);
 /// An entry: its id, its fields and values in turn.
 pub(super) type PlainEntry = (Id, Vec<Vec<u8>>);
 
-/// A stream without any encoding. Entries stand in the order of their ids.
+/// A stream without any encoding.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PlainStream {
-    pub(crate) entries: Vec<PlainEntry>,
-    pub(crate) last_id: Id,
-    pub(crate) max_deleted_id: Id,
-    pub(crate) entries_added: u64,
-    pub(crate) groups: Vec<PlainGroup>,
+pub struct PlainStream {
+    /// In the order of their ids.
+    pub entries: Vec<PlainEntry>,
+    /// The last id that was given.
+    pub last_id: Id,
+    /// The largest id that was deleted.
+    pub max_deleted_id: Id,
+    /// How many entries were ever added.
+    pub entries_added: u64,
+    /// Its groups of consumers.
+    pub groups: Vec<PlainGroup>,
+    /// None unless XADD IDMP or XCFGSET was used.
+    pub producers: Option<PlainProducers>,
+}
+
+impl PlainStream {
+    /// Whether it holds state that no Redis before 8.8 can read.
+    pub fn needs_redis_8(&self) -> bool {
+        self.producers.is_some() || self.groups.iter().any(|group| !group.released.is_empty())
+    }
+}
+
+/// A producer, and the ids of its messages with their entries.
+type PlainProducer = (Vec<u8>, Vec<(Vec<u8>, Id)>);
+
+/// The state of XADD IDMP.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlainProducers {
+    /// For how many seconds an id counts.
+    pub duration_s: u64,
+    /// How many ids of one producer are kept.
+    pub size_max: u64,
+    /// How many ids were ever noted.
+    pub added: u64,
+    /// How many additions were answered from them.
+    pub duplicates: u64,
+    /// The ids that are kept.
+    pub ids: Vec<PlainProducer>,
+}
+
+impl PlainProducers {
+    /// As Redis writes it for a stream that has never had a producer.
+    const UNUSED: PlainProducers =
+        PlainProducers { duration_s: 100, size_max: 100, added: 0, duplicates: 0, ids: Vec::new() };
 }
 
 /// A group of consumers.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PlainGroup {
-    pub(crate) name: Vec<u8>,
-    pub(crate) last_id: Id,
-    pub(crate) entries_read: Option<u64>,
-    pub(crate) pending: Vec<PlainPending>,
-    pub(crate) consumers: Vec<PlainConsumer>,
+pub struct PlainGroup {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// The last entry that was delivered.
+    pub last_id: Id,
+    /// How many entries were added up to there, if that is known.
+    pub entries_read: Option<u64>,
+    /// The entries that consumers have not acknowledged, in the order of their ids.
+    pub pending: Vec<PlainPending>,
+    /// Its consumers.
+    pub consumers: Vec<PlainConsumer>,
+    /// Pending entries without a consumer and their counts of deliveries, in the order of their release.
+    pub released: Vec<(Id, u64)>,
 }
 
-/// An entry that was delivered, not yet acknowledged; its consumer by its place among the group's.
+/// An entry that was delivered and is not acknowledged.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct PlainPending {
-    pub(crate) id: Id,
-    pub(crate) delivered_ms: u64,
-    pub(crate) deliveries: u64,
-    pub(crate) consumer: usize,
+pub struct PlainPending {
+    /// The entry.
+    pub id: Id,
+    /// When it was delivered last, in milliseconds since 1970.
+    pub delivered_ms: u64,
+    /// How often it was delivered.
+    pub deliveries: u64,
+    /// The place of its consumer among the group's.
+    pub consumer: usize,
 }
 
 /// A consumer of a group.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PlainConsumer {
-    pub(crate) name: Vec<u8>,
-    pub(crate) seen_ms: u64,
-    pub(crate) active_ms: Option<u64>,
+pub struct PlainConsumer {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// When it last asked, in milliseconds since 1970.
+    pub seen_ms: u64,
+    /// When it last got an entry.
+    pub active_ms: Option<u64>,
+}
+
+/// The type as which a stream is written.
+pub(super) fn kind_of(needs_redis_8: bool) -> u8 {
+    if needs_redis_8 { kind::STREAM_LISTPACKS_5 } else { kind::STREAM_LISTPACKS_2 }
 }
 
 pub(super) fn read(kind: u8, input: &mut Input<'_>) -> Result<PlainStream, Corrupt> {
@@ -113,7 +172,45 @@ pub(super) fn read(kind: u8, input: &mut Input<'_>) -> Result<PlainStream, Corru
             group.entries_read = read_up_to(&entries, group.last_id);
         }
     }
+    if kind >= kind::STREAM_LISTPACKS_4 {
+        stream.producers =
+            Some(read_producers(input)?).filter(|producers| *producers != PlainProducers::UNUSED);
+    }
     Ok(stream)
+}
+
+fn read_producers(input: &mut Input<'_>) -> Result<PlainProducers, Corrupt> {
+    let (duration_s, size_max) = (input.length()?, input.length()?);
+    let is_within = |value: u64, most: i64| (1..=most.cast_unsigned()).contains(&value);
+    if !is_within(duration_s, IDMP_DURATION_MAX) || !is_within(size_max, IDMP_SIZE_MAX) {
+        return Err(Corrupt::Value);
+    }
+    let mut ids = Vec::new();
+    for _ in 0..input.length()? {
+        let (producer, mut messages) = (input.text()?, Vec::new());
+        for _ in 0..input.length()? {
+            messages.push((input.text()?, (input.length()?, input.length()?)));
+        }
+        ids.push((producer, messages));
+    }
+    Ok(PlainProducers { duration_s, size_max, added: input.length()?, duplicates: input.length()?, ids })
+}
+
+fn write_producers(out: &mut Vec<u8>, producers: &PlainProducers) {
+    for number in [producers.duration_s, producers.size_max, producers.ids.len() as u64] {
+        put_length(out, number);
+    }
+    for (producer, messages) in &producers.ids {
+        put_text(out, producer);
+        put_length(out, messages.len() as u64);
+        for (message, (ms, seq)) in messages {
+            put_text(out, message);
+            put_length(out, *ms);
+            put_length(out, *seq);
+        }
+    }
+    put_length(out, producers.added);
+    put_length(out, producers.duplicates);
 }
 
 /// How many entries a group of an old payload has read, as far as its last one tells.
@@ -231,7 +328,7 @@ fn read_group(kind: u8, input: &mut Input<'_>) -> Result<PlainGroup, Corrupt> {
         let seen_ms = input.time_ms()?;
         let active_ms = match kind {
             // -1 before the first time.
-            kind::STREAM_LISTPACKS_3 => Some(input.time_ms()?).filter(|time| *time != u64::MAX),
+            kind::STREAM_LISTPACKS_3.. => Some(input.time_ms()?).filter(|time| *time != u64::MAX),
             _ => Some(seen_ms),
         };
         if !names.insert(name.clone()) {
@@ -245,6 +342,11 @@ fn read_group(kind: u8, input: &mut Input<'_>) -> Result<PlainGroup, Corrupt> {
             }
         }
     }
+    for _ in 0..if kind == kind::STREAM_LISTPACKS_5 { input.length()? } else { 0 } {
+        let id = id_of(input.array()?);
+        let Some((_, deliveries, None)) = delivered.remove(&id) else { return Err(Corrupt::Value) };
+        group.released.push((id, deliveries));
+    }
     for (id, (delivered_ms, deliveries, consumer)) in delivered {
         // An entry that waits for nobody.
         let consumer = consumer.ok_or(Corrupt::Value)?;
@@ -253,7 +355,7 @@ fn read_group(kind: u8, input: &mut Input<'_>) -> Result<PlainGroup, Corrupt> {
     Ok(group)
 }
 
-/// Appends a stream in the form of Redis 7.0.
+/// Appends a stream in the form of [`kind_of`].
 pub(super) fn write(out: &mut Vec<u8>, stream: &PlainStream) {
     let nodes = nodes(&stream.entries);
     put_length(out, nodes.len() as u64);
@@ -277,8 +379,12 @@ pub(super) fn write_end(out: &mut Vec<u8>, stream: &PlainStream, length: usize, 
     }
     put_length(out, stream.entries_added);
     put_length(out, stream.groups.len() as u64);
+    let is_newest = stream.needs_redis_8();
     for group in &stream.groups {
-        write_group(out, group);
+        write_group(out, group, is_newest);
+    }
+    if is_newest {
+        write_producers(out, stream.producers.as_ref().unwrap_or(&PlainProducers::UNUSED));
     }
 }
 
@@ -327,16 +433,20 @@ fn written_node(entries: &[PlainEntry]) -> Vec<u8> {
     writer.finish()
 }
 
-fn write_group(out: &mut Vec<u8>, group: &PlainGroup) {
+fn write_group(out: &mut Vec<u8>, group: &PlainGroup, is_newest: bool) {
     put_text(out, &group.name);
     put_length(out, group.last_id.0);
     put_length(out, group.last_id.1);
     put_length(out, group.entries_read.unwrap_or(UNKNOWN));
-    put_length(out, group.pending.len() as u64);
-    for pending in &group.pending {
-        out.extend(id_bytes(pending.id));
-        out.extend(pending.delivered_ms.to_le_bytes());
-        put_length(out, pending.deliveries);
+    let owned = group.pending.iter().map(|pending| (pending.id, pending.delivered_ms, pending.deliveries));
+    let mut pending: Vec<(Id, u64, u64)> =
+        owned.chain(group.released.iter().map(|(id, deliveries)| (*id, 0, *deliveries))).collect();
+    pending.sort_unstable();
+    put_length(out, pending.len() as u64);
+    for (id, delivered_ms, deliveries) in pending {
+        out.extend(id_bytes(id));
+        out.extend(delivered_ms.to_le_bytes());
+        put_length(out, deliveries);
     }
     put_length(out, group.consumers.len() as u64);
     let mut own = vec![Vec::new(); group.consumers.len()];
@@ -346,9 +456,16 @@ fn write_group(out: &mut Vec<u8>, group: &PlainGroup) {
     for (consumer, own) in group.consumers.iter().zip(own) {
         put_text(out, &consumer.name);
         out.extend(consumer.seen_ms.to_le_bytes());
+        if is_newest {
+            out.extend(consumer.active_ms.unwrap_or(u64::MAX).to_le_bytes());
+        }
         put_length(out, own.len() as u64);
         for id in own {
             out.extend(id_bytes(id));
         }
+    }
+    if is_newest {
+        put_length(out, group.released.len() as u64);
+        out.extend(group.released.iter().flat_map(|(id, _)| id_bytes(*id)));
     }
 }

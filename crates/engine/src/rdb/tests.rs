@@ -40,10 +40,18 @@ fn stream() -> impl Strategy<Value = PlainStream> {
                 entries_read: read.map(u64::from),
                 pending: pending.collect(),
                 consumers: vec![consumer(b"one"), consumer(b"two")],
+                released: Vec::new(),
             };
             let (last_id, max_deleted_id) = ((99, u64::MAX), (50, 1));
             let entries_added = entries.len() as u64 + 9;
-            PlainStream { entries, last_id, max_deleted_id, entries_added, groups: vec![group] }
+            PlainStream {
+                entries,
+                last_id,
+                max_deleted_id,
+                entries_added,
+                groups: vec![group],
+                producers: None,
+            }
         },
     )
 }
@@ -69,7 +77,7 @@ fn plain() -> impl Strategy<Value = Plain> {
                 Plain::Array(PlainArray { next: next.into(), elements })
             }
         ),
-        Just(Plain::Json(crate::value::json::parse(b"{\"a\":[1,2.5,null]}").expect("JSON"))),
+        Just(Plain::Json(PlainJson::parse(b"{\"a\":[1,2.5,null]}").expect("JSON"))),
     ]
 }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use meridian_command::ReplyError;
 
 use super::{
-    Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainPending, PlainStream, stream::PlainEntry,
+    Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending, PlainProducers,
+    PlainStream, stream::PlainEntry,
 };
 use crate::{
     keyspace::{Key, Writer},
@@ -15,7 +16,7 @@ use crate::{
         Variant,
         array::{Array, INDEX_MAX},
         json::{DEPTH_MAX, Document},
-        stream::{Group, NewId, NodeLimits, Pending, Stream, StreamId},
+        stream::{Group, NewId, NodeLimits, Owner, Pending, Producers, Stream, StreamId},
     },
 };
 
@@ -56,7 +57,7 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
             next: array.next().unwrap_or(u64::MAX),
             elements: array.range(0, INDEX_MAX).map(|(index, item)| (index, item.text().to_vec())).collect(),
         }),
-        ValueRef::Json(document) => Plain::Json(document.root().clone()),
+        ValueRef::Json(document) => Plain::Json(PlainJson(document.root().clone())),
     }
 }
 
@@ -64,8 +65,8 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
 pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &Settings) -> Result<Value, NotRestored> {
     let mut value = match plain {
         Plain::Text(text) => return Ok(Value::Str(StringValue::new(text, StringForm::Auto))),
-        Plain::Json(json) if json.depth() > DEPTH_MAX => return Err(NotRestored::Corrupt),
-        Plain::Json(json) => return Ok(Document::new(json).into_value()),
+        Plain::Json(json) if json.0.depth() > DEPTH_MAX => return Err(NotRestored::Corrupt),
+        Plain::Json(json) => return Ok(Document::new(json.0).into_value()),
         Plain::List(_) => List::default().into_value(),
         Plain::Set(_) => Set::default().into_value(),
         Plain::Hash(_) => Hash::default().into_value(),
@@ -184,7 +185,16 @@ pub(super) fn plain_stream_without_entries(stream: &Stream) -> PlainStream {
         max_deleted_id: pair(stream.max_deleted_id()),
         entries_added: stream.entries_added(),
         groups: stream.groups().map(|(name, group)| plain_group(name, group)).collect(),
+        producers: stream.producers().map(plain_producers),
     }
+}
+
+fn plain_producers(producers: &Producers) -> PlainProducers {
+    let Producers { duration_s, size_max, added, duplicates, .. } = *producers;
+    let ids = producers.iter().map(|(producer, messages)| {
+        (producer.to_vec(), messages.map(|(message, entry)| (message.to_vec(), pair(entry))).collect())
+    });
+    PlainProducers { duration_s, size_max, added, duplicates, ids: ids.collect() }
 }
 
 fn plain_group(name: &[u8], group: &Group) -> PlainGroup {
@@ -201,8 +211,7 @@ fn plain_group(name: &[u8], group: &Group) -> PlainGroup {
     let pending: Vec<PlainPending> = group
         .pending_from(StreamId::MIN)
         .filter_map(|(id, pending)| {
-            // The owner of what is pending is always there.
-            let consumer = *places.get(&group.consumer(pending.owner).name[..])?;
+            let consumer = *places.get(group.name_of(pending.owner)).filter(|_| !pending.is_released())?;
             let (delivered_ms, deliveries) = (pending.delivered_ms, pending.deliveries);
             Some(PlainPending { id: pair(id), delivered_ms, deliveries, consumer })
         })
@@ -213,6 +222,7 @@ fn plain_group(name: &[u8], group: &Group) -> PlainGroup {
         entries_read: group.entries_read,
         pending,
         consumers,
+        released: group.released().filter_map(|id| Some((pair(id), group.pending(id)?.deliveries))).collect(),
     }
 }
 
@@ -233,11 +243,20 @@ fn extend_stream(stream: &mut Stream, plain: &PlainStream, settings: &Settings) 
             ids.push(id);
         }
         for pending in &plain.pending {
-            let owner = *ids.get(pending.consumer).ok_or(NotRestored::Corrupt)?;
+            let owner = Owner::Consumer(*ids.get(pending.consumer).ok_or(NotRestored::Corrupt)?);
             let (delivered_ms, deliveries) = (pending.delivered_ms, pending.deliveries);
             group.deliver(id(pending.id), Pending { delivered_ms, deliveries, owner });
         }
+        plain.released.iter().for_each(|(entry, deliveries)| group.release(id(*entry), *deliveries));
         stream.make_group(&plain.name, group);
+    }
+    if let Some(plain) = &plain.producers {
+        let producers = stream.producers_mut(settings);
+        producers.configure(Some(plain.duration_s), Some(plain.size_max));
+        (producers.added, producers.duplicates) = (plain.added, plain.duplicates);
+        for (producer, messages) in &plain.ids {
+            messages.iter().for_each(|(message, entry)| producers.insert(producer, message, id(*entry)));
+        }
     }
     Ok(())
 }

@@ -1,14 +1,10 @@
 //! Writes plain values, in the plainest encoding that Redis 7.0 reads: it packs what is small by itself.
 
-use super::{
-    Plain, PlainField, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, array, checksum::crc64, kind, module,
-    stream,
-};
+use super::{Dialect, Plain, PlainField, array, checksum::crc64, kind, module, stream};
 
 /// The payload of a value.
 pub(crate) fn write(value: &Plain) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut version = VERSION;
     match value {
         Plain::Text(text) => {
             out.push(kind::STRING);
@@ -38,7 +34,6 @@ pub(crate) fn write(value: &Plain) -> Vec<u8> {
                 put_fields(&mut out, fields, |_, _| {});
             }
             Some(earliest) => {
-                version = VERSION_FIELD_EXPIRY;
                 out.push(kind::HASH_METADATA);
                 out.extend(earliest.to_le_bytes());
                 put_length(&mut out, fields.len() as u64);
@@ -48,11 +43,10 @@ pub(crate) fn write(value: &Plain) -> Vec<u8> {
             }
         },
         Plain::Stream(stream) => {
-            out.push(kind::STREAM_LISTPACKS_2);
+            out.push(stream::kind_of(stream.needs_redis_8()));
             stream::write(&mut out, stream);
         }
         Plain::Array(elements) => {
-            version = VERSION_ARRAY;
             out.push(kind::ARRAY);
             array::write(&mut out, elements);
         }
@@ -64,6 +58,11 @@ pub(crate) fn write(value: &Plain) -> Vec<u8> {
             put_length(&mut out, module::END);
         }
     }
+    sealed(out, value.version(Dialect::Redis))
+}
+
+/// Puts the footer behind a value.
+pub(super) fn sealed(mut out: Vec<u8>, version: u16) -> Vec<u8> {
     out.extend(version.to_le_bytes());
     let crc = crc64(&out);
     out.extend(crc.to_le_bytes());

@@ -8,6 +8,7 @@ mod codec;
 mod group;
 mod id;
 mod node;
+mod producers;
 mod progress;
 mod range;
 #[cfg(test)]
@@ -16,10 +17,11 @@ mod trim;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub(crate) use group::{ConsumerId, Group, Pending};
+pub(crate) use group::{ConsumerId, Group, Owner, Pending};
 pub(crate) use id::{NewId, StreamId};
 use meridian_topology::CopyOnWrite;
 use node::Node;
+pub(crate) use producers::Producers;
 pub(crate) use range::Entry;
 pub(crate) use trim::{References, Removal, Trim, TrimBy};
 
@@ -79,9 +81,29 @@ pub(crate) struct Stream {
     max_deleted_id: StreamId,
     entries_added: u64,
     groups: BTreeMap<Box<[u8]>, Group>,
-    /// Bytes on the heap of nodes and groups. Follows from them.
+    /// There from the first XADD IDMP or XCFGSET on.
+    producers: Option<Box<Producers>>,
+    /// Bytes on the heap of the nodes. Follows from them.
     node_bytes: usize,
-    group_bytes: usize,
+    of_groups: Tally,
+}
+
+/// Sums over the groups of a stream.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    bytes: usize,
+    released: usize,
+}
+
+impl Tally {
+    fn of(name: &[u8], group: &Group) -> Tally {
+        Tally { bytes: size_of::<Group>() + name.len() + group.heap_size(), released: group.released().len() }
+    }
+
+    fn replace(&mut self, before: Tally, after: Tally) {
+        self.bytes = self.bytes - before.bytes + after.bytes;
+        self.released = self.released - before.released + after.released;
+    }
 }
 
 impl Stream {
@@ -185,6 +207,21 @@ impl Stream {
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
     }
 
+    /// The ids of messages that producers have added lately.
+    pub(crate) fn producers(&self) -> Option<&Producers> {
+        self.producers.as_deref()
+    }
+
+    /// The same to change them, with these settings if there were none.
+    pub(crate) fn producers_mut(&mut self, settings: &Settings) -> &mut Producers {
+        self.producers.get_or_insert_with(|| Box::new(Producers::of(settings)))
+    }
+
+    /// Whether it holds state that no Redis before 8.8 can read.
+    pub(crate) fn needs_redis_8(&self) -> bool {
+        self.producers.is_some() || self.of_groups.released > 0
+    }
+
     /// The groups in the order of their names.
     pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
         self.groups.iter().map(|(name, group)| (&name[..], group))
@@ -199,7 +236,7 @@ impl Stream {
         if self.groups.contains_key(name) {
             return false;
         }
-        self.group_bytes += group_bytes(name, &group);
+        self.of_groups.replace(Tally::default(), Tally::of(name, &group));
         self.groups.insert(name.into(), group);
         true
     }
@@ -207,16 +244,16 @@ impl Stream {
     /// Removes a group. False if there is none of that name.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.groups.remove(name) else { return false };
-        self.group_bytes -= group_bytes(name, &group);
+        self.of_groups.replace(Tally::of(name, &group), Tally::default());
         true
     }
 
     /// Changes a group, if there is one of that name.
     pub(crate) fn change_group<R>(&mut self, name: &[u8], change: impl FnOnce(&mut Group) -> R) -> Option<R> {
         let group = self.groups.get_mut(name)?;
-        let before = group.heap_size();
+        let before = Tally::of(name, group);
         let outcome = change(group);
-        self.group_bytes = self.group_bytes - before + group.heap_size();
+        self.of_groups.replace(before, Tally::of(name, group));
         Some(outcome)
     }
 
@@ -233,19 +270,20 @@ impl Stream {
         // Out of the map for a while, so that entries can be looked at meanwhile.
         let Some(place) = self.groups.get_mut(name) else { return };
         let mut group = std::mem::take(place);
-        let before = group.heap_size();
+        let before = Tally::of(name, &group);
         if let Some(start) = group.last_id.next() {
             for entry in self.range(start, StreamId::MAX).take(count) {
                 self.advance(&mut group, entry.id);
                 if let Some(now_ms) = keep {
-                    let pending = Pending { delivered_ms: now_ms, deliveries: 1, owner: consumer };
+                    let pending =
+                        Pending { delivered_ms: now_ms, deliveries: 1, owner: Owner::Consumer(consumer) };
                     group.deliver(entry.id, pending);
                     group.consumer_mut(consumer).active_ms = Some(now_ms);
                 }
                 emit(&entry);
             }
         }
-        self.group_bytes = self.group_bytes - before + group.heap_size();
+        self.of_groups.replace(before, Tally::of(name, &group));
         if let Some(place) = self.groups.get_mut(name) {
             *place = group;
         }
@@ -270,16 +308,15 @@ impl Stream {
 
     /// Bytes on the heap.
     pub(super) fn heap_size(&self) -> usize {
-        self.nodes.capacity() * size_of::<Node>() + self.node_bytes + self.group_bytes
+        self.nodes.capacity() * size_of::<Node>()
+            + self.node_bytes
+            + self.of_groups.bytes
+            + self.producers().map_or(0, Producers::bytes)
     }
 }
 
 fn size_of_pairs(pairs: &[[&[u8]; 2]]) -> usize {
     pairs.iter().flatten().map(|part| part.len()).sum()
-}
-
-fn group_bytes(name: &[u8], group: &Group) -> usize {
-    size_of::<Group>() + name.len() + group.heap_size()
 }
 
 /// Whether Redis would begin a new node for an entry of `size` bytes.
@@ -311,7 +348,9 @@ impl Collection for Box<Stream> {
         let held: usize =
             self.groups().map(|(_, group)| 1 + group.pending_count() + group.consumers().len()).sum();
         let nodes: usize = self.nodes.iter().map(|node| node.listpack_bytes()).sum();
-        Amount { elements: self.len() + held, bytes: nodes + held * 32 }
+        let (ids, id_bytes) =
+            self.producers().map_or((0, 0), |producers| (producers.len(), producers.bytes()));
+        Amount { elements: self.len() + held + ids, bytes: nodes + held * 32 + id_bytes }
     }
 
     /// A stream without entries is still there: it has a past and may have groups.

@@ -21,10 +21,10 @@ const ANSWER: Duration = Duration::from_secs(10);
 const COMMAND: Duration = Duration::from_secs(60);
 
 /// See the module.
-pub(super) struct Cluster {
-    pub(super) router: Arc<Router>,
+pub(crate) struct Cluster {
+    pub(crate) router: Arc<Router>,
     /// As `meridian status` shows it.
-    pub(super) id: String,
+    pub(crate) id: String,
     admin: Admin,
     /// Follows the map until it is dropped, which it keeps in the folder.
     _follower: Follower,
@@ -36,7 +36,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If nobody answers, there is no cluster yet, or the credential lacks `role`.
-    pub(super) async fn reach(target: &Target, role: AdminRole) -> Result<Cluster, Failure> {
+    pub(crate) async fn reach(target: &Target, role: AdminRole) -> Result<Cluster, Failure> {
         let admin = target.admin()?;
         // Says why, if there is no answer.
         let (map, _) = admin.nodes(ANSWER).await?;
@@ -58,7 +58,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The blocker of such a shard, if it lasts.
-    pub(super) async fn wait_serving(&self, names: &[&String], restored: bool) -> Result<(), Failure> {
+    pub(crate) async fn wait_serving(&self, names: &[&String], restored: bool) -> Result<(), Failure> {
         let serving = converge::wait(&self.admin, ("nothing was copied:", None), |map, review| {
             let shards = names
                 .iter()
@@ -78,7 +78,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If nobody answers.
-    pub(super) async fn databases(&self) -> Result<Vec<ListedDatabase>, Failure> {
+    pub(crate) async fn databases(&self) -> Result<Vec<ListedDatabase>, Failure> {
         self.router.list_databases(None).await.map_err(Failure::running)
     }
 }
@@ -87,7 +87,7 @@ impl Cluster {
 ///
 /// # Errors
 /// If there is none of a name.
-pub(super) fn chosen<T>(
+pub(crate) fn chosen<T>(
     all: Vec<T>,
     names: &[String],
     name_of: impl Fn(&T) -> &str,

@@ -92,7 +92,7 @@ impl Salvage {
 
     fn write(&self, path: &Path, mut export: Export, now_s: u64) -> io::Result<u64> {
         self.disk.create_dir_all(&self.folder)?;
-        let (file, mut rdb) = (self.disk.open(path, true)?, RdbWriter::default());
+        let (file, mut rdb) = (self.disk.open(path, true)?, RdbWriter::new(export.rdb_version().into()));
         let (mut offset, mut keys) = (0, 0);
         let mut append = |bytes: &[u8]| {
             let space = self.disk.space(&self.folder)?;

@@ -64,6 +64,11 @@ impl Copy {
         std::mem::take(&mut self.copying.libraries)
     }
 
+    /// The least version of Redis' snapshot files that can hold the keys.
+    pub(crate) fn rdb_version(&self) -> u16 {
+        self.copying.rdb_version
+    }
+
     /// Lets writes go on, when the copies of all shards have begun.
     ///
     /// # Errors
@@ -117,6 +122,11 @@ impl Export {
     ) -> Result<Export, NotCopied> {
         let copying = shard.state.begin_export(database).ok_or(NotCopied::Again)?;
         Ok(Export { shard, copying, part: None, slots })
+    }
+
+    /// The least version of Redis' snapshot files that can hold the keys.
+    pub(crate) fn rdb_version(&self) -> u16 {
+        self.copying.rdb_version
     }
 
     /// As [`Copy::next`].

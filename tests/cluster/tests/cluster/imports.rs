@@ -1,5 +1,8 @@
 //! Data comes along from a Redis, out of its snapshot file and while it runs, and goes back to one.
 
+mod sources;
+mod targets;
+
 use std::{
     path::Path,
     process::{Command, Stdio},
@@ -40,6 +43,38 @@ fn import(from: &str, to: &Dev, more: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// Runs the program. Returns its exit code, and its standard output followed by its standard error.
+fn run(words: &[&str], prepare: impl FnOnce(&mut Command) -> &mut Command) -> Result<(i32, String)> {
+    let output =
+        prepare(Command::new(binary()?).args(words).env_remove("REDIS_URL").stdin(Stdio::null())).output()?;
+    Ok((
+        output.status.code().context("a signal")?,
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    ))
+}
+
+/// Runs the program, which must end with `code` and print `text`.
+fn expect(words: &[&str], code: i32, text: &str) -> Result<()> {
+    let (came, said) = run(words, |command| command)?;
+    ensure!(came == code && said.contains(text), "{words:?}: exit code {came}: {said}");
+    Ok(())
+}
+
+/// A real server, a client of it, and its URL. `None`, with a remark, if the program is not installed.
+fn real(program: &str, arguments: &[&str]) -> Result<Option<(RedisServer, Client, String)>> {
+    let Some(server) = RedisServer::of(program, arguments)? else {
+        eprintln!("{program} is not installed: nothing was tested with it");
+        return Ok(None);
+    };
+    let (client, url) = (Client::connect(server.address(), WITHIN)?, format!("redis://{}", server.address()));
+    Ok(Some((server, client, url)))
+}
+
+fn folder_of(client: &mut Client) -> Result<String> {
+    let pair = client.call(&["CONFIG", "GET", "dir"])?;
+    Ok(pair.as_array().and_then(|pair| pair.get(1)?.as_str()).context("dir")?.to_owned())
+}
+
 /// What a key holds, in an order that does not depend on the server.
 fn value(client: &mut Client, key: &str) -> Result<Vec<String>> {
     let kind = client.call(&["TYPE", key])?;
@@ -56,7 +91,13 @@ fn value(client: &mut Client, key: &str) -> Result<Vec<String>> {
     for words in read {
         let reply = client.call(words)?;
         let parts = reply.as_array().unwrap_or(std::slice::from_ref(&reply));
-        value.extend(parts.iter().map(|part| format!("{part:?}")));
+        // Servers print scores with different digits.
+        let score = |part: &Value| part.as_str()?.parse::<f64>().ok().filter(|_| words[0] == "ZRANGE");
+        value.extend(
+            parts
+                .iter()
+                .map(|part| score(part).map_or_else(|| format!("{part:?}"), |score| score.to_string())),
+        );
     }
     if value[0] == "set" || value[0] == "hash" {
         value.sort();
@@ -97,8 +138,7 @@ fn everything_comes_along_from_a_redis() -> Result<()> {
     let library = "#!lua name=mine\nredis.register_function('mine', function() return 7 end)";
     source.call(&["FUNCTION", "LOAD", library])?;
     source.call(&["SAVE"])?;
-    let directory = source.call(&["CONFIG", "GET", "dir"])?;
-    let directory = directory.as_array().and_then(|pair| pair.get(1)?.as_str()).context("dir")?.to_owned();
+    let directory = folder_of(&mut source)?;
     let wanted = contents(&mut source)?;
 
     let dev = Dev::start(&["--nodes", "1"])?;
@@ -113,11 +153,14 @@ fn everything_comes_along_from_a_redis() -> Result<()> {
     // What is there stays, unless it is to be overwritten.
     client.call(&["SET", "number", "mine"])?;
     let server = format!("redis://{}", redis.address());
-    let said = import(&server, &dev, &[])?;
-    ensure!(said.starts_with("0 keys imported") && said.contains("exist already"), "{said}");
+    let said = import(&server, &dev, &[]).map_err(|error| error.to_string());
+    let named = "1 keys are not taken. The first is \"number\": the target has another value";
+    ensure!(said.as_ref().is_err_and(|said| said.contains(named)), "{said:?}");
     ensure!(client.call(&["GET", "number"])?.as_str() == Some("mine"));
     import(&server, &dev, &["--replace"])?;
     ensure!(contents(&mut client)? == wanted);
+    let said = import(&server, &dev, &[])?;
+    ensure!(said.starts_with("0 keys imported") && said.contains("exist already"), "{said}");
     let wrong = import("Cargo.toml", &dev, &[]);
     ensure!(wrong.is_err_and(|error| error.to_string().contains("no snapshot file")));
     Ok(())
@@ -127,7 +170,7 @@ fn everything_comes_along_from_a_redis() -> Result<()> {
 fn a_value_that_is_not_known_keeps_no_other_from_coming() -> Result<()> {
     // Two keys, and between them a value of a module that nobody has.
     let module = [&b"\x07\x05other\x81"[..], &[7; 8], b"\x02\x01\0"].concat();
-    let bytes = [&b"REDIS0012\xfe\0\0\x03one\x011"[..], &module[..], b"\0\x03two\x012\xff"].concat();
+    let bytes = [&b"REDIS0012\xfe\0\0\x03one\x011"[..], &module[..], b"\0\x03two\x012\xff", &[0; 8]].concat();
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("modules.rdb");
     std::fs::write(&file, bytes)?;
@@ -186,8 +229,7 @@ fn everything_goes_back_to_a_redis() -> Result<()> {
     let before = client.call(&["LASTSAVE"])?.as_integer().context("a time")?;
     ensure!(client.call(&["SAVE"])?.as_str() == Some("OK"));
     ensure!(client.call(&["LASTSAVE"])?.as_integer() >= Some(before));
-    let directory = client.call(&["CONFIG", "GET", "dir"])?;
-    let directory = directory.as_array().and_then(|pair| pair.get(1)?.as_str()).context("dir")?.to_owned();
+    let directory = folder_of(&mut client)?;
     let mut files = vec![Path::new(&directory).join("dump.rdb")];
     if fetch(&dev, &fetched)? {
         files.push(fetched);

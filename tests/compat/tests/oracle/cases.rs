@@ -2,7 +2,7 @@
 //!
 //! `MERIDIAN_BLESS=1` lets Redis write them anew, and the engine those of commands that this Redis does not have. With a Redis
 //! on `PATH` that is newer than 7.0, the cases of what came after 7.0 are compared, and only these: of what both have,
-//! the replies are those of 7.0.
+//! the replies are those of 7.0, but for doubles, which have their shortest form.
 
 use std::{env, fs, path::Path};
 
@@ -10,7 +10,7 @@ use meridian_command::{CommandSpec, Group, Protocol};
 use meridian_tests_compat::{
     Bare, Redis,
     case::{run, since},
-    files::{compare, difference, each, each_about_users},
+    files::{compare, difference, each, each_about_users, with_shortest_doubles},
 };
 
 use crate::{INSTALLED, redis_knows, version_of};
@@ -59,6 +59,9 @@ fn redis_answers_every_case() {
         let mut live = redis.connect();
         live.call(&[b"FLUSHALL"]);
         let came = run(text, &mut live).unwrap_or_else(|fault| panic!("{}: {fault}", path.display()));
+        if version == INSTALLED && with_shortest_doubles(spec, text) == with_shortest_doubles(spec, &came) {
+            return;
+        }
         if bless {
             fs::write(path, came).expect("a case file can be written");
         } else {

@@ -12,6 +12,7 @@
 //! - OBJECT ENCODING of lists: Redis 7.0 has no lists that are listpacks;
 //! - OBJECT ENCODING of a sorted set that SORT has looked at: Redis makes a skiplist of it, which changes nothing that
 //!   can be read otherwise;
+//! - the digits of doubles: Redis 7.0 prints 17;
 //! - which members ZRANDMEMBER draws;
 //! - the payloads of DUMP, whose encodings are a matter of [`crate::dump`];
 //! - PFSELFTEST is not tried: Redis takes seconds for it;
@@ -27,7 +28,7 @@ use bytes::Bytes;
 use meridian_command::{CommandSpec, EngineCommand, Flags, Group, Protocol, doc::ArgFlags, resolve};
 use meridian_resp::{Value, decode};
 use meridian_testkit::seeds;
-use meridian_tests_compat::{Bare, Client, Redis};
+use meridian_tests_compat::{Bare, Client, Redis, files::with_shortest_doubles};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -62,6 +63,8 @@ enum Sameness {
     Near,
     /// Errors are the same; what is told is that of a newer Redis.
     Newer,
+    /// Every field that Redis tells is the same; newer versions have more.
+    Fields,
     /// Both draw one of the keys, or nothing.
     AnyKey,
     /// The same number of elements, any two texts, or the same error.
@@ -141,7 +144,7 @@ impl Pair {
         self.trace.push(call.clone());
         let sameness = match sameness(spec) {
             // Without FULL it tells of no consumer.
-            Sameness::Newer if spec.name == "XINFO|STREAM" && call.len() == 3 => Sameness::Bytes,
+            Sameness::Newer if spec.name == "XINFO|STREAM" && call.len() == 3 => Sameness::Fields,
             // What SORT has looked at is walked in another order in Redis.
             Sameness::Bytes if spec.name == "ZSCAN" && self.sorted() => Sameness::Walk,
             sameness => sameness,
@@ -203,12 +206,16 @@ impl Pair {
             }
             let ours = walk(&args, ours, |call| self.bare.call(call));
             let theirs = walk(&args, theirs, |call| self.redis.call(call));
-            if ours != theirs {
+            let shortest = |found: &BTreeSet<String>| -> BTreeSet<String> {
+                found.iter().map(|text| with_shortest_doubles(spec, text)).collect()
+            };
+            if shortest(&ours) != shortest(&theirs) {
                 self.fail(&format!("{ours:?}"), &format!("{theirs:?}"));
             }
             return;
         }
-        if ours == theirs || is_same(sameness, &ours, &theirs) {
+        let shortest = |reply| with_shortest_doubles(spec, &format!("{:?}", value(reply)));
+        if ours == theirs || is_same(sameness, &ours, &theirs) || shortest(&ours) == shortest(&theirs) {
             return;
         }
         self.fail(&ours.escape_ascii().to_string(), &theirs.escape_ascii().to_string());
@@ -352,6 +359,12 @@ fn is_same(sameness: Sameness, ours: &[u8], theirs: &[u8]) -> bool {
         (Sameness::Near, ours, theirs) => is_near(&ours, &theirs),
         (Sameness::Newer, ours, theirs) => {
             !matches!(ours, Value::Error(_)) && !matches!(theirs, Value::Error(_))
+        }
+        (Sameness::Fields, Value::Map(ours), Value::Map(theirs)) => {
+            theirs.iter().all(|field| ours.contains(field))
+        }
+        (Sameness::Fields, Value::Array(ours), Value::Array(theirs)) => {
+            theirs.chunks(2).all(|field| ours.chunks(2).any(|own| own == field))
         }
         (Sameness::Unordered, ours, theirs) => unordered(ours) == unordered(theirs),
         _ => false,

@@ -84,7 +84,7 @@ pub(crate) fn arlastitems(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
         reply.array(0);
         return Ok(());
     };
-    let count = count.min(array.len());
+    let count = count.min(if reply.is_legacy() { array.len() } else { array.count() });
     if count > array.count() && count > REPLIES_MAX {
         return Err(ReplyError::ARRAY_COUNT_TOO_LARGE);
     }

@@ -71,7 +71,9 @@ pub(crate) fn bitop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         Ok::<_, ReplyError>(bits::combine(operation, strings.into_iter()))
     })?;
     if !result.is_empty() {
+        let replaced = writer.replaced(target);
         writer.put_string(target, &result, StringForm::Raw, None);
+        writer.tell_replaced(target, replaced);
         writer.event(EventClass::String, "set", target);
     } else if writer.delete(target) {
         writer.event(EventClass::Generic, "del", target);

@@ -89,9 +89,11 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
             // The payload is paid for, but it may be compressed.
             writer.meter().grow(value.as_ref().whole_amount().bytes.saturating_sub(args[2].len()))?;
             let record = Record::new(key.bytes, value, expiry);
+            let before = writer.replaced(key);
             writer.put(key, record);
             writer.set_use(key, options.idle_s, options.frequency);
             writer.event(EventClass::Generic, "restore", key);
+            writer.tell_replaced(key, before);
         }
         // Its time, or that of all its fields, has come already.
         None if replaced => {

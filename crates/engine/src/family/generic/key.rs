@@ -5,7 +5,8 @@ use meridian_command::{Args, ReplyWriter};
 use crate::{
     effect::EventClass,
     family::Outcome,
-    keyspace::{Reader, Writer},
+    keyspace::{Reader, Record, Writer},
+    value::ValueRef,
 };
 
 pub(crate) fn del(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -32,8 +33,16 @@ pub(crate) fn touch(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
 }
 
 pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    reply.simple(reader.look(&args[0]).map_or("none", |record| record.value().type_name()));
+    reply.simple(reader.look(&args[0]).map_or("none", |record| type_name(record, reply)));
     Ok(())
+}
+
+/// The type of a key as the client of this reply knows it: Upstash has its own name for documents.
+pub(super) fn type_name(record: &Record, reply: &ReplyWriter<'_>) -> &'static str {
+    match record.value() {
+        ValueRef::Json(_) if reply.is_lenient() && !reply.is_legacy() => "json",
+        value => value.type_name(),
+    }
 }
 
 pub(crate) fn randomkey(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

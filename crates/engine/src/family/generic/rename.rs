@@ -29,9 +29,11 @@ fn rename_key(writer: &mut Writer<'_>, args: Args<'_>, replace: bool) -> Result<
         return Ok(false);
     }
     let Some(record) = writer.take(from) else { return Ok(false) };
+    let replaced = writer.replaced(to);
     writer.put(to, record.renamed(to.bytes));
     writer.event(EventClass::Generic, "rename_from", from);
     writer.event(EventClass::Generic, "rename_to", to);
+    writer.tell_replaced(to, replaced);
     Ok(true)
 }
 
@@ -66,8 +68,10 @@ pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     let copied = copied.filter(|_| replace || !writer.exists(to));
     let done = copied.is_some();
     if let Some(record) = copied {
+        let replaced = writer.replaced(to);
         writer.put(to, record);
         writer.event(EventClass::Generic, "copy_to", to);
+        writer.tell_replaced(to, replaced);
     }
     writer.select(source);
     reply.integer(i64::from(done));

@@ -64,7 +64,13 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let last = integer(&args[0])?;
     let last = u16::try_from(last).ok().and_then(Slot::new).ok_or(ReplyError::SYNTAX)?;
     let cursor = parse_cursor(args.get(1).ok_or(ReplyError::SYNTAX)?)?;
-    let options = Options::read(args.from(2))?;
+    let mut options = Options::read(args.from(2))?;
+    if reply.is_lenient()
+        && !reply.is_legacy()
+        && options.type_name.is_some_and(|name| name.eq_ignore_ascii_case(b"json"))
+    {
+        options.type_name = Some(b"ReJSON-RL");
+    }
     let (found, next) = scan_run(reader, cursor, last, &options)?;
     reply.array(2);
     reply.bulk(next.to_string().as_bytes());
@@ -72,7 +78,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     for record in found {
         reply.bulk(record.key());
         if options.with_type {
-            reply.bulk(record.value().type_name().as_bytes());
+            reply.bulk(super::key::type_name(record, reply).as_bytes());
         }
     }
     Ok(())

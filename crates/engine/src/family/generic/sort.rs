@@ -271,7 +271,9 @@ pub(crate) fn sort(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         for text in &texts {
             list.push(End::Back, text);
         }
+        let replaced = writer.replaced(key);
         writer.put_collection(key, list, None);
+        writer.tell_replaced(key, replaced);
         writer.event(EventClass::List, "sortstore", key);
     }
     reply.integer(texts.len() as i64);

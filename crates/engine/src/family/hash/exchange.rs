@@ -5,6 +5,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::par
 use super::{
     exists,
     expire::{Measure, fields, tell_deleted},
+    options::in_order,
 };
 use crate::{
     effect::EventClass,
@@ -52,12 +53,14 @@ fn measure(option: &[u8]) -> Option<Measure> {
 pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (key, now_ms) = (writer.key(&args[0]), writer.time_ms());
     exists(writer, key)?;
-    let (expiry, rest) = match args.from(1).as_slice() {
-        [option, ..] if option.eq_ignore_ascii_case(b"PERSIST") => (Some(None), args.from(2)),
+    let ordered = in_order(args.from(1), EngineCommand::Hgetex, reply)?;
+    let args = Args::new(&ordered);
+    let (expiry, rest) = match args.as_slice() {
+        [option, ..] if option.eq_ignore_ascii_case(b"PERSIST") => (Some(None), args.from(1)),
         [option, time, ..] if let Some(measure) = measure(option) => {
-            (Some(Some(measure.at_ms(time, now_ms, EngineCommand::Hgetex)?)), args.from(3))
+            (Some(Some(measure.at_ms(time, now_ms, EngineCommand::Hgetex)?)), args.from(2))
         }
-        _ => (None, args.from(1)),
+        _ => (None, args),
     };
     if rest.len() < 2 {
         return Err(ReplyError::wrong_arity(EngineCommand::Hgetex.spec()));
@@ -161,7 +164,8 @@ impl<'a> SetOptions<'a> {
 
 pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (key, now_ms) = (writer.key(&args[0]), writer.time_ms());
-    let options = SetOptions::read(args.from(1), now_ms)?;
+    let ordered = in_order(args.from(1), EngineCommand::Hsetex, reply)?;
+    let options = SetOptions::read(Args::new(&ordered), now_ms)?;
     if !conditions_hold(writer, key, &options)? {
         reply.integer(0);
         return Ok(());

@@ -3,7 +3,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::exists;
+use super::{exists, options::in_order};
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
@@ -114,8 +114,9 @@ fn set(
     let (key, now_ms) = (writer.key(&args[0]), writer.time_ms());
     exists(writer, key)?;
     let at_ms = measure.at_ms(&args[1], now_ms, command)?;
-    let condition = args.get(2).and_then(Condition::of);
-    let rest = args.from(if condition.is_some() { 3 } else { 2 });
+    let ordered = in_order(args.from(2), command, reply)?;
+    let condition = ordered.first().and_then(|option| Condition::of(option));
+    let rest = Args::new(&ordered).from(usize::from(condition.is_some()));
     let names = fields(rest, ReplyError::NUMFIELDS_NOT_POSITIVE)?;
     let condition = condition.unwrap_or(Condition::Always);
     let answers = writer.change_if(key, |hash: &mut Hash, settings| {

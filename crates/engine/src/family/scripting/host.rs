@@ -219,6 +219,7 @@ impl<'k> ShardHost<'_, 'k> {
     ) -> Result<(), ReplyError> {
         let spec = command.spec();
         let format = self.format();
+        reply.set_legacy(format < entry::FORMAT_OF_REDIS_8);
         // In the log even a script that only reads decides how much budget the commands behind it have.
         let is_replicated =
             self.may_write || matches!(self.place, Place::Log(_)) && format >= FORMAT_OF_BUDGETS;

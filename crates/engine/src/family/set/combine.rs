@@ -92,8 +92,10 @@ fn store(
     let length = result.len();
     writer.meter().grow(result.amount().stored_bytes())?;
     let existed = writer.exists(target);
+    let replaced = writer.replaced(target);
     writer.put_collection(target, result, None);
     if length > 0 {
+        writer.tell_replaced(target, replaced);
         writer.event(EventClass::Set, event, target);
     } else if existed {
         writer.event(EventClass::Generic, "del", target);

@@ -2,7 +2,10 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
-use super::{reply_id, syntax};
+use super::{
+    idempotency::{Sender, duplicate},
+    reply_id, syntax,
+};
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
@@ -19,7 +22,8 @@ const TRIMMED_MAX: u64 = 1_000_000;
 
 /// What stands between the key and the fields of XADD, and behind the key of XTRIM.
 #[derive(Debug, Default)]
-struct Options {
+struct Options<'a> {
+    sender: Option<Sender<'a>>,
     must_exist: bool,
     references: Option<References>,
     by: Option<TrimBy>,
@@ -27,9 +31,13 @@ struct Options {
     limit: Option<u64>,
 }
 
-impl Options {
+impl<'a> Options<'a> {
     /// Reads options; for XADD up to the id, of which it also returns the position.
-    fn read(args: Args<'_>, adding: bool) -> Result<(Options, Option<(NewId, usize)>), ReplyError> {
+    fn read(
+        args: Args<'a>,
+        adding: bool,
+        is_legacy: bool,
+    ) -> Result<(Options<'a>, Option<(NewId, usize)>), ReplyError> {
         let mut options = Options::default();
         let (mut at, mut id) = (1, None);
         while let Some(option) = args.get(at) {
@@ -50,8 +58,20 @@ impl Options {
                 && let Some(references) = syntax::references(option)
             {
                 options.references = Some(references);
+            } else if adding
+                && !is_legacy
+                && let Some((sender, values)) = Sender::read(args.from(at).as_slice())
+            {
+                if options.sender.is_some() {
+                    return Err(ReplyError::IDMP_TWICE);
+                }
+                options.sender = Some(sender?);
+                at += values;
             } else if adding {
                 id = Some((NewId::parse(option, 0).ok_or(ReplyError::STREAM_ID)?, at));
+                if options.sender.is_some() {
+                    return Err(ReplyError::IDMP_EXPLICIT_ID);
+                }
                 break;
             } else {
                 return Err(ReplyError::SYNTAX);
@@ -118,7 +138,7 @@ impl From<NotAdded> for ReplyError {
 }
 
 pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, id) = Options::read(args, true)?;
+    let (options, id) = Options::read(args, true, reply.is_legacy())?;
     let arity = || ReplyError::wrong_arity(EngineCommand::Xadd.spec());
     let (id, at) = id.ok_or_else(arity)?;
     let (pairs, odd) = args.as_slice().get(at + 1..).unwrap_or_default().as_chunks::<2>();
@@ -138,8 +158,18 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         None if Stream::is_too_large(pairs) => return Err(ReplyError::STREAM_ENTRY_TOO_LARGE),
         _ => {}
     }
+    let sent = options.sender.map(|sender| (sender.producer, sender.message(pairs)));
+    if let Some((producer, message)) = &sent
+        && let Some(entry) = duplicate(writer, key, producer, message)?
+    {
+        reply_id(entry, reply);
+        return Ok(());
+    }
     let added = writer.change_or_make_if(key, |stream: &mut Box<Stream>, settings| {
         let added = stream.add(id, pairs, now_ms, NodeLimits::of(settings)).map(|id| {
+            if let Some((producer, message)) = &sent {
+                stream.producers_mut(settings).add(producer, message, id, now_ms);
+            }
             let trimmed = options.trim(settings).map_or(0, |trim| stream.trim(trim));
             (id, trimmed)
         });
@@ -156,7 +186,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, _) = Options::read(args, false)?;
+    let (options, _) = Options::read(args, false, reply.is_legacy())?;
     let key = writer.key(&args[0]);
     let removed = writer.change_if(key, |stream: &mut Box<Stream>, settings| {
         let removed = options.trim(settings).map_or(0, |trim| stream.trim(trim));

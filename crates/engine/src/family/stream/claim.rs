@@ -8,7 +8,7 @@ use super::{change_beside, change_group, consumer, reply_counted, reply_entry, r
 use crate::{
     family::Outcome,
     keyspace::{Key, Writer},
-    value::stream::{ConsumerId, Pending, Stream, StreamId},
+    value::stream::{ConsumerId, Owner, Pending, Stream, StreamId},
 };
 
 /// XAUTOCLAIM looks at so many times as many entries as it may claim.
@@ -75,24 +75,30 @@ impl Claim {
     }
 
     /// What an entry's note becomes; `None` if it may not be claimed.
-    fn claimed(&self, pending: Option<Pending>, owner: ConsumerId, now_ms: u64) -> Option<Pending> {
+    fn claimed(
+        &self,
+        pending: Option<Pending>,
+        owner: ConsumerId,
+        now_ms: u64,
+        is_legacy: bool,
+    ) -> Option<Pending> {
         let before = match pending {
-            Some(pending) if pending.idle_ms(now_ms) < self.min_idle_ms => return None,
+            Some(pending) if !pending.is_idle(self.min_idle_ms, now_ms) => return None,
             Some(pending) => pending.deliveries,
             None if self.force => 1,
             None => return None,
         };
-        let counted = if self.ids_only { before } else { before.wrapping_add(1) };
+        let counted = if self.ids_only { before } else { Pending::next_delivery(before, is_legacy) };
         Some(Pending {
             delivered_ms: self.delivered_ms,
             deliveries: self.deliveries.unwrap_or(counted),
-            owner,
+            owner: Owner::Consumer(owner),
         })
     }
 }
 
 /// Refuses a key or group that is not there.
-fn need_group(writer: &mut Writer<'_>, key: Key<'_>, group: &[u8]) -> Outcome {
+pub(super) fn need_group(writer: &mut Writer<'_>, key: Key<'_>, group: &[u8]) -> Outcome {
     writer.tell_if_missing(key);
     match writer.collection::<Box<Stream>>(key)?.and_then(|stream| stream.group(group)) {
         Some(_) => Ok(()),
@@ -123,7 +129,7 @@ fn claim_one(
         return if forgotten == Some(true) { Claimed::Deleted } else { Claimed::No };
     }
     let claimed = stream.change_group(group, |group| {
-        let pending = claim.claimed(group.pending(id).copied(), owner, now_ms)?;
+        let pending = claim.claimed(group.pending(id).copied(), owner, now_ms, reply.is_legacy())?;
         group.deliver(id, pending);
         group.consumer_mut(owner).active_ms = Some(now_ms);
         Some(())

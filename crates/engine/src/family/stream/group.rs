@@ -38,6 +38,11 @@ impl Options {
         }
         Ok(options)
     }
+
+    /// ENTRIESREAD, but no more than the stream has ever had: the lag would be negative.
+    fn entries_read(&self, added: u64, reply: &ReplyWriter<'_>) -> Option<u64> {
+        self.entries_read.map(|read| if reply.is_legacy() { read } else { read.min(added) })
+    }
 }
 
 /// Refuses more options than there are. Redis counts them only once the key is known to be a stream.
@@ -67,13 +72,14 @@ fn group_id(text: &[u8], last: StreamId) -> Result<StreamId, ReplyError> {
 pub(crate) fn create(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let options = Options::read(args.from(3), "CREATE")?;
     let (key, name) = (writer.key(&args[0]), &args[1]);
-    let last = match writer.collection::<Box<Stream>>(key)? {
-        Some(stream) => Some(stream.last_id()),
-        None if options.make_stream => None,
+    let (last, added) = match writer.collection::<Box<Stream>>(key)? {
+        Some(stream) => (Some(stream.last_id()), stream.entries_added()),
+        None if options.make_stream => (None, 0),
         None => return Err(ReplyError::XGROUP_NO_KEY),
     };
     check_count(args.from(3), "CREATE")?;
-    let group = Group::new(group_id(&args[2], last.unwrap_or(StreamId::MIN))?, options.entries_read);
+    let group =
+        Group::new(group_id(&args[2], last.unwrap_or(StreamId::MIN))?, options.entries_read(added, reply));
     let made = writer.change_or_make_if(key, |stream: &mut Box<Stream>, _| {
         let made = stream.make_group(name, group);
         (made, last.is_none())
@@ -97,8 +103,9 @@ pub(crate) fn setid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         b"+" => StreamId::MAX,
         text => group_id(text, stream(writer, key)?.last_id())?,
     };
+    let entries_read = options.entries_read(stream(writer, key)?.entries_added(), reply);
     change_group(writer, key, name, |group| {
-        (group.last_id, group.entries_read) = (id, options.entries_read);
+        (group.last_id, group.entries_read) = (id, entries_read);
         ((), true)
     })?;
     writer.event(EventClass::Stream, "xgroup-setid", key);

@@ -5,7 +5,7 @@ use meridian_command::{ReplyError, ReplyWriter};
 use super::{change_beside, reply_fields, reply_id};
 use crate::{
     keyspace::Writer,
-    value::stream::{ConsumerId, Entry, Pending, Stream, StreamId},
+    value::stream::{ConsumerId, Entry, Owner, Pending, Stream, StreamId},
 };
 
 /// Who waits for entries to become idle looks again after this, if none is waiting for an acknowledgement now.
@@ -20,13 +20,13 @@ pub(super) fn reply_entry(entry: &Entry<'_>, idle_ms: u64, deliveries: u64, repl
     reply.integer(deliveries.cast_signed());
 }
 
-/// When entries of a group were delivered that are not acknowledged, the oldest delivery first. What is no longer in the
+/// The entries of a group that are not acknowledged, the longest idle first. What is no longer in the
 /// stream is left out.
-fn pending(stream: &mut Stream, group: &[u8]) -> impl Iterator<Item = (u64, StreamId)> {
+fn pending(stream: &mut Stream, group: &[u8]) -> impl Iterator<Item = (StreamId, Pending)> {
     stream.change_group(group, |group| group.order_by_time());
     let stream = &*stream;
     let pending = stream.group(group).into_iter().flat_map(|group| group.by_time());
-    pending.filter(|(_, id)| stream.get(*id).is_some())
+    pending.filter(|(id, _)| stream.get(*id).is_some())
 }
 
 /// The entries of a group that have been idle for so long, those that have been so for longest first, `count` at most.
@@ -36,8 +36,8 @@ pub(super) fn longest(
     (min_ms, now_ms): (u64, u64),
     count: usize,
 ) -> Vec<StreamId> {
-    let is_idle = |(delivered_ms, _): &(u64, StreamId)| now_ms.saturating_sub(*delivered_ms) >= min_ms;
-    pending(stream, group).take_while(is_idle).map(|(_, id)| id).take(count).collect()
+    let is_idle = |(_, pending): &(StreamId, Pending)| pending.is_idle(min_ms, now_ms);
+    pending(stream, group).take_while(is_idle).map(|(id, _)| id).take(count).collect()
 }
 
 /// Hands a pending entry to a consumer, and writes it.
@@ -50,8 +50,8 @@ pub(super) fn hand_over(
 ) {
     let before = stream.change_group(group, |group| {
         let before = group.pending(id).copied()?;
-        let deliveries = before.deliveries.wrapping_add(1);
-        group.deliver(id, Pending { delivered_ms: now_ms, deliveries, owner: consumer });
+        let deliveries = Pending::next_delivery(before.deliveries, reply.is_legacy());
+        group.deliver(id, Pending { delivered_ms: now_ms, deliveries, owner: Owner::Consumer(consumer) });
         group.consumer_mut(consumer).active_ms = Some(now_ms);
         Some(before)
     });
@@ -72,7 +72,7 @@ pub(super) fn look_after_ms(
     let mut next_ms = min_ms.max(LOOK_MS_MIN);
     for key in keys {
         let first = change_beside(writer, writer.key(key), |stream| (pending(stream, group).next(), false))?;
-        if let Some((delivered_ms, _)) = first.flatten() {
+        if let Some((_, Pending { delivered_ms, .. })) = first.flatten() {
             next_ms = next_ms.min(delivered_ms.saturating_add(min_ms).saturating_sub(now_ms));
         }
     }

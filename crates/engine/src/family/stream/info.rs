@@ -6,7 +6,7 @@ use super::{reply_counted, reply_entries, reply_entry, reply_id};
 use crate::{
     family::{Outcome, integer},
     keyspace::Reader,
-    value::stream::{Entry, Group, Stream, StreamId},
+    value::stream::{Entry, Group, Producers, Stream, StreamId},
 };
 
 /// Unless told, FULL shows so many entries of every list.
@@ -41,7 +41,7 @@ pub(crate) fn of_stream(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWr
         }
         _ => return Err(ReplyError::subcommand_syntax(b"STREAM", "XINFO")),
     };
-    reply.map(if count.is_some() { 9 } else { 10 });
+    reply.map(9 + usize::from(count.is_none()) + if reply.is_legacy() { 0 } else { 6 });
     name(reply, "length").integer(stream.len() as i64);
     name(reply, "radix-tree-keys").integer(stream.node_count() as i64);
     name(reply, "radix-tree-nodes").integer(stream.radix_node_count() as i64);
@@ -49,12 +49,26 @@ pub(crate) fn of_stream(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWr
     reply_id(stream.max_deleted_id(), name(reply, "max-deleted-entry-id"));
     name(reply, "entries-added").integer(stream.entries_added() as i64);
     reply_id(stream.first_id(), name(reply, "recorded-first-entry-id"));
+    if !reply.is_legacy() {
+        producers(stream.producers().unwrap_or(&Producers::of(reader.settings())), reader.now_ms(), reply);
+    }
     match count {
         None => ends(stream, reply),
         Some(0) => full(stream, usize::MAX, reply),
         Some(count) => full(stream, count, reply),
     }
     Ok(())
+}
+
+fn producers(producers: &Producers, now_ms: u64, reply: &mut ReplyWriter<'_>) {
+    let counts = |(_, entry): &(&[u8], StreamId)| producers.counts(*entry, now_ms);
+    let tracked = || producers.iter().map(|(_, messages)| messages.rev().take_while(counts).count() as i64);
+    name(reply, "idmp-duration").integer(producers.duration_s as i64);
+    name(reply, "idmp-maxsize").integer(producers.size_max as i64);
+    name(reply, "pids-tracked").integer(tracked().filter(|count| *count > 0).count() as i64);
+    name(reply, "iids-tracked").integer(tracked().sum());
+    name(reply, "iids-added").integer(producers.added as i64);
+    name(reply, "iids-duplicates").integer(producers.duplicates as i64);
 }
 
 fn ends(stream: &Stream, reply: &mut ReplyWriter<'_>) {
@@ -72,17 +86,20 @@ fn full(stream: &Stream, count: usize, reply: &mut ReplyWriter<'_>) {
     let groups = stream.groups();
     name(reply, "groups").array(groups.len());
     for (title, group) in groups {
-        reply.map(7);
+        reply.map(if reply.is_legacy() { 7 } else { 8 });
         name(reply, "name").bulk(title);
         progress(stream, group, reply);
         name(reply, "pel-count").integer(group.pending_count() as i64);
+        if !reply.is_legacy() {
+            name(reply, "nacked-count").integer(group.released().len() as i64);
+        }
         reply_counted(name(reply, "pending"), |reply| {
             let pending = group.pending_from(StreamId::MIN).take(count);
             pending
                 .map(|(id, pending)| {
                     reply.array(4);
                     reply_id(id, reply);
-                    reply.bulk(&group.consumer(pending.owner).name);
+                    reply.bulk(group.name_of(pending.owner));
                     reply.integer(pending.delivered_ms as i64);
                     reply.integer(pending.deliveries as i64);
                 })
@@ -120,7 +137,8 @@ fn full_consumers(group: &Group, count: usize, reply: &mut ReplyWriter<'_>) {
 fn progress(stream: &Stream, group: &Group, reply: &mut ReplyWriter<'_>) {
     reply_id(group.last_id, name(reply, "last-delivered-id"));
     integer_or_null(name(reply, "entries-read"), group.entries_read.map(|read| read as i64));
-    integer_or_null(name(reply, "lag"), stream.lag(group));
+    let lag = stream.lag(group).map(|lag| if reply.is_legacy() { lag } else { lag.max(0) });
+    integer_or_null(name(reply, "lag"), lag);
 }
 
 pub(crate) fn of_groups(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

@@ -78,11 +78,11 @@ fn list(group: &Group, filter: &Filter<'_>, now_ms: u64, reply: &mut ReplyWriter
     let write = |reply: &mut ReplyWriter<'_>, id: StreamId, pending: &Pending| {
         reply.array(4);
         reply_id(id, reply);
-        reply.bulk(&group.consumer(pending.owner).name);
-        reply.integer(pending.idle_ms(now_ms) as i64);
+        reply.bulk(group.name_of(pending.owner));
+        reply.integer(if pending.is_released() { -1 } else { pending.idle_ms(now_ms) as i64 });
         reply.integer(pending.deliveries as i64);
     };
-    let fits = |pending: &Pending| pending.idle_ms(now_ms) >= filter.idle_ms;
+    let fits = |pending: &Pending| pending.is_idle(filter.idle_ms, now_ms);
     reply_counted(reply, |reply| match filter.consumer {
         None => {
             let pending = group.pending_from(filter.start).take_while(|(id, _)| *id <= filter.end);

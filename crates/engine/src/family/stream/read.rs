@@ -294,7 +294,7 @@ fn again(
     let now_ms = writer.time_ms();
     writer.uncounted(|writer| {
         change_group(writer, writer.key(key), group, |group| {
-            redelivered.iter().for_each(|id| group.redeliver(*id, now_ms));
+            redelivered.iter().for_each(|id| group.redeliver(*id, now_ms, reply.is_legacy()));
             ((), !redelivered.is_empty())
         })
     })?;

@@ -1,4 +1,4 @@
-//! Commands that compare a value, or its digest, before they do something: DELEX, and the conditions of SET; DIGEST.
+//! Commands that compare a value, or its digest, before they do something: DELEX, DELIFEQ, and the conditions of SET; DIGEST.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 use xxhash_rust::xxh3::xxh3_64;
@@ -85,12 +85,23 @@ pub(crate) fn delex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         None => true,
         Some((option, text)) => holds_for(writer, key, option, text)?,
     };
+    delete_if(writer, key, deletes, reply);
+    Ok(())
+}
+
+pub(crate) fn delifeq(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let key = writer.key(&args[0]);
+    let deletes = writer.string(key)? == Some(&args[1]);
+    delete_if(writer, key, deletes, reply);
+    Ok(())
+}
+
+fn delete_if(writer: &mut Writer<'_>, key: Key<'_>, deletes: bool, reply: &mut ReplyWriter<'_>) {
     let deleted = deletes && writer.delete(key);
     if deleted {
         writer.event(EventClass::Generic, "del", key);
     }
     reply.integer(i64::from(deleted));
-    Ok(())
 }
 
 fn holds_for(writer: &mut Writer<'_>, key: Key<'_>, option: &[u8], text: &[u8]) -> Result<bool, ReplyError> {

@@ -262,7 +262,9 @@ pub(crate) fn getex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 
 /// Sets a key and tells of it.
 fn put(writer: &mut Writer<'_>, key: Key<'_>, value: &[u8], expiry: Option<u64>) {
+    let replaced = writer.replaced(key);
     writer.put_string(key, value, StringForm::Auto, expiry);
+    writer.tell_replaced(key, replaced);
     writer.event(EventClass::String, "set", key);
 }
 

@@ -29,12 +29,18 @@ enum Aggregate {
     Sum,
     Least,
     Greatest,
+    /// The sum of the weights of the sets that have the member.
+    Count,
 }
 
 impl Aggregate {
+    fn weighted(self, weight: f64, score: f64) -> f64 {
+        if matches!(self, Aggregate::Count) { weight } else { weight * score }
+    }
+
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            Aggregate::Sum => not_nan(one + other),
+            Aggregate::Sum | Aggregate::Count => not_nan(one + other),
             Aggregate::Least => {
                 if other < one {
                     other
@@ -74,7 +80,12 @@ type Combined = BTreeMap<Vec<u8>, f64>;
 
 impl<'a> Call<'a> {
     /// `numkeys key... option...`
-    fn read(reader: &Reader<'a>, args: Args<'_>, command: EngineCommand) -> Result<Call<'a>, ReplyError> {
+    fn read(
+        reader: &Reader<'a>,
+        args: Args<'_>,
+        command: EngineCommand,
+        is_legacy: bool,
+    ) -> Result<Call<'a>, ReplyError> {
         use EngineCommand as C;
         let operation = match command {
             C::Zunion | C::Zunionstore => Operation::Union,
@@ -92,14 +103,14 @@ impl<'a> Call<'a> {
             keys.iter().map(|key| Ok((Source::find(reader, key)?, 1.0))).collect();
         let (aggregate, with_scores, limit) = (Aggregate::Sum, false, 0);
         let mut call = Call { operation, sources: sources?, aggregate, with_scores, limit };
-        call.read_options(options, command)?;
+        call.read_options(options, command, is_legacy)?;
         if operation != Operation::Difference {
             call.sources.sort_by_key(|(source, _)| source.len());
         }
         Ok(call)
     }
 
-    fn read_options(&mut self, mut rest: &[&[u8]], command: EngineCommand) -> Outcome {
+    fn read_options(&mut self, mut rest: &[&[u8]], command: EngineCommand, is_legacy: bool) -> Outcome {
         use EngineCommand as C;
         let counts = command == C::Zintercard;
         let stores = matches!(command, C::Zunionstore | C::Zinterstore | C::Zdiffstore);
@@ -116,7 +127,7 @@ impl<'a> Call<'a> {
                 && is(b"AGGREGATE")
                 && let [name, after @ ..] = after
             {
-                self.aggregate = aggregate(name)?;
+                self.aggregate = aggregate(name, is_legacy)?;
                 after
             } else if !stores && !counts && is(b"WITHSCORES") {
                 self.with_scores = true;
@@ -154,7 +165,7 @@ impl<'a> Call<'a> {
         let mut result = Combined::new();
         for (source, weight) in &self.sources {
             source.visit(|member, score| {
-                let score = not_nan(weight * score);
+                let score = not_nan(self.aggregate.weighted(*weight, score));
                 match result.get_mut(member) {
                     Some(sum) => *sum = self.aggregate.of(*sum, score),
                     None => drop(result.insert(member.to_vec(), score)),
@@ -168,10 +179,10 @@ impl<'a> Call<'a> {
     fn intersect(&self, mut each: impl FnMut(&[u8], f64) -> bool) {
         let Some(((first, weight), others)) = self.sources.split_first() else { return };
         first.visit(|member, score| {
-            let mut sum = not_nan(weight * score);
+            let mut sum = not_nan(self.aggregate.weighted(*weight, score));
             for (other, weight) in others {
                 let Some(score) = other.score(member) else { return true };
-                sum = self.aggregate.of(sum, weight * score);
+                sum = self.aggregate.of(sum, self.aggregate.weighted(*weight, score));
             }
             each(member, sum)
         });
@@ -190,7 +201,10 @@ impl<'a> Call<'a> {
     }
 }
 
-fn aggregate(name: &[u8]) -> Result<Aggregate, ReplyError> {
+fn aggregate(name: &[u8], is_legacy: bool) -> Result<Aggregate, ReplyError> {
+    if !is_legacy && name.eq_ignore_ascii_case(b"COUNT") {
+        return Ok(Aggregate::Count);
+    }
     let known = [(&b"SUM"[..], Aggregate::Sum), (b"MIN", Aggregate::Least), (b"MAX", Aggregate::Greatest)];
     let found = known.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     found.map(|(_, aggregate)| aggregate).ok_or(ReplyError::SYNTAX)
@@ -202,7 +216,7 @@ fn answer(
     reply: &mut ReplyWriter<'_>,
     command: EngineCommand,
 ) -> Outcome {
-    let call = Call::read(reader, args, command)?;
+    let call = Call::read(reader, args, command, reply.is_legacy())?;
     let mut members: Vec<(Vec<u8>, f64)> = call.combine().into_iter().collect();
     // By member they are in order already; no score is NaN, and 0 is as much as -0.
     members.sort_by(|left, right| left.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal));
@@ -222,7 +236,7 @@ fn answer_stored(
 ) -> Outcome {
     let result = writer.reading(|reader| {
         let mut result = SortedSet::default();
-        for (member, score) in Call::read(reader, args.from(1), command)?.combine() {
+        for (member, score) in Call::read(reader, args.from(1), command, reply.is_legacy())?.combine() {
             result.set(&member, score, reader.settings());
         }
         Ok::<_, ReplyError>(result)
@@ -244,7 +258,7 @@ pub(crate) fn zdiff(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
 }
 
 pub(crate) fn zintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let call = Call::read(reader, args, EngineCommand::Zintercard)?;
+    let call = Call::read(reader, args, EngineCommand::Zintercard, reply.is_legacy())?;
     let mut count = 0;
     call.intersect(|_, _| {
         count += 1;

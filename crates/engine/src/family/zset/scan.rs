@@ -24,14 +24,14 @@ pub(crate) fn zscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
     begin_reply(reply, next, found.len() * 2);
     for (member, score) in found {
         reply.bulk(member);
-        reply.bulk(stored_text(&set, score).as_bytes());
+        reply.bulk(stored_text(reply, &set, score).as_bytes());
     }
     Ok(())
 }
 
 /// A score as Redis keeps it: whole ones of a small set are integers.
-fn stored_text(set: &SortedSet, score: f64) -> String {
+fn stored_text(reply: &ReplyWriter<'_>, set: &SortedSet, score: f64) -> String {
     const INTEGER_MAX: f64 = (i64::MAX / 2) as f64;
     let is_integer = set.is_small() && score.trunc() == score && score.abs() < INTEGER_MAX;
-    if is_integer { (score as i64).to_string() } else { score_text(score) }
+    if is_integer { (score as i64).to_string() } else { score_text(reply, score) }
 }

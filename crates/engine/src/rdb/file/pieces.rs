@@ -91,7 +91,8 @@ impl<R: Read> RdbFile<R> {
 
 /// Cuts a stream or an array. `None` for other values, and for a payload that RESTORE will refuse.
 fn split(payload: &[u8]) -> Option<VecDeque<Vec<u8>>> {
-    if !matches!(payload.first(), Some(&(kind::STREAM_LISTPACKS_2 | kind::ARRAY))) {
+    if !matches!(payload.first(), Some(&(kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_5 | kind::ARRAY)))
+    {
         return None;
     }
     let count = |elements: usize| (elements / (payload.len() / PIECE_BYTES)).clamp(1, PIECE_ELEMENTS);

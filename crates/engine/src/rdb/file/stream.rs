@@ -1,20 +1,8 @@
-//! Streams in a file, as payloads in the layout of Redis 7.2, which every replica reads.
-//!
-//! Redis 8.6 also notes what producers have added in the last 100 seconds, so that it can leave out what they send twice. That
-//! is not taken along. Redis 8.8 also has pending entries without a consumer, which one has given back. They go to a consumer
-//! with an empty name, as which Redis shows them.
+//! Finds the end of a stream in a file.
 
-use std::{io::Read, ops::Range};
+use std::io::Read;
 
-use super::{RdbError, RdbFile, kind, put_count};
-
-/// Consumers of a group, as far as another one has to be put among them.
-struct Consumers {
-    /// How many there are, and where that stands.
-    count: (Range<usize>, u64),
-    /// How many entries the one without a name has, and where that stands.
-    nameless: Option<(Range<usize>, u64)>,
-}
+use super::{RdbError, RdbFile, kind};
 
 impl<R: Read> RdbFile<R> {
     pub(super) fn stream(&mut self, kind: u8) -> Result<(), RdbError> {
@@ -22,15 +10,12 @@ impl<R: Read> RdbFile<R> {
         self.counts(if kind == kind::STREAM_LISTPACKS { 3 } else { 8 })?;
         self.repeat(|file| file.group(kind))?;
         if kind >= kind::STREAM_LISTPACKS_4 {
-            let end = self.value.len();
             self.counts(2)?;
             self.repeat(|file| {
                 file.skip_text()?;
                 file.repeat(|file| file.skip_text().and_then(|()| file.counts(2)))
             })?;
             self.counts(2)?;
-            self.value.truncate(end);
-            self.value[0] = kind::STREAM_LISTPACKS_3;
         }
         Ok(())
     }
@@ -42,67 +27,18 @@ impl<R: Read> RdbFile<R> {
             file.bytes(24)?;
             file.counts(1)
         })?;
-        let mut consumers = Consumers { count: self.placed_count()?, nameless: None };
-        for _ in 0..consumers.count.1 {
-            let name_at = self.value.len();
-            self.skip_text()?;
-            let has_name = self.value[name_at..] != [0];
-            self.bytes(if kind >= kind::STREAM_LISTPACKS_3 { 16 } else { 8 })?;
-            let pending = self.placed_count()?;
-            for _ in 0..pending.1 {
-                self.bytes(16)?;
-            }
-            if !has_name {
-                consumers.nameless = Some(pending);
-            }
-        }
-        if kind >= kind::STREAM_LISTPACKS_5 { self.given_back(consumers) } else { Ok(()) }
-    }
-
-    fn placed_count(&mut self) -> Result<(Range<usize>, u64), RdbError> {
-        let start = self.value.len();
-        let count = self.count()?;
-        Ok((start..self.value.len(), count))
-    }
-
-    /// Reads the entries that nobody has, and gives them to the consumer without a name.
-    fn given_back(&mut self, consumers: Consumers) -> Result<(), RdbError> {
-        let (place, count) = self.placed_count()?;
-        for _ in 0..count {
-            self.bytes(16)?;
-        }
-        let ids = self.value.split_off(place.end);
-        self.value.truncate(place.start);
-        if count == 0 {
-            return Ok(());
-        }
-        let mut written = Vec::new();
-        if let Some((place, pending)) = consumers.nameless {
-            put_count(&mut written, pending.saturating_add(count));
-            written.extend(ids);
-            self.value.splice(place, written);
-            return Ok(());
-        }
-        // It has no name, was never seen, and has never read.
-        self.value.push(0);
-        self.value.extend(0_u64.to_le_bytes());
-        self.value.extend(u64::MAX.to_le_bytes());
-        put_count(&mut self.value, count);
-        self.value.extend(ids);
-        let (place, others) = consumers.count;
-        put_count(&mut written, others.saturating_add(1));
-        self.value.splice(place, written);
-        Ok(())
+        self.repeat(|file| {
+            file.skip_text()?;
+            file.bytes(if kind >= kind::STREAM_LISTPACKS_3 { 16 } else { 8 })?;
+            file.repeat(|file| file.bytes(16))
+        })?;
+        if kind >= kind::STREAM_LISTPACKS_5 { self.repeat(|file| file.bytes(16)) } else { Ok(()) }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::resigned;
-    use crate::{
-        entry::FORMAT_OF_ARRAYS,
-        rdb::{Plain, PlainConsumer, PlainStream, read},
-    };
+    use crate::rdb::{Dialect, Plain, RdbFile, RdbItem};
 
     /// What Redis 8.8 gave for a stream of four entries, of which the group `g` has read three and the consumer `c1` has
     /// given back the first, and which a producer with a name has begun.
@@ -117,33 +53,19 @@ mod tests {
         \x01\0\0\x01\xa2\xa1\xc6{\xc9\0\0\0\0\0\0\0\0@d@d\x01\x02p1\x01\x02i1\x81\0\0\x01\xa2\xa1\xc6{\xc9\0\
         \x01\0\x0e\0l\xddBXD/r=";
 
-    fn stream(payload: &[u8]) -> PlainStream {
-        let payload = resigned(payload).unwrap();
-        match read(&payload, FORMAT_OF_ARRAYS, &crate::budget::Meter::unlimited()) {
-            Ok(Plain::Stream(stream)) => stream,
-            other => panic!("{other:?}"),
-        }
-    }
-
     #[test]
-    fn entries_that_were_given_back_have_a_consumer_without_a_name() {
-        let stream = stream(GIVEN_BACK);
-        assert_eq!((stream.entries.len(), stream.entries_added, stream.groups.len()), (4, 4, 1));
+    fn released_entries_and_producers_survive_a_file() {
+        let value = Plain::of_payload(GIVEN_BACK).unwrap();
+        let Plain::Stream(stream) = &value else { panic!("{value:?}") };
         let group = &stream.groups[0];
-        let nobody = PlainConsumer { name: Vec::new(), seen_ms: 0, active_ms: None };
-        assert_eq!((group.consumers.len(), &group.consumers[1]), (2, &nobody));
-        let owners: Vec<_> = group.pending.iter().map(|pending| (pending.id, pending.consumer)).collect();
-        let entries: Vec<_> = stream.entries.iter().map(|(id, _)| *id).collect();
-        assert_eq!(owners, [(entries[0], 1), (entries[1], 0), (entries[2], 0)]);
-    }
+        assert_eq!((group.pending.len(), &group.released[..]), (2, &[(stream.entries[0].0, 1)][..]));
+        let ids = [(b"p1".to_vec(), vec![(b"i1".to_vec(), stream.entries[0].0)])];
+        assert_eq!(stream.producers.as_ref().unwrap().ids, ids);
 
-    #[test]
-    fn a_consumer_without_a_name_that_is_there_gets_them() {
-        // The same with another name of the consumer: its length comes before it.
-        let name = GIVEN_BACK.windows(3).position(|bytes| bytes == b"\x02c1").unwrap();
-        let renamed = [&GIVEN_BACK[..name], &[0], &GIVEN_BACK[name + 3..]].concat();
-        let group = &stream(&renamed).groups[0];
-        assert_eq!(group.consumers.len(), 1);
-        assert!(group.pending.len() == 3 && group.pending.iter().all(|pending| pending.consumer == 0));
+        let file = [&b"REDIS0014"[..], &value.item(Dialect::Redis, 0, b"k", None)].concat();
+        let mut file = RdbFile::open(&file[..]).unwrap();
+        assert_eq!(file.next_item().unwrap(), Some(RdbItem::Database(0)));
+        let Some(RdbItem::Key { payload, .. }) = file.next_item().unwrap() else { panic!("no key") };
+        assert_eq!(Plain::of_payload(&payload), Some(value));
     }
 }

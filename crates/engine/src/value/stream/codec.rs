@@ -1,7 +1,17 @@
 //! A stream in a snapshot: what cannot be told from its nodes, the nodes as they are, the groups.
+//!
+//! Format 5 uses further bits of a byte in the head of a group, so that streams without its state have the bytes that earlier
+//! versions read. The producers stand behind the groups, with the head of one.
 
-use super::{Group, Pending, Stream, StreamId, node::Node};
+use super::{Group, Owner, Pending, Producers, Stream, StreamId, node::Node};
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
+
+/// The group knows how many entries it has read.
+const HAS_READ: u8 = 1;
+/// Its released entries follow its consumers.
+const HAS_RELEASED: u8 = 2;
+/// This is no group, but the producers.
+const PRODUCERS: u8 = 4;
 
 impl Stream {
     /// Appends everything that a snapshot keeps of the stream.
@@ -25,10 +35,16 @@ impl Stream {
             put_id(out, node.first);
             put_bytes(out, node.bytes());
         }
-        put_varint(out, self.groups.len() as u64);
+        put_varint(out, self.groups.len() as u64 + u64::from(self.producers.is_some()));
         for (name, group) in &self.groups {
             put_bytes(out, name);
             encode_group(out, group);
+        }
+        if let Some(producers) = &self.producers {
+            put_bytes(out, b"");
+            put_id(out, StreamId::MIN);
+            out.push(PRODUCERS);
+            encode_producers(out, producers);
         }
         None
     }
@@ -53,8 +69,10 @@ impl Stream {
         }
         stream.find_first();
         for _ in 0..input.varint()? {
-            let name = input.bytes()?;
-            if !stream.make_group(name, decode_group(input)?) {
+            let (name, last_id, flags) = (input.bytes()?, id(input)?, input.byte()?);
+            if flags == PRODUCERS {
+                stream.producers = Some(Box::new(decode_producers(input)?));
+            } else if !stream.make_group(name, decode_group(input, last_id, flags)?) {
                 return Err(CorruptSnapshot::Malformed);
             }
         }
@@ -64,7 +82,9 @@ impl Stream {
 
 fn encode_group(out: &mut Vec<u8>, group: &Group) {
     put_id(out, group.last_id);
-    put_option(out, group.entries_read);
+    let has_released = group.released().len() > 0;
+    out.push(u8::from(group.entries_read.is_some()) * HAS_READ + u8::from(has_released) * HAS_RELEASED);
+    put_varint(out, group.entries_read.unwrap_or(0));
     put_varint(out, group.consumers().len() as u64);
     for consumer in group.consumers() {
         put_bytes(out, &consumer.name);
@@ -79,10 +99,46 @@ fn encode_group(out: &mut Vec<u8>, group: &Group) {
             put_varint(out, deliveries);
         }
     }
+    if has_released {
+        put_varint(out, group.released().len() as u64);
+        for entry in group.released() {
+            put_id(out, entry);
+            put_varint(out, group.pending(entry).map_or(0, |pending| pending.deliveries));
+        }
+    }
 }
 
-fn decode_group(input: &mut Input<'_>) -> Result<Group, CorruptSnapshot> {
-    let mut group = Group::new(id(input)?, option(input)?);
+fn encode_producers(out: &mut Vec<u8>, producers: &Producers) {
+    let Producers { duration_s, size_max, added, duplicates, .. } = *producers;
+    for number in [duration_s, size_max, added, duplicates, producers.iter().count() as u64] {
+        put_varint(out, number);
+    }
+    for (producer, messages) in producers.iter() {
+        let messages: Vec<(&[u8], StreamId)> = messages.collect();
+        put_bytes(out, producer);
+        put_varint(out, messages.len() as u64);
+        for (message, entry) in messages {
+            put_bytes(out, message);
+            put_id(out, entry);
+        }
+    }
+}
+
+fn decode_producers(input: &mut Input<'_>) -> Result<Producers, CorruptSnapshot> {
+    let mut producers = Producers::default();
+    (producers.duration_s, producers.size_max) = (input.varint()?, input.varint()?);
+    (producers.added, producers.duplicates) = (input.varint()?, input.varint()?);
+    for _ in 0..input.varint()? {
+        let producer = input.bytes()?;
+        for _ in 0..input.varint()? {
+            producers.insert(producer, input.bytes()?, id(input)?);
+        }
+    }
+    Ok(producers)
+}
+
+fn decode_group(input: &mut Input<'_>, last_id: StreamId, flags: u8) -> Result<Group, CorruptSnapshot> {
+    let mut group = Group::new(last_id, Some(input.varint()?).filter(|_| flags & HAS_READ != 0));
     for _ in 0..input.varint()? {
         let name = input.bytes()?;
         let (owner, is_new) = group.find_or_make(name, input.varint()?);
@@ -92,12 +148,19 @@ fn decode_group(input: &mut Input<'_>) -> Result<Group, CorruptSnapshot> {
         group.consumer_mut(owner).active_ms = option(input)?;
         for _ in 0..input.varint()? {
             let entry = id(input)?;
-            let pending = Pending { delivered_ms: input.varint()?, deliveries: input.varint()?, owner };
+            let pending = Pending {
+                delivered_ms: input.varint()?,
+                deliveries: input.varint()?,
+                owner: Owner::Consumer(owner),
+            };
             if group.pending(entry).is_some() {
                 return Err(CorruptSnapshot::Malformed);
             }
             group.deliver(entry, pending);
         }
+    }
+    for _ in 0..if flags & HAS_RELEASED == 0 { 0 } else { input.varint()? } {
+        group.release(id(input)?, input.varint()?);
     }
     Ok(group)
 }

@@ -21,8 +21,10 @@ pub(crate) struct Group {
     /// How many entries were ever added up to there; `None` if that is not known.
     pub(crate) entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
-    /// The same by when they were delivered. There once somebody has asked for it.
+    /// Those of consumers by when they were delivered. There once somebody has asked for it.
     by_time: Option<BTreeSet<(u64, StreamId)>>,
+    /// Those without a consumer, in the order in which they were released.
+    released: BTreeMap<u64, StreamId>,
     names: BTreeMap<Box<[u8]>, ConsumerId>,
     /// In the place of their number; a vacant place is taken again.
     consumers: Vec<Option<Consumer>>,
@@ -49,13 +51,37 @@ pub(crate) struct Consumer {
 pub(crate) struct Pending {
     pub(crate) delivered_ms: u64,
     pub(crate) deliveries: u64,
-    pub(crate) owner: ConsumerId,
+    pub(crate) owner: Owner,
+}
+
+/// Who has a pending entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    Consumer(ConsumerId),
+    /// Nobody, since XNACK; with its place among such entries. Only the order of places is state.
+    Released(u64),
 }
 
 impl Pending {
     pub(crate) fn idle_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.delivered_ms)
     }
+
+    /// Whether it may be claimed by somebody who asks for this idle time.
+    pub(crate) fn is_idle(&self, min_ms: u64, now_ms: u64) -> bool {
+        self.is_released() || self.idle_ms(now_ms) >= min_ms
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        matches!(self.owner, Owner::Released(_))
+    }
+
+    /// The count of deliveries after another one. The mark of XNACK FATAL stays, except in log entries before format 5.
+    pub(crate) fn next_delivery(deliveries: u64, is_legacy: bool) -> u64 {
+        deliveries.wrapping_add(u64::from(is_legacy || deliveries != Pending::FATAL))
+    }
+
+    pub(crate) const FATAL: u64 = i64::MAX as u64;
 }
 
 impl Consumer {
@@ -149,30 +175,59 @@ impl Group {
         self.pending.get(&id)
     }
 
+    /// The name of the consumer that has an entry; empty if none has.
+    pub(crate) fn name_of(&self, owner: Owner) -> &[u8] {
+        match owner {
+            Owner::Consumer(id) => &self.consumer(id).name,
+            Owner::Released(_) => &[],
+        }
+    }
+
     /// Notes that an entry is delivered to a consumer, whoever had it before.
     pub(crate) fn deliver(&mut self, id: StreamId, pending: Pending) {
         let before = self.pending.insert(id, pending);
         self.note_time(id, before, Some(pending));
         if let Some(before) = before.filter(|before| before.owner != pending.owner) {
-            self.consumer_mut(before.owner).pending.remove(&id);
+            self.disown(id, before.owner);
         }
-        self.consumer_mut(pending.owner).pending.insert(id);
+        match pending.owner {
+            Owner::Consumer(consumer) => _ = self.consumer_mut(consumer).pending.insert(id),
+            Owner::Released(place) => _ = self.released.insert(place, id),
+        }
+    }
+
+    /// Makes an entry pending without a consumer, behind the others of that kind.
+    pub(crate) fn release(&mut self, id: StreamId, deliveries: u64) {
+        let place = self.released.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.deliver(id, Pending { delivered_ms: 0, deliveries, owner: Owner::Released(place) });
+    }
+
+    /// The entries without a consumer, the first that was released first.
+    pub(crate) fn released(&self) -> impl ExactSizeIterator<Item = StreamId> {
+        self.released.values().copied()
+    }
+
+    fn disown(&mut self, id: StreamId, owner: Owner) {
+        match owner {
+            Owner::Consumer(consumer) => _ = self.consumer_mut(consumer).pending.remove(&id),
+            Owner::Released(place) => _ = self.released.remove(&place),
+        }
     }
 
     /// Forgets a delivery. False if there was none.
     pub(crate) fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
         self.note_time(id, Some(pending), None);
-        self.consumer_mut(pending.owner).pending.remove(&id);
+        self.disown(id, pending.owner);
         true
     }
 
     /// Notes that an entry is delivered once more to the one who has it.
-    pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: u64) {
+    pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: u64, is_legacy: bool) {
         if let Some(pending) = self.pending.get_mut(&id) {
             let before = *pending;
             pending.delivered_ms = now_ms;
-            pending.deliveries = pending.deliveries.wrapping_add(1);
+            pending.deliveries = Pending::next_delivery(pending.deliveries, is_legacy);
             let after = *pending;
             self.note_time(id, Some(before), Some(after));
         }
@@ -180,13 +235,15 @@ impl Group {
 
     /// Keeps the order of [`Group::by_time`] from now on.
     pub(crate) fn order_by_time(&mut self) {
-        let all = || self.pending.iter().map(|(id, pending)| (pending.delivered_ms, *id)).collect();
+        let owned = self.pending.iter().filter(|(_, pending)| !pending.is_released());
+        let all = || owned.map(|(id, pending)| (pending.delivered_ms, *id)).collect();
         self.by_time.get_or_insert_with(all);
     }
 
-    /// When entries were delivered that are not acknowledged, and which they are; the oldest delivery first.
-    pub(crate) fn by_time(&self) -> impl Iterator<Item = (u64, StreamId)> {
-        self.by_time.iter().flatten().copied()
+    /// The entries that are not acknowledged: the released ones, then the oldest delivery first.
+    pub(crate) fn by_time(&self) -> impl Iterator<Item = (StreamId, Pending)> {
+        let ids = self.released().chain(self.by_time.iter().flatten().map(|(_, id)| *id));
+        ids.filter_map(|id| Some((id, *self.pending.get(&id)?)))
     }
 
     fn note_time(&mut self, id: StreamId, before: Option<Pending>, after: Option<Pending>) {
@@ -194,7 +251,7 @@ impl Group {
         if let Some(before) = before {
             by_time.remove(&(before.delivered_ms, id));
         }
-        if let Some(after) = after {
+        if let Some(after) = after.filter(|after| !after.is_released()) {
             by_time.insert((after.delivered_ms, id));
         }
     }

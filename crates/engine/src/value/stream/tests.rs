@@ -169,7 +169,10 @@ fn entries_of_other_consumers_are_passed_on() {
     assert_eq!(one, same);
     stream.deliver(b"g", one, 3, Some(5), |_| {});
     stream.change_group(b"g", |group| {
-        group.deliver(StreamId::new(2, 0), Pending { delivered_ms: 9, deliveries: 2, owner: two });
+        group.deliver(
+            StreamId::new(2, 0),
+            Pending { delivered_ms: 9, deliveries: 2, owner: Owner::Consumer(two) },
+        );
         assert_eq!(group.consumer(one).pending_count(), 2);
         assert_eq!(group.remove_consumer(b"one"), Some(2));
         assert_eq!((group.pending_count(), group.find(b"one")), (1, None));
@@ -177,9 +180,9 @@ fn entries_of_other_consumers_are_passed_on() {
     });
     let group = stream.group(b"g").expect("made");
     assert_eq!((group.entries_read, stream.lag(group)), (Some(3), Some(1)));
-    let bytes = stream.group_bytes;
+    let bytes = stream.of_groups.bytes;
     assert!(stream.remove_group(b"g"));
-    assert!(bytes > 0 && stream.group_bytes == 0);
+    assert!(bytes > 0 && stream.of_groups.bytes == 0);
 }
 
 #[test]

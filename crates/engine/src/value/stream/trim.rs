@@ -157,13 +157,11 @@ impl Stream {
 
     /// Lets all groups forget that they were given an entry.
     pub(crate) fn forget(&mut self, id: StreamId) {
-        let mut freed = 0;
-        for group in self.groups.values_mut() {
-            let before = group.heap_size();
+        for (name, group) in &mut self.groups {
+            let before = super::Tally::of(name, group);
             group.acknowledge(id);
-            freed += before - group.heap_size();
+            self.of_groups.replace(before, super::Tally::of(name, group));
         }
-        self.group_bytes -= freed;
     }
 
     fn drop_node(&mut self, index: usize) {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use meridian_command::{Command, EngineCommand, Flags, Protocol, Route, resolve, wire};
 use meridian_engine::{
-    Applied, Effect, Engine, EventClass, Evictor, MoveOrder, SectionResult, Verdict,
+    Applied, Dialect, Effect, Engine, EventClass, Evictor, MoveOrder, Plain, SectionResult, Verdict,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, Format, NodeId};
@@ -291,12 +291,8 @@ impl Log {
                 &[b"batch-max-work", if self.random.random_bool(0.2) { b"150" } else { b"5000000" }],
             ),
             11 => {
-                // A list of one element, without a checksum.
-                let piece = b"\x01\x01\x01a\x09\x00\0\0\0\0\0\0\0\0";
-                make(
-                    EngineCommand::RestorePiece,
-                    &[&key, &meridian_engine::resigned(piece).expect("a payload"), b"0"],
-                )
+                let piece = Plain::List(vec![b"a".to_vec()]).payload(Dialect::Redis);
+                make(EngineCommand::RestorePiece, &[&key, &piece, b"0"])
             }
             8 | 9 => {
                 let whole = self.random.random_bool(0.3);
@@ -305,7 +301,7 @@ impl Log {
                 (EngineCommand::ExecuteOnce, record)
             }
             0 => make(EngineCommand::Setting, &[name, setting]),
-            1 => make(EngineCommand::Setting, &[b"notify-keyspace-events", b"KEA"]),
+            1 => make(EngineCommand::Setting, &[b"notify-keyspace-events", b"KEAoc"]),
             2 => make(EngineCommand::UnwatchKeys, &[&key]),
             3 => make(EngineCommand::CancelWaiter, &[&session, &sequence, b"timeout"]),
             4 => make(EngineCommand::ScriptLearn, &[b"0", b"return 1"]),

@@ -1,0 +1,134 @@
+//! The ids of producers: the options IDMP and IDMPAUTO of XADD, XCFGSET and XIDMPRECORD.
+
+use meridian_command::{
+    Args, ReplyError, ReplyWriter,
+    settings::{IDMP_DURATION_MAX, IDMP_SIZE_MAX},
+};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::syntax;
+use crate::{
+    family::{Outcome, integer},
+    keyspace::{Key, Writer},
+    value::stream::{Producers, Stream, StreamId},
+};
+
+/// Who sends a message, and under which id; without one, its contents are its id.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sender<'a> {
+    pub(super) producer: &'a [u8],
+    message: Option<&'a [u8]>,
+}
+
+impl<'a> Sender<'a> {
+    /// Reads IDMP or IDMPAUTO, if the words begin with one. Also returns how many values the option has.
+    pub(super) fn read(words: &[&'a [u8]]) -> Option<(Result<Sender<'a>, ReplyError>, usize)> {
+        let (name, producer, message) = match *words {
+            [option, producer, ..] if option.eq_ignore_ascii_case(b"IDMPAUTO") => {
+                ("IDMPAUTO", producer, None)
+            }
+            [option, producer, message, ..] if option.eq_ignore_ascii_case(b"IDMP") => {
+                ("IDMP", producer, Some(message))
+            }
+            _ => return None,
+        };
+        let sender = match (producer, message) {
+            ([], _) => Err(ReplyError::idmp_empty(name, "producer")),
+            (_, Some([])) => Err(ReplyError::idmp_empty(name, "idempotent")),
+            _ => Ok(Sender { producer, message }),
+        };
+        Some((sender, 1 + usize::from(message.is_some())))
+    }
+
+    /// The id of the message with these fields.
+    pub(super) fn message(self, pairs: &[[&[u8]; 2]]) -> Vec<u8> {
+        self.message.map_or_else(|| fingerprint(pairs), <[u8]>::to_vec)
+    }
+}
+
+/// A hash of fields and values in any order. It is the one of Redis, so that ids in its dumps count here.
+fn fingerprint(pairs: &[[&[u8]; 2]]) -> Vec<u8> {
+    let (mut sums, mut parities) = ([0_u64; 2], [0_u64; 2]);
+    for [field, value] in pairs {
+        let mut hasher = Xxh3::new();
+        [field, &(field.len() as u64).to_le_bytes()[..], value].iter().for_each(|part| hasher.update(part));
+        let hash = hasher.digest128();
+        for (half, bits) in [hash as u64, (hash >> 64) as u64].into_iter().enumerate() {
+            sums[half] = sums[half].wrapping_add(bits);
+            parities[half] ^= bits;
+        }
+    }
+    [0, 1]
+        .into_iter()
+        .flat_map(|half| (sums[half] ^ parities[1 - half].rotate_left(1)).to_le_bytes())
+        .collect()
+}
+
+/// The entry of a message that was added before. Counts it as a duplicate.
+pub(super) fn duplicate(
+    writer: &mut Writer<'_>,
+    key: Key<'_>,
+    producer: &[u8],
+    message: &[u8],
+) -> Result<Option<StreamId>, ReplyError> {
+    let now_ms = writer.time_ms();
+    let stream = writer.collection::<Box<Stream>>(key)?;
+    let entry = stream.and_then(|stream| stream.producers()?.find(producer, message, now_ms));
+    if entry.is_some() {
+        change(writer, key, |producers| producers.duplicates = producers.duplicates.wrapping_add(1))?;
+    }
+    Ok(entry)
+}
+
+fn change(writer: &mut Writer<'_>, key: Key<'_>, change: impl FnOnce(&mut Producers)) -> Outcome {
+    writer.change_if(key, |stream: &mut Box<Stream>, settings| {
+        (change(stream.producers_mut(settings)), false)
+    })?;
+    writer.changed_beside(key);
+    Ok(())
+}
+
+pub(crate) fn xcfgset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    const OPTIONS: [(&str, i64, &str); 2] =
+        [("IDMP-DURATION", IDMP_DURATION_MAX, "seconds"), ("IDMP-MAXSIZE", IDMP_SIZE_MAX, "entries")];
+    let key = writer.key(&args[0]);
+    writer.collection::<Box<Stream>>(key)?.ok_or(ReplyError::NO_SUCH_KEY)?;
+    let (mut values, mut rest) = ([None; 2], args.from(1).iter());
+    while let Some(option) = rest.next() {
+        let at = OPTIONS.iter().position(|(name, ..)| option.eq_ignore_ascii_case(name.as_bytes()));
+        let (at, value) = at.zip(rest.next()).ok_or(ReplyError::SYNTAX)?;
+        let (name, most, unit) = OPTIONS[at];
+        if values[at].is_some() {
+            return Err(ReplyError::xcfgset_twice(name));
+        }
+        let value = Some(integer(value)?).filter(|value| (1..=most).contains(value));
+        values[at] = Some(value.ok_or_else(|| ReplyError::xcfgset_range(name, most, unit))?.cast_unsigned());
+    }
+    if values == [None; 2] {
+        return Err(ReplyError::XCFGSET_NOTHING);
+    }
+    change(writer, key, |producers| producers.configure(values[0], values[1]))?;
+    reply.ok();
+    Ok(())
+}
+
+pub(crate) fn xidmprecord(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let (key, producer, message, now_ms) = (writer.key(&args[0]), &args[1], &args[2], writer.time_ms());
+    let entry = syntax::id(&args[3])?;
+    if producer.is_empty() || message.is_empty() {
+        return Err(if producer.is_empty() {
+            ReplyError::IDMP_NO_PRODUCER
+        } else {
+            ReplyError::IDMP_NO_MESSAGE
+        });
+    }
+    let stream = writer.collection::<Box<Stream>>(key)?.ok_or(ReplyError::NO_SUCH_KEY)?;
+    stream.get(entry).ok_or(ReplyError::IDMP_NO_ENTRY)?;
+    match stream.producers().and_then(|producers| producers.find(producer, message, now_ms)) {
+        Some(known) if known != entry => return Err(ReplyError::IDMP_OTHER_ENTRY),
+        Some(_) => {}
+        None => change(writer, key, |producers| producers.add(producer, message, entry, now_ms))?,
+    }
+    reply.ok();
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! XNACK.
+
+use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
+
+use super::{change_beside, claim::need_group, syntax};
+use crate::{
+    family::{Outcome, integer},
+    keyspace::Writer,
+    value::stream::{Pending, StreamId},
+};
+
+/// What becomes of the count of an entry's deliveries.
+#[derive(Clone, Copy, Debug)]
+enum Count {
+    /// The last delivery does not count.
+    Undone,
+    Kept,
+    Set(u64),
+}
+
+#[derive(Debug)]
+struct Options {
+    count: Count,
+    ids: Vec<StreamId>,
+    /// Entries that are not pending become so.
+    force: bool,
+}
+
+impl Options {
+    fn read(mode: &[u8], mut rest: &[&[u8]]) -> Result<Options, ReplyError> {
+        let modes =
+            [(&b"SILENT"[..], Count::Undone), (b"FAIL", Count::Kept), (b"FATAL", Count::Set(Pending::FATAL))];
+        let (_, mut count) = modes
+            .into_iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(mode))
+            .ok_or(ReplyError::XNACK_MODE)?;
+        let (mut ids, mut force) = (None, false);
+        while let [option, after @ ..] = rest {
+            let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
+            rest = match after {
+                [number, after @ ..] if is(b"IDS") => {
+                    let number =
+                        parse_i64(number).filter(|number| (1..=i64::from(i32::MAX)).contains(number));
+                    let number = number.ok_or(ReplyError::XNACK_COUNT)? as usize;
+                    let (listed, after) = after.split_at_checked(number).ok_or(ReplyError::XNACK_TOO_FEW)?;
+                    ids = Some(listed);
+                    after
+                }
+                [number, after @ ..] if is(b"RETRYCOUNT") => {
+                    count = Count::Set(
+                        u64::try_from(integer(number)?).map_err(|_| ReplyError::XNACK_RETRY_COUNT)?,
+                    );
+                    after
+                }
+                after if is(b"FORCE") => {
+                    force = true;
+                    after
+                }
+                _ => return Err(ReplyError::xnack_option(option)),
+            };
+        }
+        Ok(Options { count, ids: syntax::ids(Args::new(ids.ok_or(ReplyError::XNACK_NO_IDS)?))?, force })
+    }
+}
+
+pub(crate) fn xnack(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let (key, group) = (writer.key(&args[0]), &args[1]);
+    need_group(writer, key, group)?;
+    let Options { count, ids, force } = Options::read(&args[2], args.from(3).as_slice())?;
+    let released = change_beside(writer, key, |stream| {
+        let mut release = |id: &&StreamId| {
+            let may_force = force && stream.get(**id).is_some();
+            let released = stream.change_group(group, |group| {
+                let before =
+                    group.pending(**id).map(|pending| pending.deliveries).or(may_force.then_some(0))?;
+                let deliveries = match count {
+                    Count::Undone => before.saturating_sub(1),
+                    Count::Kept => before,
+                    Count::Set(deliveries) => deliveries,
+                };
+                group.release(**id, deliveries);
+                Some(())
+            });
+            released.flatten().is_some()
+        };
+        let released = ids.iter().filter(&mut release).count();
+        (released, released > 0)
+    })?;
+    reply.integer(released.unwrap_or(0) as i64);
+    Ok(())
+}

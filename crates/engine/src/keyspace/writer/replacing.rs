@@ -1,0 +1,29 @@
+//! The keyspace events `overwritten` and `type_changed`, of commands that replace a whole value.
+
+use super::{Key, Writer};
+use crate::effect::EventClass;
+
+/// The type that a key had before it was replaced; none if it was absent, or nobody listens.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replaced(Option<&'static str>);
+
+impl Writer<'_> {
+    /// Looks at a key that is about to be replaced.
+    #[inline]
+    pub(crate) fn replaced(&mut self, key: Key<'_>) -> Replaced {
+        let effects = &self.shared.effects;
+        let is_wanted =
+            effects.wants_event(EventClass::Overwritten) || effects.wants_event(EventClass::TypeChanged);
+        Replaced(if is_wanted { self.type_of(key) } else { None })
+    }
+
+    /// Tells that the key has its new value.
+    #[inline]
+    pub(crate) fn tell_replaced(&mut self, key: Key<'_>, replaced: Replaced) {
+        let Replaced(Some(before)) = replaced else { return };
+        self.event(EventClass::Overwritten, "overwritten", key);
+        if self.type_of(key) != Some(before) {
+            self.event(EventClass::TypeChanged, "type_changed", key);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Values for programs that carry them between servers.
+
+use super::{
+    FOOTER, Plain, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, mark, read,
+    write::{put_length, put_text, sealed, write},
+};
+use crate::{
+    budget::Meter,
+    entry::NEWEST,
+    value::json::{self, Json},
+};
+
+/// A JSON document.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlainJson(pub(crate) Json);
+
+impl PlainJson {
+    /// The document of a text, if that is JSON.
+    pub fn parse(text: &[u8]) -> Option<PlainJson> {
+        json::parse(text).ok().map(PlainJson)
+    }
+
+    /// Its text, without spaces.
+    pub fn text(&self) -> Vec<u8> {
+        self.0.text()
+    }
+
+    /// The members of an object, in their order.
+    pub fn members(&self) -> Option<impl Iterator<Item = (&str, PlainJson)>> {
+        let Json::Object(object) = &self.0 else { return None };
+        Some(object.iter().map(|member| (&*member.name, PlainJson(member.value.clone()))))
+    }
+
+    /// The elements of an array.
+    pub fn elements(&self) -> Option<impl Iterator<Item = PlainJson>> {
+        let Json::Array(elements) = &self.0 else { return None };
+        Some(elements.iter().cloned().map(PlainJson))
+    }
+}
+
+/// The family of servers that is to read a value. They differ in hashes with expiring fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Redis and meridian.
+    Redis,
+    /// Valkey.
+    Valkey,
+}
+
+impl Plain {
+    /// The value of a payload of DUMP. `None` if that is damaged, or of a type that is not known.
+    pub fn of_payload(payload: &[u8]) -> Option<Plain> {
+        read(payload, NEWEST, &Meter::unlimited()).ok()
+    }
+
+    /// Its payload for RESTORE, of the least version that can hold it.
+    pub fn payload(&self, dialect: Dialect) -> Vec<u8> {
+        match self {
+            Plain::Hash(fields) if self.version(dialect) == VERSION_VALKEY => {
+                let mut out = vec![kind::HASH_VALKEY];
+                put_length(&mut out, fields.len() as u64);
+                for (name, value, expiry) in fields {
+                    put_text(&mut out, name);
+                    put_text(&mut out, value);
+                    out.extend(expiry.unwrap_or(u64::MAX).to_le_bytes());
+                }
+                sealed(out, VERSION_VALKEY)
+            }
+            value => write(value),
+        }
+    }
+
+    /// The least version of payloads and files that can hold it.
+    pub fn version(&self, dialect: Dialect) -> u16 {
+        match self {
+            Plain::Hash(fields) if fields.iter().any(|(.., expiry)| expiry.is_some()) => match dialect {
+                Dialect::Redis => VERSION_FIELD_EXPIRY,
+                Dialect::Valkey => VERSION_VALKEY,
+            },
+            Plain::Array(_) => VERSION_ARRAY,
+            Plain::Stream(stream) if stream.needs_redis_8() => VERSION_ARRAY,
+            _ => VERSION,
+        }
+    }
+
+    /// The bytes of a snapshot file for a key with this value in a numbered database.
+    pub fn item(&self, dialect: Dialect, numbered: u64, key: &[u8], expires_at: Option<u64>) -> Vec<u8> {
+        let mut out = vec![mark::DATABASE];
+        put_length(&mut out, numbered);
+        put_item(&mut out, key, &self.payload(dialect), expires_at);
+        out
+    }
+}
+
+/// Appends a key as snapshot files have it.
+pub(super) fn put_item(out: &mut Vec<u8>, key: &[u8], payload: &[u8], expires_at: Option<u64>) {
+    if let Some(at_ms) = expires_at {
+        out.push(mark::EXPIRY_MS);
+        out.extend(at_ms.to_le_bytes());
+    }
+    let (kind, value) = payload[..payload.len() - FOOTER].split_at(1);
+    out.extend_from_slice(kind);
+    put_text(out, key);
+    out.extend_from_slice(value);
+}

@@ -1,0 +1,141 @@
+//! The ids under which producers have added entries (XADD IDMP), so that a message that is sent again is added once.
+//!
+//! An id counts until its entry's time is `duration_s` ago. Later additions free those that have run out.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::StreamId;
+use crate::settings::Settings;
+
+/// Estimates for the places of an id, and of a producer, in their ordered maps.
+const ID_BYTES: usize = 160;
+const PRODUCER_BYTES: usize = 900;
+/// How many expired ids one addition frees: more than it adds.
+const FREED_AT_ONCE: usize = 4;
+
+type Name = Arc<[u8]>;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Producers {
+    pub(crate) duration_s: u64,
+    /// Ids of one producer; the oldest goes first.
+    pub(crate) size_max: u64,
+    /// How many ids were ever noted, and how many additions were answered from them.
+    pub(crate) added: u64,
+    pub(crate) duplicates: u64,
+    producers: BTreeMap<Name, Producer>,
+    /// Every id with its entry and its producer, the oldest first.
+    by_age: BTreeSet<(StreamId, Name, Name)>,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Producer {
+    entries: BTreeMap<Name, StreamId>,
+    by_age: BTreeSet<(StreamId, Name)>,
+}
+
+impl Producers {
+    pub(crate) fn of(settings: &Settings) -> Producers {
+        let (duration_s, size_max) =
+            (settings.stream_idmp_duration.cast_unsigned(), settings.stream_idmp_maxsize.cast_unsigned());
+        Producers { duration_s, size_max, ..Producers::default() }
+    }
+
+    /// How many ids it holds, expired ones included.
+    pub(crate) fn len(&self) -> usize {
+        self.by_age.len()
+    }
+
+    /// An estimate of its memory, which is the same on all replicas.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Producers>() + self.bytes
+    }
+
+    pub(crate) fn counts(&self, entry: StreamId, now_ms: u64) -> bool {
+        entry.ms.saturating_add(self.duration_s * 1000) > now_ms
+    }
+
+    /// The entry that a producer has added under an id, unless that has expired.
+    pub(crate) fn find(&self, producer: &[u8], message: &[u8], now_ms: u64) -> Option<StreamId> {
+        self.producers
+            .get(producer)?
+            .entries
+            .get(message)
+            .copied()
+            .filter(|entry| self.counts(*entry, now_ms))
+    }
+
+    /// Each producer with its ids and their entries, the oldest first; expired ones included.
+    pub(crate) fn iter(
+        &self,
+    ) -> impl Iterator<Item = (&[u8], impl DoubleEndedIterator<Item = (&[u8], StreamId)>)> {
+        self.producers.iter().map(|(name, producer)| {
+            (&name[..], producer.by_age.iter().map(|(entry, message)| (&message[..], *entry)))
+        })
+    }
+
+    /// Notes the entry of a message that was just added.
+    pub(crate) fn add(&mut self, producer: &[u8], message: &[u8], entry: StreamId, now_ms: u64) {
+        for _ in 0..FREED_AT_ONCE {
+            let expired = self.by_age.first().filter(|(entry, ..)| !self.counts(*entry, now_ms));
+            let Some((_, producer, message)) = expired.cloned() else { break };
+            self.remove(&producer, &message);
+        }
+        self.insert(producer, message, entry);
+        self.added = self.added.wrapping_add(1);
+    }
+
+    /// Puts an id in, in the place of the producer's oldest if it has too many.
+    pub(crate) fn insert(&mut self, producer: &[u8], message: &[u8], entry: StreamId) {
+        self.remove(producer, message);
+        let name =
+            self.producers.get_key_value(producer).map(|(name, _)| Arc::clone(name)).unwrap_or_else(|| {
+                self.bytes += PRODUCER_BYTES + producer.len();
+                producer.into()
+            });
+        let (own, message) = (self.producers.entry(Arc::clone(&name)).or_default(), Name::from(message));
+        own.entries.insert(Arc::clone(&message), entry);
+        own.by_age.insert((entry, Arc::clone(&message)));
+        let oldest = own.by_age.first().filter(|_| own.by_age.len() as u64 > self.size_max).cloned();
+        self.bytes += ID_BYTES + message.len();
+        self.by_age.insert((entry, name, message));
+        if let Some((_, oldest)) = oldest {
+            self.remove(producer, &oldest);
+        }
+    }
+
+    fn remove(&mut self, producer: &[u8], message: &[u8]) {
+        let Some(name) = self.producers.get_key_value(producer).map(|(name, _)| Arc::clone(name)) else {
+            return;
+        };
+        let Some(own) = self.producers.get_mut(producer) else { return };
+        let Some((message, entry)) = own.entries.remove_entry(message) else { return };
+        own.by_age.remove(&(entry, Arc::clone(&message)));
+        self.bytes -= ID_BYTES + message.len();
+        if own.entries.is_empty() {
+            self.producers.remove(producer);
+            self.bytes -= PRODUCER_BYTES + producer.len();
+        }
+        self.by_age.remove(&(entry, name, message));
+    }
+
+    /// Takes these limits. If they are others than before, it forgets all ids.
+    pub(crate) fn configure(&mut self, duration_s: Option<u64>, size_max: Option<u64>) {
+        let (duration_s, size_max) =
+            (duration_s.unwrap_or(self.duration_s), size_max.unwrap_or(self.size_max));
+        if (duration_s, size_max) != (self.duration_s, self.size_max) {
+            *self = Producers {
+                duration_s,
+                size_max,
+                added: self.added,
+                duplicates: self.duplicates,
+                ..Producers::default()
+            };
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Compares keys of the source with the keys of the target.
+
+use meridian_engine::{Plain, PlainStream};
+use meridian_resp::Value;
+
+use super::{pieces, request::Request, scan, server::Server};
+use crate::{failure::Failure, transfer::Key};
+
+/// Expiry times count as equal within so many milliseconds: a server tells them as durations. Keys and fields that expire as
+/// soon as this may be missing.
+const TOLERANCE_MS: u64 = 5000;
+/// The version and checksum behind a payload.
+const FOOTER: usize = 10;
+
+/// How a key of the target differs.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Difference {
+    Missing,
+    Value,
+    Expiry,
+    /// The target's refusal to show it.
+    Unknown(String),
+}
+
+/// The clock of the target, as its offset from this machine's in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clock(pub(super) i64);
+
+impl Clock {
+    pub(super) fn now_ms(self) -> u64 {
+        meridian_rt::clock::wall_ms().saturating_add_signed(self.0)
+    }
+}
+
+/// The difference for each of these keys, in the numbered database `db` of the target. Keys that it does not DUMP are read in
+/// pieces of `piece` bytes.
+pub(super) fn compare(
+    target: &mut Server,
+    db: u64,
+    keys: &[Key],
+    clock: Clock,
+    piece: usize,
+) -> Result<Vec<Option<Difference>>, Failure> {
+    let names: Vec<&[u8]> = keys.iter().map(|key| &key.name[..]).collect();
+    let arrived = scan::fetch(target, db, &names, clock.0)?;
+    let soon = clock.now_ms() + TOLERANCE_MS;
+    let differences = keys.iter().zip(arrived).map(|(key, arrived)| match arrived {
+        _ if key.expires_at.is_some_and(|at| at <= soon) && arrived == Ok(None) => Ok(None),
+        Ok(arrived) => Ok(difference(key, arrived.as_ref(), soon)),
+        Err(refusal) => match Plain::of_payload(&key.payload) {
+            Some(value) => compare_in_pieces(target, db, key, &normalized(value, soon), clock, piece),
+            None => Ok(Some(Difference::Unknown(refusal))),
+        },
+    });
+    differences.collect()
+}
+
+fn difference(key: &Key, arrived: Option<&Key>, soon: u64) -> Option<Difference> {
+    let value = |key: &Key| Plain::of_payload(&key.payload).map(|value| normalized(value, soon));
+    let Some(arrived) = arrived else {
+        return (value(key) != Some(Plain::Hash(Vec::new()))).then_some(Difference::Missing);
+    };
+    let body = |key: &'_ Key| key.payload.len().saturating_sub(FOOTER);
+    let is_same = key.payload[..body(key)] == arrived.payload[..body(arrived)]
+        || value(key).is_some_and(|own| Some(own) == value(arrived));
+    if is_same { expiry_difference(key.expires_at, arrived.expires_at) } else { Some(Difference::Value) }
+}
+
+fn expiry_difference(one: Option<u64>, other: Option<u64>) -> Option<Difference> {
+    let is_same = one.zip(other).map_or(one == other, |(one, other)| one.abs_diff(other) <= TOLERANCE_MS);
+    (!is_same).then_some(Difference::Expiry)
+}
+
+fn compare_in_pieces(
+    target: &mut Server,
+    db: u64,
+    key: &Key,
+    value: &Plain,
+    clock: Clock,
+    piece: usize,
+) -> Result<Option<Difference>, Failure> {
+    let expires_at = match target.call(db, Request::keyed(&[b"PTTL", &key.name]))? {
+        Value::Error(refusal) => return Ok(Some(Difference::Unknown(refusal))),
+        Value::Integer(-2) => return Ok(Some(Difference::Missing)),
+        left => left.as_integer().and_then(|left| u64::try_from(left).ok()).map(|left| clock.now_ms() + left),
+    };
+    for check in pieces::checks(&key.name, value, piece) {
+        let words: Vec<&[u8]> = check.command.iter().map(Vec::as_slice).collect();
+        match target.call(db, Request::keyed(&words))? {
+            Value::Error(refusal) if !refusal.starts_with("WRONGTYPE") => {
+                return Ok(Some(Difference::Unknown(refusal)));
+            }
+            reply if !check.holds(&reply) => return Ok(Some(Difference::Value)),
+            _ => {}
+        }
+    }
+    Ok(expiry_difference(key.expires_at, expires_at))
+}
+
+/// A value without the parts in which equal values may differ: the order of members, fields that expire by `soon`, and the
+/// times and statistics of a stream.
+fn normalized(mut value: Plain, soon: u64) -> Plain {
+    match &mut value {
+        Plain::Set(members) => members.sort_unstable(),
+        Plain::SortedSet(members) => members.sort_unstable_by(|one, other| one.0.cmp(&other.0)),
+        Plain::Hash(fields) => {
+            fields.retain(|(.., expiry)| expiry.is_none_or(|at| at > soon));
+            fields.sort_unstable();
+        }
+        Plain::Array(array) => array.elements.sort_unstable(),
+        Plain::Stream(stream) => normalize_stream(stream),
+        Plain::Text(_) | Plain::List(_) | Plain::Json(_) => {}
+    }
+    value
+}
+
+fn normalize_stream(stream: &mut PlainStream) {
+    (stream.entries_added, stream.max_deleted_id, stream.producers) = (0, (0, 0), None);
+    stream.groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    for group in &mut stream.groups {
+        group.entries_read = None;
+        let names: Vec<Vec<u8>> = group.consumers.iter().map(|consumer| consumer.name.clone()).collect();
+        group.consumers.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        for consumer in &mut group.consumers {
+            (consumer.seen_ms, consumer.active_ms) = (0, None);
+        }
+        for pending in &mut group.pending {
+            pending.consumer =
+                group.consumers.partition_point(|consumer| consumer.name < names[pending.consumer]);
+            pending.delivered_ms = 0;
+        }
+        group.released.sort_unstable();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_engine::Dialect;
+
+    use super::*;
+
+    fn hash(fields: &[(&str, Option<u64>)], expires_at: Option<u64>) -> Key {
+        let fields = fields.iter().map(|(name, expiry)| (name.as_bytes().to_vec(), b"v".to_vec(), *expiry));
+        Key {
+            db: 0,
+            name: b"k".to_vec(),
+            payload: Plain::Hash(fields.collect()).payload(Dialect::Redis),
+            expires_at,
+        }
+    }
+
+    #[test]
+    fn only_order_and_time_may_differ() {
+        let own = hash(&[("a", None), ("b", Some(900)), ("due", Some(5))], Some(60_000));
+        let differs = |arrived: Key| difference(&own, Some(&arrived), 10);
+        assert_eq!(differs(hash(&[("b", Some(900)), ("a", None)], Some(61_000))), None);
+        assert_eq!(differs(hash(&[("a", None), ("b", None)], Some(60_000))), Some(Difference::Value));
+        assert_eq!(differs(hash(&[("a", None), ("b", Some(900))], None)), Some(Difference::Expiry));
+        assert_eq!(difference(&own, None, 10), Some(Difference::Missing));
+        assert_eq!(difference(&hash(&[("due", Some(5))], None), None, 10), None);
+    }
+}

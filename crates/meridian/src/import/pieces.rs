@@ -1,0 +1,298 @@
+//! Ordinary commands that build a value piece by piece, and that read it back, for keys too large for RESTORE and DUMP.
+
+use meridian_engine::{Plain, PlainGroup, PlainJson, PlainStream};
+use meridian_resp::Value;
+
+use super::{request::Words, server::bytes_of};
+
+/// Elements in one command, well below every server's limit of arguments.
+const ELEMENTS_MAX: usize = 5000;
+
+macro_rules! words {
+    ($($word:expr),+) => { vec![$(AsRef::<[u8]>::as_ref(&$word).to_vec()),+] };
+}
+pub(super) use words;
+
+/// Splits elements into runs of about `piece` bytes, with at least one element each.
+fn runs<T>(mut elements: &[T], piece: usize, size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fitting = elements.iter().take(ELEMENTS_MAX).take_while(|element| {
+            bytes += size(element);
+            bytes <= piece
+        });
+        let run;
+        (run, elements) = elements.split_at_checked(fitting.count().max(1))?;
+        Some(run)
+    })
+}
+
+fn size(words: &Words) -> usize {
+    words.iter().map(Vec::len).sum()
+}
+
+/// Commands that begin with `head`, and together have all elements.
+fn spread(head: &Words, elements: impl Iterator<Item = Words>, piece: usize) -> Vec<Words> {
+    let elements: Vec<Words> = elements.collect();
+    runs(&elements, piece, size)
+        .map(|run| head.iter().chain(run.iter().flatten()).cloned().collect())
+        .collect()
+}
+
+/// The first commands that fit into one transaction.
+pub(super) fn next_transaction(commands: &[Words], piece: usize, count_max: usize) -> &[Words] {
+    runs(&commands[..commands.len().min(count_max)], piece, size).next().unwrap_or_default()
+}
+
+fn id((ms, sequence): (u64, u64)) -> String {
+    format!("{ms}-{sequence}")
+}
+
+/// The commands, of about `piece` bytes, that build `value` at a key that does not exist.
+pub(super) fn commands(key: &[u8], value: &Plain, piece: usize) -> Vec<Words> {
+    match value {
+        Plain::Text(text) => std::iter::once(words!["SET", key, ""])
+            .chain(text.chunks(piece).map(|part| words!["APPEND", key, part]))
+            .collect(),
+        Plain::List(elements) => {
+            spread(&words!["RPUSH", key], elements.iter().map(|element| words![element]), piece)
+        }
+        Plain::Set(members) => {
+            spread(&words!["SADD", key], members.iter().map(|member| words![member]), piece)
+        }
+        Plain::SortedSet(members) => spread(
+            &words!["ZADD", key],
+            members.iter().map(|(member, score)| words![format!("{score:e}"), member]),
+            piece,
+        ),
+        Plain::Hash(fields) => {
+            let mut commands = spread(
+                &words!["HSET", key],
+                fields.iter().map(|(name, value, _)| words![name, value]),
+                piece,
+            );
+            let expiring = fields.iter().filter_map(|(name, _, expiry)| Some((name, (*expiry)?)));
+            commands.extend(
+                expiring.map(|(name, at)| words!["HPEXPIREAT", key, at.to_string(), "FIELDS", "1", name]),
+            );
+            commands
+        }
+        Plain::Array(array) => {
+            let mut commands = spread(
+                &words!["ARMSET", key],
+                array.elements.iter().map(|(index, text)| words![index.to_string(), text]),
+                piece,
+            );
+            commands.push(words!["ARSEEK", key, array.next.to_string()]);
+            commands
+        }
+        Plain::Stream(value) => stream(key, value),
+        Plain::Json(document) => {
+            let mut commands = Vec::new();
+            json(&mut commands, key, "$", document, piece);
+            commands
+        }
+    }
+}
+
+fn json(commands: &mut Vec<Words>, key: &[u8], path: &str, document: &PlainJson, piece: usize) {
+    let text = document.text();
+    if let Some(members) = document.members().filter(|_| text.len() > piece) {
+        commands.push(words!["JSON.SET", key, path, "{}"]);
+        for (name, member) in members {
+            json(commands, key, &format!("{path}[{}]", serde_json::Value::from(name)), &member, piece);
+        }
+    } else if let Some(elements) = document.elements().filter(|_| text.len() > piece) {
+        commands.push(words!["JSON.SET", key, path, "[]"]);
+        let mut large = Vec::new();
+        let small = elements.enumerate().map(|(index, element)| match element.text() {
+            text if text.len() <= piece => vec![text],
+            _ => {
+                large.push((index, element));
+                words!["null"]
+            }
+        });
+        commands.extend(spread(&words!["JSON.ARRAPPEND", key, path], small, piece));
+        for (index, element) in large {
+            json(commands, key, &format!("{path}[{index}]"), &element, piece);
+        }
+    } else {
+        commands.push(words!["JSON.SET", key, path, text]);
+    }
+}
+
+fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
+    let add = |entry, fields: &Words| [words!["XADD", key, id(entry)], fields.clone()].concat();
+    let mut entries: Vec<((u64, u64), Words)> =
+        stream.entries.iter().map(|(entry, fields)| (*entry, add(*entry, fields))).collect();
+    // Only an entry that exists can be made pending: the deleted ones stand in until their groups are built.
+    let pending = stream.groups.iter().flat_map(|group| {
+        group.pending.iter().map(|one| one.id).chain(group.released.iter().map(|one| one.0))
+    });
+    let mut deleted: Vec<_> =
+        pending.filter(|entry| stream.entries.binary_search_by_key(entry, |(id, _)| *id).is_err()).collect();
+    deleted.sort_unstable();
+    deleted.dedup();
+    entries.extend(deleted.iter().map(|entry| (*entry, add(*entry, &words!["", ""]))));
+    entries.sort_by_key(|(entry, _)| *entry);
+    // Only a group can make a stream without entries.
+    let mut commands =
+        vec![words!["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"], words!["XGROUP", "DESTROY", key, "g"]];
+    commands.extend(entries.into_iter().map(|(_, command)| command));
+    commands.extend(stream.groups.iter().flat_map(|one| group(key, one)));
+    commands.extend(deleted.into_iter().map(|entry| words!["XDEL", key, id(entry)]));
+    let added = stream.entries_added.to_string();
+    commands.push(words![
+        "XSETID",
+        key,
+        id(stream.last_id),
+        "ENTRIESADDED",
+        added,
+        "MAXDELETEDID",
+        id(stream.max_deleted_id)
+    ]);
+    if let Some(producers) = &stream.producers {
+        let (duration, size) = (producers.duration_s.to_string(), producers.size_max.to_string());
+        commands.push(words!["XCFGSET", key, "IDMP-DURATION", duration, "IDMP-MAXSIZE", size]);
+        for (producer, messages) in &producers.ids {
+            let kept = messages
+                .iter()
+                .filter(|(_, entry)| stream.entries.binary_search_by_key(entry, |(id, _)| *id).is_ok());
+            commands.extend(
+                kept.map(|(message, entry)| words!["XIDMPRECORD", key, producer, message, id(*entry)]),
+            );
+        }
+    }
+    commands
+}
+
+fn group(key: &[u8], group: &PlainGroup) -> Vec<Words> {
+    let (name, read) = (&group.name, group.entries_read.map_or("-1".to_owned(), |read| read.to_string()));
+    let mut commands = vec![words!["XGROUP", "CREATE", key, name, id(group.last_id), "ENTRIESREAD", read]];
+    commands.extend(
+        group.consumers.iter().map(|consumer| words!["XGROUP", "CREATECONSUMER", key, name, consumer.name]),
+    );
+    commands.extend(group.pending.iter().map(|one| {
+        let (consumer, time, count) =
+            (&group.consumers[one.consumer].name, one.delivered_ms.to_string(), one.deliveries.to_string());
+        words![
+            "XCLAIM",
+            key,
+            name,
+            consumer,
+            "0",
+            id(one.id),
+            "TIME",
+            time,
+            "RETRYCOUNT",
+            count,
+            "FORCE",
+            "JUSTID"
+        ]
+    }));
+    let released = group.released.iter();
+    commands.extend(released.map(|(entry, count)| {
+        words!["XNACK", key, name, "FAIL", "IDS", "1", id(*entry), "RETRYCOUNT", count.to_string(), "FORCE"]
+    }));
+    commands
+}
+
+/// A command that reads a part of a key, and the texts of its right reply.
+pub(super) struct Check {
+    pub(super) command: Words,
+    wanted: Words,
+}
+
+impl Check {
+    pub(super) fn holds(&self, reply: &Value) -> bool {
+        let mut texts = Vec::new();
+        flatten(reply, &mut texts);
+        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<f64>().ok();
+        let is_same = |(one, other): (&Vec<u8>, &Vec<u8>)| {
+            if self.command[0] == b"ZMSCORE" { number(one) == number(other) } else { one == other }
+        };
+        texts.len() == self.wanted.len() && texts.iter().zip(&self.wanted).all(is_same)
+    }
+}
+
+fn flatten(reply: &Value, texts: &mut Words) {
+    match reply {
+        Value::Integer(number) => texts.push(number.to_string().into_bytes()),
+        Value::Array(values) => values.iter().for_each(|value| flatten(value, texts)),
+        other => texts.extend(bytes_of(other).map(<[u8]>::to_vec)),
+    }
+}
+
+/// The check of a value's length. A JSON document has none, and a hash whose fields expire has no fixed one.
+pub(super) fn length_check(key: &[u8], value: &Plain) -> Option<Check> {
+    let (command, length) = match value {
+        Plain::Text(text) => ("STRLEN", text.len()),
+        Plain::List(elements) => ("LLEN", elements.len()),
+        Plain::Set(members) => ("SCARD", members.len()),
+        Plain::SortedSet(members) => ("ZCARD", members.len()),
+        Plain::Hash(fields) if fields.iter().all(|(.., expiry)| expiry.is_none()) => ("HLEN", fields.len()),
+        Plain::Stream(stream) => ("XLEN", stream.entries.len()),
+        Plain::Array(array) => ("ARCOUNT", array.elements.len()),
+        Plain::Hash(_) | Plain::Json(_) => return None,
+    };
+    Some(Check { command: words![command, key], wanted: words![length.to_string()] })
+}
+
+/// Checks that together read all elements of a value, about `piece` bytes each.
+pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<Check> {
+    let lookups = |command: &str, pairs: Vec<(Vec<u8>, Vec<u8>)>| -> Vec<Check> {
+        let check = |run: &[(Vec<u8>, Vec<u8>)]| {
+            let (asked, wanted): (Words, Words) = run.iter().cloned().unzip();
+            Check { command: [words![command, key], asked].concat(), wanted }
+        };
+        runs(&pairs, piece, |(asked, wanted)| asked.len() + wanted.len()).map(check).collect()
+    };
+    let mut start = 0;
+    let mut range = |command: &str, length: usize, wanted: Words| {
+        start += length;
+        Check { command: words![command, key, (start - length).to_string(), (start - 1).to_string()], wanted }
+    };
+    let mut checks: Vec<Check> = match value {
+        Plain::Text(text) => {
+            text.chunks(piece).map(|part| range("GETRANGE", part.len(), words![part])).collect()
+        }
+        Plain::List(elements) => {
+            runs(elements, piece, Vec::len).map(|run| range("LRANGE", run.len(), run.to_vec())).collect()
+        }
+        Plain::Set(members) => {
+            lookups("SMISMEMBER", members.iter().map(|member| (member.clone(), b"1".to_vec())).collect())
+        }
+        Plain::SortedSet(members) => lookups(
+            "ZMSCORE",
+            members
+                .iter()
+                .map(|(member, score)| (member.clone(), format!("{score:e}").into_bytes()))
+                .collect(),
+        ),
+        Plain::Hash(fields) => {
+            lookups("HMGET", fields.iter().map(|(name, value, _)| (name.clone(), value.clone())).collect())
+        }
+        Plain::Array(array) => lookups(
+            "ARMGET",
+            array
+                .elements
+                .iter()
+                .map(|(index, text)| (index.to_string().into_bytes(), text.clone()))
+                .collect(),
+        ),
+        Plain::Stream(stream) => runs(&stream.entries, piece, |(_, fields)| size(fields))
+            .map(|run| Check {
+                command: words!["XRANGE", key, id(run[0].0), id(run[run.len() - 1].0)],
+                wanted: run
+                    .iter()
+                    .flat_map(|(entry, fields)| [words![id(*entry)], fields.clone()].concat())
+                    .collect(),
+            })
+            .collect(),
+        Plain::Json(document) => {
+            vec![Check { command: words!["JSON.GET", key], wanted: vec![document.text()] }]
+        }
+    };
+    checks.extend(length_check(key, value));
+    checks
+}

@@ -1,0 +1,185 @@
+//! Reads the keys and functions of a running server.
+
+use bytes::Bytes;
+use meridian_resp::Value;
+
+use super::{
+    request::Request,
+    server::{Server, bytes_of, field_of},
+    url::Address,
+};
+use crate::{
+    failure::Failure,
+    transfer::{Key, snapshot::Contents},
+};
+
+/// Keys that are asked for at once.
+const PAGE: &[u8] = b"200";
+/// How often the scan of one node may begin again.
+const RESTARTS_MAX: u32 = 10;
+
+/// A key, or its name and the reason why the server does not give it.
+pub(super) type Scanned = Result<Key, (u64, Vec<u8>, String)>;
+
+/// The numbered databases and modules of a server.
+///
+/// # Errors
+/// If it refuses INFO, without which neither its databases nor other nodes of its cluster are known.
+pub(super) fn contents(server: &mut Server) -> Result<Contents, Failure> {
+    if let Err(refusal) = &server.info {
+        return Err(server.failed(format!(
+            "{refusal}; the import needs INFO, SCAN, PTTL, DUMP, SELECT and FUNCTION LIST there"
+        )));
+    }
+    let mut contents = Contents::default();
+    for node in server.masters() {
+        let info = server.call(0, Request::at(&node, &[b"INFO", b"keyspace"]))?;
+        if let Value::Error(refusal) = info {
+            return Err(server.failed(format!("INFO: {refusal}")));
+        }
+        let counts = info.as_str().unwrap_or_default().lines().filter_map(|line| {
+            let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+            Some((number.parse::<u64>().ok()?, rest.split(',').next()?.parse::<u64>().ok()?))
+        });
+        for (db, keys) in counts {
+            *contents.databases.entry(db).or_default() += keys;
+        }
+    }
+    if server.info.as_ref().is_ok_and(|info| info.contains("module:name=search")) {
+        let indexes = server.call(0, Request::at(&server.entry, &[b"FT._LIST"]))?;
+        contents.modules.extend(
+            indexes.as_array().is_none_or(|indexes| !indexes.is_empty()).then(|| "search".to_owned()),
+        );
+    }
+    Ok(contents)
+}
+
+/// The source code of a node's libraries of functions, or its refusal.
+pub(super) fn libraries(server: &mut Server, node: &Address) -> Result<Result<Vec<Bytes>, String>, Failure> {
+    let major =
+        server.field("redis_version").and_then(|version| version.split('.').next()?.parse::<u32>().ok());
+    if major.is_some_and(|major| major < 7) {
+        return Ok(Ok(Vec::new()));
+    }
+    let reply = server.call(0, Request::at(node, &[b"FUNCTION", b"LIST", b"WITHCODE"]))?;
+    let code = |library| field_of(library, "library_code").and_then(bytes_of).map(Bytes::copy_from_slice);
+    let all = reply.as_array().and_then(|libraries| libraries.iter().map(code).collect());
+    Ok(all.ok_or_else(|| reply.as_str().unwrap_or("the reply to FUNCTION LIST is not understood").to_owned()))
+}
+
+/// Calls `each` for the keys of a numbered database on every master; for some of them twice. Expiry times are shifted by
+/// `clock_offset_ms` from this machine's clock.
+///
+/// # Errors
+/// If a master refuses SCAN or stays away; or the error of `each`.
+pub(super) fn each_key(
+    server: &mut Server,
+    db: u64,
+    clock_offset_ms: i64,
+    each: &mut dyn FnMut(Scanned) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    for node in server.masters() {
+        let (mut cursor, mut breaks, mut restarts) = (b"0".to_vec(), server.breaks, 0);
+        loop {
+            let page = server.call(db, Request::at(&node, &[b"SCAN", &cursor, b"COUNT", PAGE]))?;
+            // A cursor of Redis means nothing after a restart or a failover.
+            if std::mem::replace(&mut breaks, server.breaks) != server.breaks
+                && cursor != b"0"
+                && !server.is_meridian()
+            {
+                restarts += 1;
+                if restarts > RESTARTS_MAX {
+                    return Err(server.failed("the connection keeps breaking"));
+                }
+                cursor = b"0".to_vec();
+                continue;
+            }
+            let parsed = page.as_array().and_then(|page| {
+                let names: Option<Vec<&[u8]>> = page.get(1)?.as_array()?.iter().map(bytes_of).collect();
+                Some((bytes_of(page.first()?)?, names?))
+            });
+            let refused = || {
+                Failure::running(format!(
+                    "{node}: SCAN: {}",
+                    page.as_str().unwrap_or("the reply is not understood")
+                ))
+            };
+            let (next, names) = parsed.ok_or_else(refused)?;
+            for (name, key) in names.iter().zip(fetch(server, db, &names, clock_offset_ms)?) {
+                match key {
+                    Ok(Some(key)) => each(Ok(key))?,
+                    Ok(None) => {}
+                    Err(refusal) => {
+                        each(Err((db, name.to_vec(), format!("the source refuses it: {refusal}"))))?
+                    }
+                }
+            }
+            if next == b"0" {
+                break;
+            }
+            cursor = next.to_vec();
+        }
+    }
+    Ok(())
+}
+
+/// A key, `None` if it does not exist, or the refusal.
+pub(super) type Fetched = Result<Option<Key>, String>;
+
+/// The values and expiry times of keys.
+pub(super) fn fetch(
+    server: &mut Server,
+    db: u64,
+    names: &[&[u8]],
+    clock_offset_ms: i64,
+) -> Result<Vec<Fetched>, Failure> {
+    // The times come first: behind large values they would be read late.
+    let requests = [&b"PTTL"[..], b"DUMP"]
+        .into_iter()
+        .flat_map(|command| names.iter().map(move |name| Request::keyed(&[command, name])));
+    let replies = server.run(db, &requests.collect::<Vec<_>>())?;
+    let (times, dumps) = replies.split_at(names.len());
+    let keys = names.iter().zip(times.iter().zip(dumps)).map(|(name, (time, dump))| {
+        match (&time.value, &dump.value) {
+            (Value::Error(refusal), _) | (_, Value::Error(refusal)) => Err(refusal.clone()),
+            (Value::Integer(-2), _) | (_, Value::Null) => Ok(None),
+            (Value::Integer(left), Value::Bulk(payload)) => {
+                let expires_at = u64::try_from(*left)
+                    .ok()
+                    .map(|left| time.at_ms.saturating_add_signed(clock_offset_ms).saturating_add(left));
+                Ok(Some(Key { db, name: name.to_vec(), payload: payload.to_vec(), expires_at }))
+            }
+            _ => Err("the reply to PTTL or DUMP is not understood".to_owned()),
+        }
+    });
+    Ok(keys.collect())
+}
+
+/// Checks that no key can have escaped a scan by moving between the masters that the scan began with.
+///
+/// # Errors
+/// If a slot of a cluster has moved since `before`, or is moving.
+pub(super) fn check_slots_at_rest(
+    server: &mut Server,
+    before: &super::server::SlotMap,
+) -> Result<(), Failure> {
+    if before.is_empty() {
+        return Ok(());
+    }
+    let mut is_moving = server.read_slots()? != *before;
+    for node in server.masters() {
+        match server.call(0, Request::at(&node, &[b"CLUSTER", b"NODES"]))? {
+            Value::Error(refusal) => return Err(server.failed(format!("CLUSTER NODES: {refusal}"))),
+            nodes => {
+                is_moving |=
+                    nodes.as_str().is_some_and(|nodes| nodes.contains("->-") || nodes.contains("-<-"))
+            }
+        }
+    }
+    if is_moving {
+        Err(server
+            .failed("slots of the source have moved during the comparison: import again when they rest"))
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,423 @@
+//! A client for one server or a whole cluster. It follows redirects, reconnects, and retries with backoff.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt, io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use meridian_resp::Value;
+use meridian_rt::clock::wall_ms;
+use meridian_topology::Slot;
+use rustls::ClientConfig;
+
+use super::{
+    connection::Connection,
+    request::{BROKEN, Refusal, Reply, Request, Route},
+    tls::{TlsOptions, explained},
+    url::{Address, Login, Url},
+};
+use crate::failure::Failure;
+
+/// How long requests are retried while none succeeds.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Requests in one pipeline.
+const WINDOW_MAX: usize = 1000;
+/// A request after which the connection breaks so often in a row is taken for the cause.
+const BREAKS_MAX: u32 = 4;
+const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
+
+/// The masters of a cluster, by the first and last slot of their ranges.
+pub(super) type SlotMap = BTreeMap<(usize, usize), Address>;
+
+pub(super) struct Server {
+    url: Url,
+    tls: Option<Arc<ClientConfig>>,
+    /// The server of the URL, or the master that its sentinel names.
+    pub(super) entry: Address,
+    /// The text of INFO, or the refusal.
+    pub(super) info: Result<String, String>,
+    /// When that was read, in milliseconds since 1970.
+    pub(super) info_at_ms: u64,
+    /// Empty unless it is a cluster.
+    pub(super) slots: SlotMap,
+    connections: BTreeMap<Address, Connection>,
+    /// How often a connection has broken.
+    pub(super) breaks: u64,
+    /// It shrinks while the server refuses requests.
+    window: usize,
+}
+
+/// A request that has no final reply yet.
+struct Pending {
+    index: usize,
+    ask: Option<Address>,
+    breaks: u32,
+}
+
+impl Server {
+    /// # Errors
+    /// If no address of the URL answers, or it refuses the login.
+    pub(super) fn connect(url: Url, options: &TlsOptions) -> Result<Server, Failure> {
+        let entry = url.addresses[0].clone();
+        let tls = url.tls.then(|| options.config(&entry.host)).transpose()?;
+        let (slots, connections) = (SlotMap::new(), BTreeMap::new());
+        let mut server = Server {
+            url,
+            tls,
+            entry,
+            info: Ok(String::new()),
+            info_at_ms: 0,
+            slots,
+            connections,
+            breaks: 0,
+            window: WINDOW_MAX,
+        };
+        let mut entered = Ok(());
+        for address in server.url.addresses.clone() {
+            entered = server.enter(address, true);
+            if entered.is_ok() {
+                break;
+            }
+        }
+        entered?;
+        server.info = match server.call(0, Request::at(&server.entry, &[b"INFO"]))? {
+            Value::Error(refusal) => Err(refusal),
+            text => Ok(String::from_utf8_lossy(bytes_of(&text).unwrap_or_default()).into_owned()),
+        };
+        server.info_at_ms = wall_ms();
+        if server.field("cluster_enabled") == Some("1") {
+            server.slots = server.read_slots()?;
+        }
+        Ok(server)
+    }
+
+    /// Makes `address` the entry, or the master that it names if it is a sentinel.
+    fn enter(&mut self, address: Address, may_be_sentinel: bool) -> Result<(), Failure> {
+        let failed = |error: &dyn fmt::Display| Failure::running(format!("{address}: {error}"));
+        let has_tls = self.tls.is_some();
+        let broken = |error: io::Error| failed(&described(&error, has_tls));
+        let mut connection = Connection::open(&address, self.tls.as_ref()).map_err(broken)?;
+        // A sentinel has its own password, or none.
+        let own = self.url.sentinel_password.clone().filter(|_| may_be_sentinel);
+        let login = own
+            .map_or_else(|| self.url.login.clone(), |password| Login::Both { user: String::new(), password });
+        let refusal = connection.log_in(&login).map_err(broken)?;
+        let info = connection.call(&[b"INFO", b"server"]).map_err(broken)?;
+        if !(may_be_sentinel && info.as_str().is_some_and(|info| info.contains("_mode:sentinel"))) {
+            if let Some(refusal) = refusal {
+                return Err(failed(&refusal));
+            }
+            self.connections.insert(address.clone(), connection);
+            self.entry = address;
+            return Ok(());
+        }
+        let masters = connection.call(&[b"SENTINEL", b"MASTERS"]).map_err(broken)?;
+        let masters =
+            masters.as_array().ok_or_else(|| failed(&masters.as_str().unwrap_or("it names no masters")))?;
+        let text = |master, name| field_of(master, name).and_then(Value::as_str).unwrap_or_default();
+        let is_wanted = |master: &&Value| {
+            self.url
+                .master
+                .as_deref()
+                .is_none_or(|name| field_of(master, "name").and_then(Value::as_str) == Some(name))
+        };
+        let [master] = masters.iter().filter(is_wanted).collect::<Vec<_>>()[..] else {
+            let names: Vec<&str> = masters.iter().map(|master| text(master, "name")).collect();
+            return Err(Failure::usage(format!(
+                "{address} is a sentinel with the masters [{}]: add ?master=NAME to the URL",
+                names.join(", ")
+            )));
+        };
+        let port = text(master, "port").parse().map_err(|_| failed(&"it names no port of the master"))?;
+        self.enter(Address { host: text(master, "ip").to_owned(), port }, false)
+    }
+
+    /// A field of INFO.
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.info.as_ref().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    }
+
+    pub(super) fn is_meridian(&self) -> bool {
+        self.field("meridian_version").is_some()
+    }
+
+    pub(super) fn masters(&self) -> BTreeSet<Address> {
+        if self.slots.is_empty() {
+            [self.entry.clone()].into()
+        } else {
+            self.slots.values().cloned().collect()
+        }
+    }
+
+    pub(super) fn failed(&self, error: impl fmt::Display) -> Failure {
+        Failure::running(format!("{}: {error}", self.entry))
+    }
+
+    /// The present masters of a cluster.
+    ///
+    /// # Errors
+    /// If the server refuses to tell them, or a slot has none.
+    pub(super) fn read_slots(&mut self) -> Result<SlotMap, Failure> {
+        let reply = self.call(0, Request::at(&self.entry, &[b"CLUSTER", b"SLOTS"]))?;
+        let slots = slot_map(&reply, &self.entry);
+        slots.ok_or_else(|| {
+            self.failed(format!("CLUSTER SLOTS: {}", reply.as_str().unwrap_or("not every slot has a master")))
+        })
+    }
+
+    /// The reply to one request.
+    pub(super) fn call(&mut self, db: u64, request: Request) -> Result<Value, Failure> {
+        Ok(self.run(db, &[request])?.pop().map_or(Value::Null, |reply| reply.value))
+    }
+
+    /// The replies to requests, which may be executed in any order. The reply to a transaction is its first error, or that of
+    /// its last command.
+    ///
+    /// # Errors
+    /// If the server stays unavailable, or gives an error that other requests would get too.
+    pub(super) fn run(&mut self, db: u64, requests: &[Request]) -> Result<Vec<Reply>, Failure> {
+        let mut replies: BTreeMap<usize, Reply> = BTreeMap::new();
+        let mut pending: VecDeque<Pending> =
+            (0..requests.len()).map(|index| Pending { index, ask: None, breaks: 0 }).collect();
+        let (mut backoff, mut progressed) = (BACKOFF_MIN, Instant::now());
+        while !pending.is_empty() {
+            let mut by_node: BTreeMap<Address, Vec<Pending>> = BTreeMap::new();
+            for one in pending.drain(..pending.len().min(self.window)) {
+                by_node
+                    .entry(one.ask.clone().unwrap_or_else(|| self.node(&requests[one.index].route)))
+                    .or_default()
+                    .push(one);
+            }
+            let (before, mut trouble) = (replies.len(), None);
+            for (node, sent) in by_node {
+                let answers = self.exchange(&node, db, requests, &sent)?;
+                let mut has_moved = false;
+                let mut is_first_lost = true;
+                for (mut one, reply) in sent.into_iter().zip(answers) {
+                    let request = &requests[one.index];
+                    let Value::Error(error) = &reply.value else {
+                        replies.insert(one.index, reply);
+                        continue;
+                    };
+                    one.ask = None;
+                    one.breaks += u32::from(error == BROKEN && std::mem::take(&mut is_first_lost));
+                    let is_retried = match Refusal::of(error) {
+                        Refusal::Redirect { mut to, is_ask } => {
+                            if to.host.is_empty() {
+                                to.host.clone_from(&node.host);
+                            }
+                            has_moved |= !is_ask;
+                            one.ask = Some(to);
+                            true
+                        }
+                        // A transaction may be longer than a rate limit ever allows.
+                        Refusal::Throttled => request.replies == 1,
+                        Refusal::Unavailable => {
+                            has_moved |= !self.slots.is_empty();
+                            true
+                        }
+                        Refusal::Unknown => request.is_idempotent && one.breaks < BREAKS_MAX,
+                        Refusal::Fatal => return Err(Failure::running(format!("{node}: {error}"))),
+                        Refusal::TooLarge | Refusal::Final => false,
+                    };
+                    if is_retried {
+                        trouble = Some(format!("{node}: {error}"));
+                        pending.push_back(one);
+                    } else {
+                        replies.insert(one.index, reply);
+                    }
+                }
+                if has_moved {
+                    self.refresh_slots();
+                }
+            }
+            let done = replies.len() - before;
+            if done > 0 {
+                (backoff, progressed) = ((backoff / 2).max(BACKOFF_MIN), Instant::now());
+            }
+            self.window = (2 * if trouble.is_some() { done } else { self.window }).clamp(8, WINDOW_MAX);
+            if let Some(trouble) = trouble {
+                if progressed.elapsed() > RETRY_TIMEOUT {
+                    return Err(Failure::running(trouble));
+                }
+                std::thread::sleep(backoff);
+                backoff = (backoff * 2).min(BACKOFF_MAX);
+            }
+        }
+        Ok(replies.into_values().collect())
+    }
+
+    fn node(&self, route: &Route) -> Address {
+        match route {
+            Route::Node(node) => node,
+            Route::Slot(slot) => self
+                .slots
+                .range(..=(slot.index(), usize::MAX))
+                .next_back()
+                .map_or(&self.entry, |(_, node)| node),
+        }
+        .clone()
+    }
+
+    /// Takes the slot map of the first node that has a complete one. Without any, redirects still lead to the masters.
+    fn refresh_slots(&mut self) {
+        for node in std::iter::once(self.entry.clone()).chain(self.masters()) {
+            let Ok(Ok(mut connection)) = self.take_connection(&node, 0) else { continue };
+            let Ok(reply) = connection.call(&[b"CLUSTER", b"SLOTS"]) else { continue };
+            self.connections.insert(node.clone(), connection);
+            if let Some(slots) = slot_map(&reply, &node) {
+                self.slots = slots;
+                return;
+            }
+        }
+    }
+
+    /// A connection that has logged in and selected `db`, or the error reply that stands for its absence.
+    fn take_connection(&mut self, node: &Address, db: u64) -> Result<Result<Connection, String>, Failure> {
+        let known = self.connections.remove(node);
+        let prepare = || -> io::Result<Result<Connection, String>> {
+            let mut connection = match known {
+                Some(connection) => connection,
+                None => {
+                    let mut connection = Connection::open(node, self.tls.as_ref())?;
+                    match connection.log_in(&self.url.login)? {
+                        Some(refusal) => return Ok(Err(refusal)),
+                        None => connection,
+                    }
+                }
+            };
+            if connection.db != db {
+                if let Value::Error(refusal) = connection.call(&[b"SELECT", db.to_string().as_bytes()])? {
+                    return Ok(Err(refusal));
+                }
+                connection.db = db;
+            }
+            Ok(Ok(connection))
+        };
+        match prepare() {
+            Ok(Err(refusal)) if Refusal::of(&refusal) == Refusal::Final => {
+                Err(Failure::running(format!("{node}, database {db}: {refusal}")))
+            }
+            Ok(prepared) => Ok(prepared),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(Failure::running(format!("{node}: {}", described(&error, true))))
+            }
+            Err(error) => {
+                self.breaks += 1;
+                Ok(Err(format!("TRYAGAIN {error}")))
+            }
+        }
+    }
+
+    /// Sends a pipeline. Returns one reply for each request.
+    fn exchange(
+        &mut self,
+        node: &Address,
+        db: u64,
+        requests: &[Request],
+        sent: &[Pending],
+    ) -> Result<Vec<Reply>, Failure> {
+        let error = |text: &str| Reply { value: Value::Error(text.to_owned()), at_ms: 0 };
+        let mut connection = match self.take_connection(node, db)? {
+            Ok(connection) => connection,
+            Err(refusal) => return Ok(sent.iter().map(|_| error(&refusal)).collect()),
+        };
+        let parts = sent
+            .iter()
+            .flat_map(|one| [if one.ask.is_some() { ASKING } else { &[] }, &requests[one.index].bytes]);
+        // After an error of the write, the replies up to the cause may still be there.
+        let mut is_sound = connection.write(&parts.collect::<Vec<_>>().concat()).is_ok();
+        let mut read = |one: &Pending| -> io::Result<Reply> {
+            if one.ask.is_some() {
+                connection.read()?;
+            }
+            let count = requests[one.index].replies;
+            let mut values = (0..count).map(|_| connection.read()).collect::<io::Result<Vec<_>>>()?;
+            if let (2.., Some(Value::Array(results))) = (count, values.last().cloned()) {
+                values.extend(results);
+            }
+            let at =
+                values.iter().position(|value| matches!(value, Value::Error(_))).unwrap_or(values.len() - 1);
+            Ok(Reply { value: values.swap_remove(at), at_ms: wall_ms() })
+        };
+        let mut replies: Vec<Reply> = sent.iter().map_while(|one| read(one).ok()).collect();
+        is_sound &= replies.len() == sent.len();
+        is_sound &= !matches!(replies.last(), Some(Reply { value: Value::Error(text), .. }) if text.contains("Protocol error"));
+        if is_sound {
+            self.connections.insert(node.clone(), connection);
+        } else {
+            self.breaks += 1;
+            replies.resize_with(sent.len(), || error(BROKEN));
+        }
+        Ok(replies)
+    }
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://", if self.url.tls { "rediss" } else { "redis" })?;
+        match &self.url.login {
+            Login::Both { user, .. } if !user.is_empty() => write!(f, "{user}@{}", self.entry)?,
+            _ => write!(f, "{}", self.entry)?,
+        }
+        if let Some(db) = self.url.db {
+            write!(f, "/{db}")?;
+        }
+        let products =
+            [("meridian", "meridian_version"), ("Valkey", "valkey_version"), ("Redis", "redis_version")];
+        let Some((name, version)) =
+            products.iter().find_map(|(name, field)| Some((name, self.field(field)?)))
+        else {
+            return Ok(());
+        };
+        if self.slots.is_empty() {
+            write!(f, " ({name} {version})")
+        } else {
+            write!(f, " ({name} {version}, a cluster of {} masters)", self.masters().len())
+        }
+    }
+}
+
+fn described(error: &io::Error, has_tls: bool) -> String {
+    use io::ErrorKind::{ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
+    match (error.get_ref().and_then(|inner| inner.downcast_ref()), error.kind()) {
+        (Some(tls), _) => explained(tls),
+        (None, ConnectionReset | UnexpectedEof | TimedOut | WouldBlock) if has_tls => {
+            format!("{error}; if it has no TLS, write redis://")
+        }
+        (None, ConnectionReset | UnexpectedEof) => format!("{error}; if it has TLS, write rediss://"),
+        _ => error.to_string(),
+    }
+}
+
+/// `None` unless the reply of CLUSTER SLOTS gives every slot a master.
+fn slot_map(reply: &Value, asked: &Address) -> Option<SlotMap> {
+    let ranges = reply.as_array()?.iter().map(|range| {
+        let [first, last, master, ..] = range.as_array()? else { return None };
+        let [host, port, ..] = master.as_array()? else { return None };
+        let host =
+            host.as_str().filter(|host| !host.is_empty() && *host != "?").unwrap_or(&asked.host).to_owned();
+        let slot = |value: &Value| usize::try_from(value.as_integer()?).ok();
+        Some(((slot(first)?, slot(last)?), Address { host, port: port.as_integer()?.try_into().ok()? }))
+    });
+    let slots: SlotMap = ranges.collect::<Option<_>>()?;
+    let end = slots.keys().try_fold(0, |next, (first, last)| (*first == next).then_some(last + 1));
+    (end == Some(Slot::all().count())).then_some(slots)
+}
+
+/// The value behind `name` in a list of names and values.
+pub(super) fn field_of<'v>(fields: &'v Value, name: &str) -> Option<&'v Value> {
+    fields.as_array()?.chunks_exact(2).find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1])
+}
+
+pub(super) fn bytes_of(value: &Value) -> Option<&[u8]> {
+    if let Value::Bulk(bytes) | Value::Simple(bytes) | Value::Verbatim(bytes) = value {
+        Some(bytes)
+    } else {
+        None
+    }
+}

@@ -1,0 +1,173 @@
+//! TLS to the source and the target of an import.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rustls::{
+    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+
+use crate::failure::Failure;
+
+/// The system's authorities on Debian, Red Hat and macOS.
+const SYSTEM: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
+#[derive(Debug, clap::Args)]
+pub(super) struct TlsOptions {
+    /// File with authorities (CA), or a server's self-signed certificate, to trust with rediss:// besides those of the system.
+    /// Can be given several times
+    #[arg(long, value_name = "FILE", alias = "cacert")]
+    ca: Vec<PathBuf>,
+    /// Client certificate, for a server that asks for one
+    #[arg(long, value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// Private key of the client certificate, unless it is in the same file
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// Do not verify the certificates of servers
+    #[arg(long)]
+    insecure: bool,
+}
+
+impl TlsOptions {
+    /// For the server of a URL with this host, and the other nodes of its cluster.
+    ///
+    /// # Errors
+    /// If a file cannot be used.
+    pub(super) fn config(&self, host: &str) -> Result<Arc<ClientConfig>, Failure> {
+        #[expect(deprecated, reason = "the same library as in the rest of the program")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let pinned =
+            self.ca.iter().map(|file| certificates("--ca", file)).collect::<Result<Vec<_>, _>>()?.concat();
+        let system =
+            std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter().chain(SYSTEM.map(PathBuf::from));
+        let system = system.filter_map(|file| certificates("", &file).ok()).next().unwrap_or_default();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(pinned.iter().cloned().chain(system));
+        let verifier = Verifier {
+            // Without any authority, no chain is accepted.
+            chains: WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+                .build()
+                .ok(),
+            pinned,
+            name_in_url: ServerName::try_from(host.to_owned()).map_err(Failure::usage)?,
+            insecure: self.insecure,
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let config =
+            ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+        let config = config
+            .map_err(Failure::running)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let Some(cert) = &self.cert else { return Ok(Arc::new(config.with_no_client_auth())) };
+        let file = self.key.as_ref().unwrap_or(cert);
+        let no_key = || {
+            Failure::usage(format!(
+                "--key {}: it needs an RSA, P-256, P-384 or Ed25519 key in PEM, without a passphrase",
+                file.display()
+            ))
+        };
+        let key = PrivateKeyDer::from_pem_slice(&pem("--key", file)?).map_err(|_| no_key())?;
+        let key = provider.key_provider.load_private_key(key).map_err(|_| no_key())?;
+        let identity = SingleCertAndKey::from(CertifiedKey::new(certificates("--cert", cert)?, key));
+        Ok(Arc::new(config.with_client_cert_resolver(Arc::new(identity))))
+    }
+}
+
+fn pem(flag: &str, file: &Path) -> Result<Vec<u8>, Failure> {
+    let text =
+        std::fs::read(file).map_err(|error| Failure::usage(format!("{flag} {}: {error}", file.display())))?;
+    Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec())
+}
+
+fn certificates(flag: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    let all = CertificateDer::pem_slice_iter(&pem(flag, file)?).collect::<Result<Vec<_>, _>>().ok();
+    all.filter(|all| !all.is_empty())
+        .ok_or_else(|| Failure::usage(format!("{flag} {}: it has no certificate in PEM", file.display())))
+}
+
+#[derive(Debug)]
+struct Verifier {
+    chains: Option<Arc<WebPkiServerVerifier>>,
+    /// A server may show one of these itself.
+    pinned: Vec<CertificateDer<'static>>,
+    /// The nodes of a managed cluster announce IP addresses, and show a certificate for this name.
+    name_in_url: ServerName<'static>,
+    insecure: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.insecure || self.pinned.iter().any(|pinned| pinned == own) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let chains = self.chains.as_ref().ok_or(rustls::CertificateError::UnknownIssuer)?;
+        let verify = |name| chains.verify_server_cert(own, intermediates, name, ocsp, now);
+        verify(name).or_else(|error| verify(&self.name_in_url).map_err(|_| error))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.insecure {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            verify_tls12_signature(message, own, signed, &self.algorithms)
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.insecure {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            verify_tls13_signature(message, own, signed, &self.algorithms)
+        }
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// The cause and remedy of an error of TLS.
+pub(super) fn explained(error: &Error) -> String {
+    match error {
+        Error::InvalidCertificate(_) => {
+            format!(
+                "its certificate is not accepted ({error}): give its authority or the certificate itself with --ca, or use --insecure"
+            )
+        }
+        Error::AlertReceived(_) => format!(
+            "it refuses the connection ({error}): if it wants a client certificate, give --cert and --key"
+        ),
+        Error::InvalidMessage(_) => "it does not speak TLS: write redis://".to_owned(),
+        _ => error.to_string(),
+    }
+}

@@ -1,0 +1,191 @@
+//! Writes keys to the target: with RESTORE where that works, otherwise in pieces under another name that is renamed at the end.
+
+use std::time::{Duration, Instant};
+
+use meridian_engine::{Dialect, Plain};
+use meridian_resp::Value;
+use meridian_topology::slot_of;
+
+use super::{
+    pieces::{self, words},
+    request::{Refusal, Request},
+    server::Server,
+};
+use crate::{failure::Failure, transfer::Key};
+
+/// The longest payload that is tried with RESTORE, which occupies the target while it runs.
+const RESTORE_BYTES_MAX: usize = 8 << 20;
+/// Pieces begin at the first size, in bytes, and shrink to the second while the target refuses them.
+const PIECE_BYTES: (usize, usize) = (512 << 10, 128);
+const TRANSACTION_COMMANDS_MAX: usize = 1000;
+/// An interrupted import leaves its staging key for so long. The expiry is renewed every minute.
+const STAGING_TTL: Duration = Duration::from_secs(15 * 60);
+const STAGING_RENEWAL: Duration = Duration::from_secs(60);
+/// How often a key in pieces begins again because the outcome of a piece is unknown.
+const ATTEMPTS: u32 = 10;
+
+/// The outcome for one key.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Written,
+    Exists,
+    Refused(String),
+}
+
+pub(super) struct Writer {
+    replace: bool,
+    dialect: Dialect,
+    /// The size of pieces, in bytes.
+    pub(super) piece: usize,
+    transaction_commands: usize,
+}
+
+impl Writer {
+    pub(super) fn new(target: &Server, replace: bool) -> Writer {
+        let dialect = if target.field("valkey_version").is_some() { Dialect::Valkey } else { Dialect::Redis };
+        Writer { replace, dialect, piece: PIECE_BYTES.0, transaction_commands: TRANSACTION_COMMANDS_MAX }
+    }
+
+    /// Writes keys into the numbered database `db`.
+    pub(super) fn write(
+        &mut self,
+        target: &mut Server,
+        db: u64,
+        keys: &[Key],
+    ) -> Result<Vec<Outcome>, Failure> {
+        let values: Vec<Option<Plain>> = keys.iter().map(|key| Plain::of_payload(&key.payload)).collect();
+        let (mut requests, mut is_sent) = (Vec::new(), Vec::new());
+        for (key, value) in keys.iter().zip(&values) {
+            // The plainest encoding is the one that most servers read. An unknown value is for the target to judge.
+            let plain = value.as_ref().map(|value| value.payload(self.dialect));
+            let (payload, at) =
+                (plain.as_ref().unwrap_or(&key.payload), key.expires_at.unwrap_or(0).to_string());
+            let fits = payload.len() <= RESTORE_BYTES_MAX || value.is_none();
+            let words: [&[u8]; 6] = [b"RESTORE", &key.name, at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
+            requests.extend(fits.then(|| Request::keyed(&words[..5 + usize::from(self.replace)])));
+            is_sent.push(fits);
+        }
+        let mut replies = target.run(db, &requests)?.into_iter();
+        let outcomes = keys.iter().zip(values).zip(is_sent).map(|((key, value), is_sent)| {
+            let reply = if is_sent { replies.next().map(|reply| reply.value) } else { None };
+            match (reply, value) {
+                (Some(Value::Error(error)), _) if error.starts_with("BUSYKEY") => Ok(Outcome::Exists),
+                (Some(Value::Error(error)), None) => Ok(Outcome::Refused(error)),
+                (Some(Value::Error(_)) | None, Some(value)) => self.write_in_pieces(target, db, key, &value),
+                _ => Ok(Outcome::Written),
+            }
+        });
+        outcomes.collect()
+    }
+
+    fn write_in_pieces(
+        &mut self,
+        target: &mut Server,
+        db: u64,
+        key: &Key,
+        value: &Plain,
+    ) -> Result<Outcome, Failure> {
+        if !self.replace && target.call(db, Request::keyed(&[b"EXISTS", &key.name]))? == Value::Integer(1) {
+            return Ok(Outcome::Exists);
+        }
+        let staging = staging_name(&key.name);
+        let mut attempts = 0;
+        loop {
+            let cleared = target.call(db, Request::keyed(&[b"UNLINK", &staging]))?;
+            let built = if let Value::Error(error) = cleared {
+                Err(error)
+            } else {
+                self.build(target, db, &staging, value)?
+            };
+            let renamed = match built {
+                Ok(()) => self.rename(target, db, &staging, key)?,
+                Err(error) => Value::Error(error),
+            };
+            let outcome = match renamed {
+                Value::Error(error) => match Refusal::of(&error) {
+                    Refusal::TooLarge if self.piece > PIECE_BYTES.1 && attempts < ATTEMPTS => {
+                        self.piece /= 4;
+                        continue;
+                    }
+                    Refusal::Unknown if attempts < ATTEMPTS => {
+                        attempts += 1;
+                        continue;
+                    }
+                    class => {
+                        if class == Refusal::TooLarge {
+                            // One element is the cause, so other keys need no small pieces.
+                            self.piece = PIECE_BYTES.0;
+                        }
+                        Outcome::Refused(format!("the target cannot take it: {error}"))
+                    }
+                },
+                Value::Integer(0) => Outcome::Exists,
+                _ => return Ok(Outcome::Written),
+            };
+            // If this is refused too, the key has never been made or expires.
+            target.call(db, Request::keyed(&[b"UNLINK", &staging]))?;
+            return Ok(outcome);
+        }
+    }
+
+    /// Builds a value at the staging key. Returns the first error reply.
+    fn build(
+        &mut self,
+        target: &mut Server,
+        db: u64,
+        staging: &[u8],
+        value: &Plain,
+    ) -> Result<Result<(), String>, Failure> {
+        let commands = pieces::commands(staging, value, self.piece);
+        let (mut rest, mut renewed) = (&commands[..], None::<Instant>);
+        while !rest.is_empty() {
+            let transaction = pieces::next_transaction(rest, self.piece, self.transaction_commands);
+            match target.call(db, Request::atomic(staging, transaction))? {
+                Value::Error(error) if Refusal::of(&error) == Refusal::Throttled => {
+                    self.transaction_commands = transaction.len().div_ceil(2)
+                }
+                Value::Error(error) => return Ok(Err(error)),
+                _ => rest = &rest[transaction.len()..],
+            }
+            if renewed.is_none_or(|at| at.elapsed() > STAGING_RENEWAL) {
+                let ttl = STAGING_TTL.as_secs().to_string();
+                if target.call(db, Request::keyed(&[b"EXPIRE", staging, ttl.as_bytes()]))?
+                    == Value::Integer(1)
+                {
+                    renewed = Some(Instant::now());
+                }
+            }
+        }
+        let Some(check) = pieces::length_check(staging, value) else { return Ok(Ok(())) };
+        let length = target.call(db, Request::keyed(&[&check.command[0], staging]))?;
+        Ok(if check.holds(&length) {
+            Ok(())
+        } else {
+            Err("TIMEOUT pieces of it were evicted or flushed".to_owned())
+        })
+    }
+
+    /// Gives the staging key its expiry and its name. The reply is 0 if that name is taken.
+    fn rename(&self, target: &mut Server, db: u64, staging: &[u8], key: &Key) -> Result<Value, Failure> {
+        let expiry = key
+            .expires_at
+            .map_or(words!["PERSIST", staging], |at| words!["PEXPIREAT", staging, at.to_string()]);
+        let rename = words![if self.replace { "RENAME" } else { "RENAMENX" }, staging, key.name];
+        let reply = match target.call(db, Request::atomic(staging, &[expiry]))? {
+            Value::Error(error) => Value::Error(error),
+            _ => target.call(db, Request::atomic(staging, &[rename]))?,
+        };
+        // The key has expired meanwhile, unless the comparison finds it missing.
+        Ok(if reply.as_str() == Some("ERR no such key") { Value::Integer(1) } else { reply })
+    }
+}
+
+/// A name in the slot of `key` that begins like it, so that ACL patterns allow it. Every run takes the same one, and so clears
+/// the pieces of an interrupted run.
+fn staging_name(key: &[u8]) -> Vec<u8> {
+    let slot = slot_of(key);
+    let prefix = if meridian_topology::hash_tag(key).is_some() { key } else { &key[..key.len().min(256)] };
+    let mut names =
+        (0_u64..).map(|number| [prefix, format!(":meridian-import:{number}").as_bytes()].concat());
+    names.find(|name| slot_of(name) == slot).expect("every slot has names")
+}

@@ -1,0 +1,244 @@
+//! Append-only files of Redis. Their commands run in an engine of this process, so the target gets only the final state.
+
+use std::{
+    collections::BTreeSet,
+    io::{BufRead, Read},
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use meridian_command::{
+    Command, EngineCommand, Protocol, Route,
+    acl::ScriptReport,
+    resolve,
+    wire::{self, Head},
+};
+use meridian_engine::{
+    Engine, SectionResult,
+    entry::{Builder, Header, SectionHead},
+};
+use meridian_resp::{Limits, Progress, RequestParser};
+use meridian_rt::clock::wall_ms;
+use meridian_topology::{DatabaseId, Slot};
+
+use super::snapshot::{Input, Verified, spool};
+use crate::failure::Failure;
+
+/// The engine's time. As in Redis, no key expires during the replay: a later command may still change or persist it.
+const TIME_MS: u64 = 1;
+/// Expiry times below this, in 2001, come from a relative time in a command, which counts from the replay as in Redis.
+const RELATIVE_BELOW_MS: u64 = 1_000_000_000_000;
+/// Bytes that are read, or copied out of the engine, at once.
+const CHUNK: usize = 1 << 20;
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+const NUMBERED: u8 = 16;
+const ADVICE: &str = "nothing was imported: load the file into a Redis, and import from that server";
+
+/// Whether a file that begins with these bytes begins with a snapshot.
+pub(super) fn has_preamble(head: &[u8]) -> bool {
+    head.starts_with(b"REDIS") || head.starts_with(b"VALKEY")
+}
+
+/// The files to replay, if `path` is a folder of append-only files, its parent, or its manifest.
+///
+/// # Errors
+/// If it is another folder, or only one of the files of a manifest.
+pub(super) fn parts(path: &Path) -> Result<Option<Vec<PathBuf>>, Failure> {
+    let shown = path.display();
+    if path.is_dir() {
+        return match &[manifests(path), manifests(&path.join("appendonlydir"))].concat()[..] {
+            [manifest] => listed(manifest).map(Some),
+            [] => Err(Failure::usage(format!(
+                "{shown} is a folder without a manifest of append-only files: name a file"
+            ))),
+            _ => Err(Failure::usage(format!("{shown} has several manifests: name one"))),
+        };
+    }
+    if is_manifest(path) {
+        return listed(path).map(Some);
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // An unreadable manifest beside the file says nothing about it.
+    let mut siblings = manifests(folder).into_iter().filter_map(|manifest| listed(&manifest).ok());
+    if siblings.any(|parts| parts.len() > 1 && parts.iter().any(|part| part.file_name() == path.file_name()))
+    {
+        return Err(Failure::usage(format!(
+            "{shown} holds only a part of the data: import the folder {}",
+            folder.display()
+        )));
+    }
+    Ok(None)
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "manifest")
+}
+
+fn manifests(folder: &Path) -> Vec<PathBuf> {
+    let paths = folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| is_manifest(path)).collect()
+}
+
+/// The base file of a manifest, then its incremental files.
+fn listed(manifest: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let failed = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", manifest.display()));
+    let mut text = Vec::new();
+    let read =
+        std::fs::File::open(manifest).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut text));
+    read.map_err(|error| failed(&error))?;
+    text.push(b'\n');
+    // Its lines are quoted like inline commands.
+    let (mut parser, mut parts) = (RequestParser::new(), Vec::new());
+    while parser.parse(&text, &Limits::default()).map_err(|error| failed(&error))? == Progress::Command {
+        let words: Vec<&[u8]> = parser.args(&text).collect();
+        if words.first().is_none_or(|word| word.starts_with(b"#")) {
+            continue;
+        }
+        let field = |name: &[u8]| words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+        let name =
+            field(b"file").and_then(|name| std::str::from_utf8(name).ok()).filter(|name| !name.contains('/'));
+        match (name, field(b"type")) {
+            (Some(name), Some(b"b")) => parts.insert(0, manifest.with_file_name(name)),
+            (Some(name), Some(b"i")) => parts.push(manifest.with_file_name(name)),
+            (Some(_), Some(b"h")) => {}
+            _ => return Err(failed(&"this is no manifest of append-only files")),
+        }
+    }
+    if parts.is_empty() { Err(failed(&"the manifest lists no files")) } else { Ok(parts) }
+}
+
+/// The state after all commands of the files.
+///
+/// # Errors
+/// If a file is damaged or cut short, or one of its commands fails here.
+pub(super) fn replay(name: &str, parts: &[Input]) -> Result<Verified, Failure> {
+    let mut replay = Replay { engine: Engine::new(0), db: 0, is_in_transaction: false };
+    for setting in ["batch-max-work", "command-max-work", "command-max-memory"] {
+        let unlimited = i64::MAX.to_string();
+        replay
+            .execute(EngineCommand::Setting, &[setting.as_bytes(), unlimited.as_bytes()])
+            .map_err(Failure::running)?;
+    }
+    let mut modules = Vec::new();
+    for part in parts {
+        let mut reader = part.reader()?;
+        if has_preamble(reader.fill_buf().map_err(|error| part.failed(error))?) {
+            drop(reader);
+            let contents;
+            (contents, reader) = part.read_snapshot(|key| {
+                let (db, at) = (key.db.to_string(), key.expires_at.unwrap_or(0).to_string());
+                let restored = replay.call(&[b"SELECT", db.as_bytes()]);
+                let restored = restored.and_then(|()| {
+                    replay.call(&[b"RESTORE", &key.name, at.as_bytes(), &key.payload, b"ABSTTL"])
+                });
+                restored.map_err(|error| {
+                    part.failed(format!("the key \"{}\": {error}; {ADVICE}", key.name.escape_ascii()))
+                })
+            })?;
+            for library in &contents.libraries {
+                replay
+                    .call(&[b"FUNCTION", b"LOAD", library])
+                    .map_err(|error| part.failed(format!("{error}; {ADVICE}")))?;
+            }
+            modules.extend(contents.modules);
+        }
+        replay.db = 0;
+        replay.commands(reader).map_err(|error| part.failed(error))?;
+    }
+    let mut state = replay.into_snapshot(name)?;
+    state.contents.modules = modules;
+    Ok(state)
+}
+
+struct Replay {
+    engine: Engine,
+    db: u8,
+    is_in_transaction: bool,
+}
+
+impl Replay {
+    fn commands(&mut self, mut reader: impl Read) -> Result<(), String> {
+        let limits = Limits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..Limits::default() };
+        let (mut parser, mut buffer) = (RequestParser::new(), Vec::new());
+        while (&mut reader).take(CHUNK as u64).read_to_end(&mut buffer).map_err(|error| error.to_string())?
+            > 0
+        {
+            while parser.parse(&buffer, &limits).map_err(|error| format!("the file is damaged: {error}"))?
+                == Progress::Command
+            {
+                let words: Vec<&[u8]> = parser.args(&buffer).collect();
+                let Some(name) = words.first().filter(|name| !name.starts_with(b"#")) else { continue };
+                let name = name[..name.len().min(64)].escape_ascii();
+                self.call(&words).map_err(|error| format!("the command {name} fails: {error}; {ADVICE}"))?;
+            }
+            buffer.drain(..parser.take_consumed());
+        }
+        if buffer.is_empty() && !self.is_in_transaction {
+            return Ok(());
+        }
+        Err("the file ends inside a command or transaction: cut that off with redis-check-aof --fix"
+            .to_owned())
+    }
+
+    fn call(&mut self, words: &[&[u8]]) -> Result<(), String> {
+        match (&words[0].to_ascii_uppercase()[..], &words[1..]) {
+            (b"SELECT", [number]) => {
+                let number = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
+                self.db =
+                    number.filter(|number| *number < NUMBERED).ok_or("meridian has the databases 0 to 15")?;
+            }
+            (b"MULTI", []) => self.is_in_transaction = true,
+            (b"EXEC", []) => self.is_in_transaction = false,
+            (b"PING" | b"PUBLISH" | b"SPUBLISH", _) => {}
+            _ => match resolve(words).map_err(|error| error.text().into_owned())? {
+                (Command::Engine(command), name_len) => return self.execute(command, &words[name_len..]),
+                (Command::Proxy(_), _) => return Err("it is no command on data".to_owned()),
+            },
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, command: EngineCommand, args: &[&[u8]]) -> Result<(), String> {
+        // A script is told which slots its shard has.
+        let slots = (command.spec().route == Route::Script).then_some(&b"0-16383"[..]);
+        let args: Vec<&[u8]> = slots.into_iter().chain(args.iter().copied()).collect();
+        let mut record = Vec::new();
+        wire::encode(
+            &mut record,
+            Head { command, protocol: Protocol::Resp2, numbered: self.db },
+            args.into_iter(),
+        );
+        let index = self.engine.index() + 1;
+        let mut entry = Builder::new(Header { time_ms: TIME_MS, seed: index });
+        entry.section(
+            SectionHead { database: DatabaseId::DEFAULT, count: 1, ..SectionHead::default() },
+            &record,
+        );
+        let mut applied = self.engine.apply(index, &entry.finish()).map_err(|error| error.to_string())?;
+        let Some(SectionResult::Done(framed)) = applied.sections.pop() else {
+            return Err("it was not executed".to_owned());
+        };
+        let reply = framed.get(size_of::<u32>()..).ok_or("it has no reply")?;
+        match ScriptReport::split(reply).map_or(reply, |(_, reply)| reply) {
+            [b'-', error @ ..] => Err(String::from_utf8_lossy(error).trim_end().to_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    fn into_snapshot(mut self, name: &str) -> Result<Verified, Failure> {
+        let slots: BTreeSet<Slot> = Slot::all().collect();
+        let copying = self.engine.begin_copy(DatabaseId::DEFAULT, 0, &slots, 1);
+        let copying = copying.ok_or_else(|| Failure::running("the replayed data cannot be copied"))?;
+        let libraries: Vec<Bytes> = copying.libraries.iter().cloned().map(Bytes::from).collect();
+        let state = spool(name, &libraries, |add| {
+            while let Some(mut copied) = self.engine.copied(&copying, CHUNK).map_err(Failure::running)? {
+                while let Some(items) = copied.next_items(&slots) {
+                    add(&items.map_err(Failure::running)?.0)?;
+                }
+            }
+            Ok(())
+        })?;
+        let now = wall_ms();
+        Ok(state.with_relative_times(RELATIVE_BELOW_MS, now))
+    }
+}

@@ -1,0 +1,380 @@
+//! JSON Lines: one object for each key or library of functions, between a first and a last line that show a file to be whole.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufRead, Read, Write},
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bytes::Bytes;
+use meridian_engine::{Dialect, Plain, PlainArray, PlainJson, PlainStream};
+use serde::{Deserialize, Serialize};
+
+use super::snapshot::{Input, Verified, spool};
+use crate::failure::Failure;
+
+pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
+const VERSION: u32 = 1;
+const LINE_BYTES_MAX: u64 = 8 << 30;
+
+/// Bytes: a string if they are UTF-8.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(untagged, expecting = "a string or {\"base64\": …}")]
+enum Text {
+    Plain(String),
+    Binary { base64: String },
+}
+
+impl From<Vec<u8>> for Text {
+    fn from(bytes: Vec<u8>) -> Text {
+        String::from_utf8(bytes)
+            .map_or_else(|error| Text::Binary { base64: BASE64.encode(error.as_bytes()) }, Text::Plain)
+    }
+}
+
+impl Text {
+    fn bytes(self) -> Result<Vec<u8>, String> {
+        match self {
+            Text::Plain(text) => Ok(text.into_bytes()),
+            Text::Binary { base64 } => BASE64.decode(base64).map_err(|error| format!("base64: {error}")),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Keyed<T> {
+    #[serde(default)]
+    db: u64,
+    key: Text,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires_at: Option<u64>,
+    value: T,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Line {
+    Begin {
+        version: u32,
+    },
+    End,
+    Function {
+        value: Text,
+    },
+    String(Keyed<Text>),
+    List(Keyed<Vec<Text>>),
+    Set(Keyed<Vec<Text>>),
+    Hash(Keyed<Hash>),
+    Zset(Keyed<Vec<(Text, Score)>>),
+    Stream(Keyed<Stream>),
+    Array(Keyed<Array>),
+    /// The document as a string, which keeps the order of its members.
+    Json(Keyed<String>),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(untagged, expecting = "an object of strings, or a list of {\"field\", \"value\", \"expires_at\"}")]
+enum Hash {
+    Object(BTreeMap<String, Text>),
+    Fields(Vec<Field>),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Field {
+    field: Text,
+    value: Text,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires_at: Option<u64>,
+}
+
+/// JSON has no number for `inf` and `-inf`.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(untagged, expecting = "a score")]
+enum Score {
+    Number(f64),
+    Text(String),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Stream {
+    /// Ids, with their fields and values in turn.
+    entries: Vec<(String, Vec<Text>)>,
+    /// The last id, groups and producers: the payload of DUMP of the stream without its entries, in base64.
+    #[serde(default)]
+    state: Option<String>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Array {
+    #[serde(default)]
+    next: u64,
+    elements: Vec<(u64, Text)>,
+}
+
+fn texts(all: Vec<Vec<u8>>) -> Vec<Text> {
+    all.into_iter().map(Text::from).collect()
+}
+
+fn bytes(all: Vec<Text>) -> Result<Vec<Vec<u8>>, String> {
+    all.into_iter().map(Text::bytes).collect()
+}
+
+fn put(out: &mut dyn Write, line: &Line) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, line)?;
+    out.write_all(b"\n")
+}
+
+/// Writes the first line and the libraries of functions.
+pub(crate) fn begin(out: &mut dyn Write, libraries: &[Bytes]) -> io::Result<()> {
+    put(out, &Line::Begin { version: VERSION })?;
+    libraries.iter().try_for_each(|library| put(out, &Line::Function { value: library.to_vec().into() }))
+}
+
+/// Writes the last line.
+pub(crate) fn end(out: &mut dyn Write) -> io::Result<()> {
+    put(out, &Line::End)
+}
+
+/// Writes the line of a key.
+pub(crate) fn write(out: &mut dyn Write, key: &super::Key, value: Plain) -> io::Result<()> {
+    fn keyed<T>(key: &super::Key, value: T) -> Keyed<T> {
+        Keyed { db: key.db, key: key.name.clone().into(), expires_at: key.expires_at, value }
+    }
+    let line = match value {
+        Plain::Text(text) => Line::String(keyed(key, text.into())),
+        Plain::List(elements) => Line::List(keyed(key, texts(elements))),
+        Plain::Set(members) => Line::Set(keyed(key, texts(members))),
+        Plain::Hash(fields) => {
+            let is_simple =
+                fields.iter().all(|(name, _, expiry)| expiry.is_none() && std::str::from_utf8(name).is_ok());
+            let fields = fields.into_iter();
+            Line::Hash(keyed(
+                key,
+                if is_simple {
+                    Hash::Object(
+                        fields
+                            .map(|(name, value, _)| {
+                                (String::from_utf8_lossy(&name).into_owned(), value.into())
+                            })
+                            .collect(),
+                    )
+                } else {
+                    Hash::Fields(
+                        fields
+                            .map(|(name, value, expires_at)| Field {
+                                field: name.into(),
+                                value: value.into(),
+                                expires_at,
+                            })
+                            .collect(),
+                    )
+                },
+            ))
+        }
+        Plain::SortedSet(members) => {
+            let score = |score: f64| {
+                if score.is_finite() { Score::Number(score) } else { Score::Text(score.to_string()) }
+            };
+            Line::Zset(keyed(
+                key,
+                members.into_iter().map(|(member, number)| (member.into(), score(number))).collect(),
+            ))
+        }
+        Plain::Stream(mut stream) => {
+            let entries = std::mem::take(&mut stream.entries).into_iter();
+            let entries =
+                entries.map(|((ms, sequence), fields)| (format!("{ms}-{sequence}"), texts(fields))).collect();
+            let state = Some(BASE64.encode(Plain::Stream(stream).payload(Dialect::Redis)));
+            Line::Stream(keyed(key, Stream { entries, state }))
+        }
+        Plain::Array(PlainArray { next, elements }) => {
+            let elements = elements.into_iter().map(|(index, text)| (index, text.into())).collect();
+            Line::Array(keyed(key, Array { next, elements }))
+        }
+        Plain::Json(document) => {
+            Line::Json(keyed(key, String::from_utf8_lossy(&document.text()).into_owned()))
+        }
+    };
+    put(out, &line)
+}
+
+/// The bytes of a snapshot file for a key.
+fn item<T>(keyed: Keyed<T>, plain: impl FnOnce(T) -> Result<Plain, String>) -> Result<Vec<u8>, String> {
+    let value = Plain::of_payload(&plain(keyed.value)?.payload(Dialect::Redis));
+    let value = value.ok_or("the value is empty, has a member twice, or has entries out of order")?;
+    Ok(value.item(Dialect::Redis, keyed.db, &keyed.key.bytes()?, keyed.expires_at))
+}
+
+fn hash(hash: Hash) -> Result<Plain, String> {
+    let fields: Result<_, String> = match hash {
+        Hash::Object(fields) => {
+            fields.into_iter().map(|(name, value)| Ok((name.into_bytes(), value.bytes()?, None))).collect()
+        }
+        Hash::Fields(fields) => fields
+            .into_iter()
+            .map(|one| Ok((one.field.bytes()?, one.value.bytes()?, one.expires_at)))
+            .collect(),
+    };
+    fields.map(Plain::Hash)
+}
+
+fn sorted_set(members: Vec<(Text, Score)>) -> Result<Plain, String> {
+    let members = members.into_iter().map(|(member, score)| match score {
+        Score::Number(score) => Ok((member.bytes()?, score)),
+        Score::Text(text) => {
+            Ok((member.bytes()?, text.parse().map_err(|_| format!("{text:?} is no score"))?))
+        }
+    });
+    members.collect::<Result<_, String>>().map(Plain::SortedSet)
+}
+
+fn stream(Stream { entries, state }: Stream) -> Result<Plain, String> {
+    let mut stream = match state.map(|state| Plain::of_payload(&BASE64.decode(state).ok()?)) {
+        None => PlainStream::default(),
+        Some(Some(Plain::Stream(stream))) => stream,
+        Some(_) => return Err("the state of the stream is damaged".to_owned()),
+    };
+    for (text, fields) in entries {
+        let id =
+            text.split_once('-').and_then(|(ms, sequence)| Some((ms.parse().ok()?, sequence.parse().ok()?)));
+        let id = id.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2));
+        let id = id.ok_or_else(|| {
+            format!("the entry {text:?} needs an id such as 1-0, and fields with their values")
+        })?;
+        stream.last_id = stream.last_id.max(id);
+        stream.entries.push((id, bytes(fields)?));
+    }
+    stream.entries_added = stream.entries_added.max(stream.entries.len() as u64);
+    Ok(Plain::Stream(stream))
+}
+
+fn array(Array { next, elements }: Array) -> Result<Plain, String> {
+    let elements = elements
+        .into_iter()
+        .map(|(index, text)| Ok((index, text.bytes()?)))
+        .collect::<Result<_, String>>()?;
+    Ok(Plain::Array(PlainArray { next, elements }))
+}
+
+/// The state of reading a file.
+#[derive(Default)]
+struct Reading {
+    libraries: Vec<Bytes>,
+    needs_end: bool,
+}
+
+impl Reading {
+    /// The bytes of a snapshot file for this line; none unless it is a key.
+    fn take(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
+        match serde_json::from_slice(text)
+            .map_err(|error| error.to_string().replace(" at line 1 column", " at column"))?
+        {
+            Line::Begin { .. } if self.needs_end => {
+                return Err("the export before this one is cut short".to_owned());
+            }
+            Line::Begin { version: VERSION } => self.needs_end = true,
+            Line::Begin { version } => return Err(format!("version {version} needs a later meridian")),
+            Line::End => self.needs_end = false,
+            Line::Function { value } => self.libraries.push(value.bytes()?.into()),
+            Line::String(key) => return item(key, |text| text.bytes().map(Plain::Text)),
+            Line::List(key) => return item(key, |elements| bytes(elements).map(Plain::List)),
+            Line::Set(key) => return item(key, |members| bytes(members).map(Plain::Set)),
+            Line::Hash(key) => return item(key, hash),
+            Line::Zset(key) => return item(key, sorted_set),
+            Line::Stream(key) => return item(key, stream),
+            Line::Array(key) => return item(key, array),
+            Line::Json(key) => {
+                return item(key, |text| {
+                    PlainJson::parse(text.as_bytes())
+                        .map(Plain::Json)
+                        .ok_or("the value is no JSON".to_owned())
+                });
+            }
+        }
+        Ok(Vec::new())
+    }
+}
+
+/// # Errors
+/// The first wrong line, by its number; or if the last line of an export is missing.
+pub(super) fn read(input: &Input) -> Result<Verified, Failure> {
+    let (mut reading, mut reader, mut line) = (Reading::default(), input.reader()?, Vec::new());
+    let mut keys = spool(&input.name, &[], |add| {
+        for number in 1_u64.. {
+            line.clear();
+            if (&mut reader)
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)
+                .map_err(|error| input.failed(error))?
+                == 0
+            {
+                break;
+            }
+            let text = line.strip_prefix(BOM).unwrap_or(&line).trim_ascii();
+            if !text.is_empty() {
+                add(&reading.take(text).map_err(|error| input.failed(format!("line {number}: {error}")))?)?;
+            }
+        }
+        Ok(())
+    })?;
+    if reading.needs_end {
+        return Err(input.failed("the file is cut short: its last line {\"type\":\"end\"} is missing"));
+    }
+    keys.contents.libraries = reading.libraries;
+    Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transfer::Key;
+
+    #[test]
+    fn every_type_comes_back_from_its_line() {
+        let binary = || vec![0xff, 0, b'\n'];
+        let stream = PlainStream {
+            entries: vec![((1, 2), vec![binary(), b"v".to_vec()])],
+            last_id: (9, 0),
+            entries_added: 5,
+            ..PlainStream::default()
+        };
+        for value in [
+            Plain::Text(binary()),
+            Plain::List(vec![b"a".to_vec(), binary()]),
+            Plain::Set(vec![b"a".to_vec(), binary()]),
+            Plain::Hash(vec![(b"base64".to_vec(), binary(), None)]),
+            Plain::Hash(vec![(binary(), b"v".to_vec(), Some(7))]),
+            Plain::SortedSet(vec![(b"a".to_vec(), 0.1 + 0.2), (binary(), f64::NEG_INFINITY)]),
+            Plain::Stream(stream),
+            Plain::Array(PlainArray { next: 3, elements: vec![(1 << 60, binary())] }),
+            Plain::Json(PlainJson::parse(br#"{"b":1.0,"a":[null]}"#).unwrap()),
+        ] {
+            let key = Key { db: 3, name: binary(), payload: Vec::new(), expires_at: Some(99) };
+            let mut line = Vec::new();
+            write(&mut line, &key, value.clone()).unwrap();
+            assert_eq!(
+                Reading::default().take(&line),
+                Ok(value.item(Dialect::Redis, 3, &binary(), Some(99))),
+                "{value:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_line_that_would_lose_something_is_refused() {
+        for line in [
+            r#"{"type":"string","key":"k","value":"v","ttl":5}"#,
+            r#"{"type":"set","key":"k","value":["a","a"]}"#,
+            r#"{"type":"list","key":"k","value":[]}"#,
+            r#"{"type":"zset","key":"k","value":[["a","nan"]]}"#,
+            r#"{"type":"stream","key":"k","value":{"entries":[["1-0",["f"]]]}}"#,
+            r#"{"type":"begin","version":2}"#,
+        ] {
+            assert!(Reading::default().take(line.as_bytes()).is_err(), "{line}");
+        }
+    }
+}
