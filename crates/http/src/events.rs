@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
 use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Frame;
 use meridian_proxy::Caller;
 use meridian_resp::{Value, decode};
+use serde::de::IgnoredAny;
 
 use crate::{
     answer::{Body, response},
@@ -20,11 +21,38 @@ use crate::{
 /// noticed only when something is sent to it.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
+/// Either of them ends a line of a stream of events.
+const LINE_BREAKS: [char; 2] = ['\n', '\r'];
+
+/// How a client parses events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Framing {
+    /// As the standard says: the `data:` lines up to an empty line are one event.
+    Standard,
+    /// As `@upstash/redis` does: every `data:` line is an event, and its message is JSON if it parses as such.
+    SingleLine,
+}
+
+impl Framing {
+    /// The SDK's telemetry header can be turned off, but it always posts JSON, which `EventSource` cannot do.
+    pub(crate) fn of(head: &Parts) -> Framing {
+        let is_json = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/json");
+        let posts_json = head.method == Method::POST && head.headers.get(CONTENT_TYPE).is_some_and(is_json);
+        let is_sdk = posts_json || head.headers.contains_key("upstash-telemetry-sdk");
+        if is_sdk { Framing::SingleLine } else { Framing::Standard }
+    }
+}
+
 /// A stream of what the caller hears, from the replies to the command with which it began. The request is under way until
 /// it ends.
-pub(crate) fn events(caller: Box<Caller>, replies: Vec<u8>, under_way: UnderWay) -> Response<Body> {
+pub(crate) fn events(
+    caller: Box<Caller>,
+    replies: Vec<u8>,
+    framing: Framing,
+    under_way: UnderWay,
+) -> Response<Body> {
     let begin = (caller, under_way, Some(replies));
-    let stream = stream::unfold(begin, |(mut caller, under_way, first)| async move {
+    let stream = stream::unfold(begin, move |(mut caller, under_way, first)| async move {
         let heard = match first {
             Some(replies) => Some(replies),
             None => match tokio::time::timeout(HEARTBEAT, caller.messages()).await {
@@ -32,7 +60,8 @@ pub(crate) fn events(caller: Box<Caller>, replies: Vec<u8>, under_way: UnderWay)
                 Err(_) => None,
             },
         };
-        let text = heard.map_or_else(|| ": ping\n\n".to_owned(), |messages| written(&Bytes::from(messages)));
+        let text = heard
+            .map_or_else(|| ": ping\n\n".to_owned(), |messages| written(&Bytes::from(messages), framing));
         Some((Ok::<_, Malformed>(Frame::data(Bytes::from(text))), (caller, under_way, None)))
     });
     let body = Either::Right(BodyExt::boxed_unsync(StreamBody::new(stream)));
@@ -44,18 +73,17 @@ pub(crate) fn events(caller: Box<Caller>, replies: Vec<u8>, under_way: UnderWay)
 }
 
 /// Messages as events. What is malformed ends them: nothing behind it could be understood.
-fn written(messages: &Bytes) -> String {
+fn written(messages: &Bytes, framing: Framing) -> String {
     let mut text = String::new();
     let mut rest = messages.clone();
     while let Ok(Some((message, length))) = decode(&rest) {
         let line = match &message {
             // What MONITOR answers itself.
             Value::Simple(status) if &status[..] == b"OK" => "\"OK\"".to_owned(),
-            Value::Array(parts) => parts.iter().map(part).collect::<Vec<_>>().join(","),
+            Value::Array(parts) => joined(parts, framing),
             other => part(other),
         };
-        // Either of the two ends a line of a stream of events, and so do both together.
-        for line in line.replace("\r\n", "\n").split(['\n', '\r']) {
+        for line in line.replace("\r\n", "\n").split(LINE_BREAKS) {
             text += "data: ";
             text += line;
             text.push('\n');
@@ -64,6 +92,35 @@ fn written(messages: &Bytes) -> String {
         rest = rest.slice(length..);
     }
     text
+}
+
+/// The kind of an event, its names, and its message or count, separated by commas.
+fn joined(parts: &[Value], framing: Framing) -> String {
+    let texts = parts.iter().map(part).enumerate().map(|(at, text)| match (framing, at + 1 == parts.len()) {
+        (Framing::Standard, true) => text,
+        (Framing::SingleLine, true) => single_line(text),
+        // The subscriber has chosen the first name, and knows where it ends. The publisher has chosen the second.
+        (Framing::Standard, false) if at < 2 => text,
+        (_, false) => escaped_name(&text),
+    });
+    texts.collect::<Vec<_>>().join(",")
+}
+
+/// Percent-encodes the separators in a name, with which it could pose as another channel.
+fn escaped_name(name: &str) -> String {
+    name.replace(',', "%2C").replace('\n', "%0A").replace('\r', "%0D")
+}
+
+/// A text without line breaks, of which the SDK makes the same value as it would of the message.
+fn single_line(message: String) -> String {
+    if !message.contains(LINE_BREAKS) {
+        message
+    } else if serde_json::from_str::<IgnoredAny>(&message).is_ok() {
+        // JSON has line breaks only between its tokens.
+        message.replace(LINE_BREAKS, " ")
+    } else {
+        serde_json::Value::String(message).to_string()
+    }
 }
 
 fn part(value: &Value) -> String {
@@ -82,14 +139,42 @@ mod tests {
     fn a_message_is_an_event_with_its_parts_joined_by_commas() {
         let messages =
             b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$3\r\na,b\r\n";
-        let text = written(&Bytes::from_static(messages));
+        let text = written(&Bytes::from_static(messages), Framing::Standard);
         assert_eq!(text, "data: subscribe,c,1\n\ndata: message,c,a,b\n\n");
         let lines = b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$8\r\na\r\nb\rc\nd\r\n";
-        let text = written(&Bytes::from_static(lines));
+        let text = written(&Bytes::from_static(lines), Framing::Standard);
         assert_eq!(text, "data: message,c,a\ndata: b\ndata: c\ndata: d\n\n");
         assert_eq!(
-            written(&Bytes::from_static(b"+OK\r\n+1.5 [0 x] \"GET\"\r\n")),
+            written(&Bytes::from_static(b"+OK\r\n+1.5 [0 x] \"GET\"\r\n"), Framing::Standard),
             "data: \"OK\"\n\ndata: 1.5 [0 x] \"GET\"\n\n"
         );
+    }
+
+    fn event(parts: &[&'static str], framing: Framing) -> String {
+        joined(&parts.iter().map(|part| Value::Bulk((*part).into())).collect::<Vec<_>>(), framing)
+    }
+
+    #[test]
+    fn the_sdk_gets_every_message_in_one_line() {
+        for (message, line) in [
+            ("a,b", "message,c,a,b"),
+            ("hi\nmessage,other,text", r#"message,c,"hi\nmessage,other,text""#),
+            ("\"a\r\"", r#"message,c,"\"a\r\"""#),
+            ("{\r\n\"a\": 1\n}", r#"message,c,{  "a": 1 }"#),
+        ] {
+            assert_eq!(event(&["message", "c", message], Framing::SingleLine), line);
+        }
+    }
+
+    #[test]
+    fn a_channel_cannot_pose_as_another() {
+        for framing in [Framing::Standard, Framing::SingleLine] {
+            assert_eq!(
+                event(&["pmessage", "*", "admin,x\r\ny", "z"], framing),
+                "pmessage,*,admin%2Cx%0D%0Ay,z"
+            );
+        }
+        assert_eq!(event(&["message", "a,b", "c"], Framing::SingleLine), "message,a%2Cb,c");
+        assert_eq!(event(&["message", "a,b", "c"], Framing::Standard), "message,a,b,c");
     }
 }

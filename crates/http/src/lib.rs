@@ -6,7 +6,9 @@
 
 mod answer;
 pub mod credentials;
+mod encoding;
 mod events;
+mod hangup;
 mod health;
 mod json;
 mod limits;

@@ -2,8 +2,10 @@
 //!
 //! The routes stand once, in [`ROUTES`]: requests are matched with them, and the OpenAPI document is made of them.
 
+mod fields;
 mod openapi;
 mod placement;
+mod wanted;
 
 use openapi::document;
 
@@ -16,9 +18,9 @@ use hyper::body::Incoming;
 use meridian_audit::Event;
 use meridian_proxy::{ManageError, Shared};
 use meridian_topology::{
-    AllowList, DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel, Traffic, UserChange, slot_count,
+    AllowList, ChangeDatabaseError, DatabaseChange, Limits, ListedDatabase, Traffic, UserChange, slot_count,
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -26,11 +28,14 @@ use crate::{
     answer::{self, Body},
     credentials::{Access, Credential},
     described,
+    encoding::decoded,
     peer::{Peer, STALLED},
     shown_tokens,
 };
 
-use placement::{WantedPlacement, shown_placement};
+use fields::Fields;
+use placement::shown_placement;
+use wanted::Wanted;
 
 /// What all paths of this API begin with.
 const PREFIX: &str = "/v1/";
@@ -157,13 +162,18 @@ const ROUTES: &[Route] = &[
 ];
 
 /// Why a request fails.
+#[derive(Debug)]
 struct Failed(StatusCode, String);
+
+impl Failed {
+    fn bad_request(reason: impl std::fmt::Display) -> Failed {
+        Failed(StatusCode::BAD_REQUEST, format!("ERR {reason}"))
+    }
+}
 
 impl From<ManageError> for Failed {
     fn from(error: ManageError) -> Failed {
         let status = match &error {
-            ManageError::Refused(text) if text.starts_with("there is no ") => StatusCode::NOT_FOUND,
-            ManageError::Refused(text) if text.starts_with("there is a ") => StatusCode::CONFLICT,
             ManageError::Refused(_) => StatusCode::BAD_REQUEST,
             ManageError::Conflict => StatusCode::CONFLICT,
             ManageError::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -172,34 +182,16 @@ impl From<ManageError> for Failed {
     }
 }
 
-/// Limits as they are asked for: one that is left out stays as it is. 0 is no limit.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct WantedLimits {
-    memory_bytes: Option<u64>,
-    eviction: Option<String>,
-    connections: Option<u64>,
-    commands_per_second: Option<u64>,
-    burst: Option<u64>,
-    request_bytes: Option<u64>,
-    commands_per_day: Option<u64>,
-    allowed_ips: Option<Vec<String>>,
-}
-
-impl WantedLimits {
-    fn over(self, before: &Limits) -> Result<Limits, Failed> {
-        let eviction = self.eviction.unwrap_or_else(|| before.eviction.clone());
-        let allowed = self.allowed_ips.map_or_else(|| Ok(before.allowed.clone()), AllowList::parse);
-        Ok(Limits {
-            allowed: allowed.map_err(|error| Failed(StatusCode::BAD_REQUEST, format!("ERR {error}")))?,
-            memory_bytes: self.memory_bytes.unwrap_or(before.memory_bytes),
-            eviction: checked_eviction(&eviction).map_err(|error| Failed(StatusCode::BAD_REQUEST, error))?,
-            connections: self.connections.unwrap_or(before.connections),
-            commands_per_second: self.commands_per_second.unwrap_or(before.commands_per_second),
-            burst: self.burst.unwrap_or(before.burst),
-            request_bytes: self.request_bytes.unwrap_or(before.request_bytes),
-            commands_per_day: self.commands_per_day.unwrap_or(before.commands_per_day),
-        })
+/// The failure of a change of the database `name`. The meta group sends its refusals as text, so the two that are about the
+/// resource itself are recognised by their whole text.
+fn change_failed(name: &str, error: ManageError) -> Failed {
+    let is = |refusal: ChangeDatabaseError| error == ManageError::Refused(refusal.to_string());
+    if is(ChangeDatabaseError::Unknown(name.to_owned())) {
+        Failed(StatusCode::NOT_FOUND, format!("ERR {error}"))
+    } else if is(ChangeDatabaseError::Exists(name.to_owned())) {
+        Failed(StatusCode::CONFLICT, format!("ERR {error}"))
+    } else {
+        error.into()
     }
 }
 
@@ -215,32 +207,6 @@ pub fn checked_eviction(policy: &str) -> Result<String, String> {
         _ if WORDS.contains(&policy.as_str()) => Ok(policy),
         _ => Err(format!("\"{policy}\" is no eviction policy, write one of {}", WORDS.join(", "))),
     }
-}
-
-#[derive(Debug, Deserialize)]
-struct NewDatabase {
-    name: String,
-    #[serde(default)]
-    limits: WantedLimits,
-    #[serde(default)]
-    placement: WantedPlacement,
-    reads: Option<String>,
-}
-
-fn read_level(text: &str) -> Result<ReadLevel, Failed> {
-    text.parse().map_err(|error| Failed(StatusCode::BAD_REQUEST, format!("ERR {error}")))
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewToken {
-    #[serde(default)]
-    read_only: bool,
-    #[serde(default)]
-    no_admin: bool,
-    #[serde(default)]
-    label: String,
-    expires_in_seconds: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -303,12 +269,12 @@ pub fn shown(listed: &ListedDatabase) -> Value {
 /// If it is none, or has something that this version does not know.
 pub fn made_like(name: &str, shown: &Value) -> Result<DatabaseChange, String> {
     let said = |Failed(_, line): Failed| line.trim_start_matches("ERR ").to_owned();
-    let wanted: NewDatabase = parse(shown.to_string().as_bytes()).map_err(said)?;
-    let reads = wanted.reads.as_deref().map(read_level).transpose().map_err(said)?.unwrap_or_default();
-    let limits = wanted.limits.over(&Limits::default()).map_err(said)?;
-    let (placement, spread) = wanted.placement.over(&Placement::default(), 0).map_err(said)?;
-    let (name, users) = (name.to_owned(), Vec::new());
-    Ok(DatabaseChange::Create { name, limits, users, placement, spread, reads })
+    let settings = ["limits", "placement", "reads"].map(|field| (field.to_owned(), shown[field].clone()));
+    if !shown.is_object() {
+        return Err("the description of the database is no JSON object".to_owned());
+    }
+    let wanted = Wanted::parse(Value::from_iter(settings).to_string().as_bytes());
+    wanted.and_then(|wanted| wanted.creation(name, Vec::new())).map_err(said)
 }
 
 fn shown_credential(credential: &Credential, access: Access) -> Value {
@@ -351,6 +317,10 @@ pub(crate) async fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> Resp
         Ok(Err(_)) => return answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large"),
         Err(_) => return answer::stalled(),
     };
+    let body = match decoded(body, &head.headers, BODY_MAX as u64, |_| Ok(())) {
+        Ok(body) => body,
+        Err(refused) => return *refused,
+    };
     // A task of its own: the change and its record go on if the client goes away.
     let acted = tokio::spawn(act_audited(Arc::clone(&peer.shared), event, (route, parameters.clone()), body));
     match acted
@@ -375,7 +345,8 @@ async fn act_audited(
     if route.method == Method::GET {
         return work.await;
     }
-    let created = || parse::<NewDatabase>(&body).map(|new| new.name).unwrap_or_default();
+    let created =
+        || Fields::parse(&body).and_then(|mut new| new.take("name")).ok().flatten().unwrap_or_default();
     let event = Event {
         command: format!("{} {}", route.method, route.path),
         database: shortened(&parameters.first().cloned().unwrap_or_else(created)),
@@ -414,30 +385,6 @@ fn matched(template: &str, path: &str) -> Option<Vec<String>> {
     Some(parameters)
 }
 
-fn parse<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, Failed> {
-    let body: &[u8] = if body.trim_ascii().is_empty() { b"{}" } else { body };
-    let bad = |error| Failed(StatusCode::BAD_REQUEST, format!("ERR invalid request: {error}"));
-    serde_json::from_slice(body).map_err(bad)
-}
-
-/// What of a database is to change: its limits, and where it lives and how it is read if that is named.
-struct Altered {
-    limits: WantedLimits,
-    placement: Option<WantedPlacement>,
-    reads: Option<ReadLevel>,
-}
-
-fn altered(body: &[u8]) -> Result<Altered, Failed> {
-    let mut members: serde_json::Map<String, Value> = parse(body)?;
-    let placement = members.remove("placement").map(|placement| parse(placement.to_string().as_bytes()));
-    let reads = members.remove("reads").map(|reads| match reads {
-        Value::String(level) => read_level(&level),
-        other => read_level(&other.to_string()),
-    });
-    let limits = parse(Value::Object(members).to_string().as_bytes())?;
-    Ok(Altered { limits, placement: placement.transpose()?, reads: reads.transpose()? })
-}
-
 fn made(credential: &Credential) -> Result<UserChange, Failed> {
     let bug = |error: meridian_command::acl::RuleError| {
         Failed(StatusCode::INTERNAL_SERVER_ERROR, format!("ERR {}", error.text()))
@@ -447,22 +394,13 @@ fn made(credential: &Credential) -> Result<UserChange, Failed> {
 
 /// Changes what is named of a database, on top of concurrent changes.
 async fn alter(shared: &Shared, name: &str, body: &[u8]) -> Result<(), Failed> {
+    let wanted = Wanted::parse(body)?;
     for _ in 0..DatabaseChange::ATTEMPTS {
-        let Altered { limits, placement, reads } = altered(body)?;
-        let ListedDatabase { id, database: before, .. } = found(shared, name).await?;
-        let limits = Some(limits.over(&before.limits)?).filter(|limits| *limits != before.limits);
-        let placement =
-            placement.map(|placement| placement.over(&before.placement, before.spread)).transpose()?;
-        let change = DatabaseChange::Alter {
-            name: name.to_owned(),
-            seen: (id, before.revision),
-            limits,
-            reads,
-            placement,
-        };
+        let ListedDatabase { id, database, .. } = found(shared, name).await?;
+        let Some(change) = wanted.clone().alteration(id, &database)? else { return Ok(()) };
         match shared.change_database(change).await {
             Err(ManageError::Conflict) => {}
-            changed => return Ok(changed?),
+            changed => return changed.map_err(|error| change_failed(name, error)),
         }
     }
     Err(ManageError::Conflict.into())
@@ -475,15 +413,15 @@ async fn act(shared: &Shared, action: Action, [name, id]: [&str; 2], body: &[u8]
             Ok(listed.iter().map(shown).collect())
         }
         Action::Create => {
-            let NewDatabase { name, limits, placement, reads } = parse(body)?;
-            let reads = reads.as_deref().map(read_level).transpose()?.unwrap_or_default();
-            let (placement, spread) = placement.over(&Placement::default(), 0)?;
-            let limits = limits.over(&Limits::default())?;
+            let wanted = Wanted::parse(body)?;
+            let name = wanted
+                .name
+                .clone()
+                .ok_or_else(|| Failed::bad_request("invalid request: missing field `name`"))?;
             let credentials = [Access::Full, Access::ReadOnly].map(|access| Credential::draw(&name, access));
             let users = credentials.iter().map(made).collect::<Result<_, _>>()?;
-            let create =
-                DatabaseChange::Create { name: name.clone(), limits, users, placement, spread, reads };
-            shared.change_database(create).await?;
+            let create = wanted.creation(&name, users)?;
+            shared.change_database(create).await.map_err(|error| change_failed(&name, error))?;
             let [full, read_only] = &credentials;
             let mut value = shown(&found(shared, &name).await?);
             value["tokens"] =
@@ -496,17 +434,22 @@ async fn act(shared: &Shared, action: Action, [name, id]: [&str; 2], body: &[u8]
             Ok(shown(&found(shared, name).await?))
         }
         Action::Drop => {
-            shared.change_database(DatabaseChange::Drop { name: name.to_owned() }).await?;
+            let dropped = shared.change_database(DatabaseChange::Drop { name: name.to_owned() }).await;
+            dropped.map_err(|error| change_failed(name, error))?;
             Ok(Value::Null)
         }
         Action::ListTokens => Ok(shown_tokens(&found(shared, name).await?).into()),
         Action::CreateToken => {
-            let NewToken { read_only, no_admin, label, expires_in_seconds } = parse(body)?;
-            let access = Access::asked(read_only, no_admin);
+            let mut fields = Fields::parse(body)?;
+            let (read_only, no_admin) = (fields.take("read_only")?, fields.take("no_admin")?);
+            let label: String = fields.take("label")?.unwrap_or_default();
+            let expires_in_seconds = fields.count("expires_in_seconds")?;
+            fields.finish()?;
+            let access = Access::asked(read_only.unwrap_or(false), no_admin.unwrap_or(false));
             let database = found(shared, name).await?.id;
             let mut credential = Credential::draw(name, access);
             credential.details = described(&label, expires_in_seconds.map(Duration::from_secs))
-                .map_err(|error| Failed(StatusCode::BAD_REQUEST, format!("ERR {error}")))?;
+                .map_err(Failed::bad_request)?;
             let changes = vec![made(&credential)?];
             shared.change_database(DatabaseChange::Users { database, changes }).await?;
             Ok(shown_credential(&credential, access))
@@ -532,7 +475,7 @@ async fn found(shared: &Shared, name: &str) -> Result<ListedDatabase, Failed> {
 
 #[cfg(test)]
 mod tests {
-    use meridian_topology::Database;
+    use meridian_topology::{Database, ReadLevel};
 
     use super::*;
 
@@ -554,21 +497,6 @@ mod tests {
         assert_eq!(matched(path, "/v1/databases/a/tokens"), None);
         assert_eq!(matched("/v1/databases", "/v1/databases"), Some(Vec::new()));
         assert!(is_for("/v1/databases") && !is_for("/get/v1"));
-    }
-
-    #[test]
-    fn limits_and_the_read_level_are_changed_together_or_alone() {
-        let changed =
-            |body: &str| altered(body.as_bytes()).map(|altered| (altered.limits.burst, altered.reads));
-        let session = Some(ReadLevel::Session);
-        assert!(changed(r#"{"reads":"session"}"#).is_ok_and(|changed| changed == (None, session)));
-        assert!(
-            changed(r#"{"reads":"session","burst":5}"#).is_ok_and(|changed| changed == (Some(5), session))
-        );
-        assert!(changed(r#"{"burst":5}"#).is_ok_and(|changed| changed == (Some(5), None)));
-        for wrong in [r#"{"reads":"strong"}"#, r#"{"reads":5}"#, r#"{"read":"session"}"#] {
-            assert!(changed(wrong).is_err(), "{wrong}");
-        }
     }
 
     #[test]
@@ -604,15 +532,10 @@ mod tests {
     }
 
     #[test]
-    fn limits_that_are_not_named_stay() {
-        let before = Limits { memory_bytes: 5, connections: 7, ..Limits::default() };
-        let Ok(wanted) = parse::<WantedLimits>(br#"{"connections":0,"eviction":"AllKeys-LRU"}"#) else {
-            panic!("it is good");
-        };
-        let Ok(limits) = wanted.over(&before) else { panic!("there is such a policy") };
-        assert_eq!((limits.memory_bytes, limits.connections), (5, 0));
-        assert_eq!(limits.eviction, "allkeys-lru");
-        assert!(parse::<WantedLimits>(br#"{"memory":"1gb"}"#).is_err());
-        assert!(checked_eviction("lru").is_err_and(|error| error.contains("allkeys-lru")));
+    fn only_a_missing_database_is_not_found() {
+        let status = |text: &str| change_failed("a", ManageError::Refused(text.to_owned())).0.as_u16();
+        assert_eq!(status("there is no database \"a\""), 404);
+        assert_eq!(status("there is a database \"a\" already"), 409);
+        assert_eq!(status("there is no node in the region \"sin\", only in fra"), 400);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -36,6 +36,8 @@ pub(crate) struct Peer {
     pub(crate) leaves: CancellationToken,
     /// Cancelled when it is to be closed at once.
     pub(crate) is_cut: CancellationToken,
+    /// The answer at hand is an event stream over HTTP/1.
+    pub(crate) streams_events: AtomicBool,
     /// For every long reply that is being sent, when its client last took a piece.
     sending: Mutex<Vec<Weak<Mutex<Instant>>>>,
 }
@@ -87,6 +89,7 @@ impl Peer {
             requests: Mutex::new(requests),
             leaves,
             is_cut: CancellationToken::new(),
+            streams_events: AtomicBool::new(false),
             sending: Mutex::default(),
         })
     }

@@ -29,7 +29,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{json, peer::Peer};
+use crate::{hangup::Watched, json, peer::Peer};
 
 /// How often killed clients and idle connections are looked for.
 const TICK: Duration = Duration::from_secs(1);
@@ -162,12 +162,13 @@ async fn serve(accepted: Accepted, peer: Arc<Peer>, drain: CancellationToken) {
     let Some(stream) = opened else { return };
     let mut builder = Builder::new(TokioExecutor::new());
     // [`Peer::tidy`] sees to the time that a client has for a request, for all at once: hyper would set a timer for each.
-    builder.http1().header_read_timeout(None);
+    builder.http1().header_read_timeout(None).half_close(true);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(ALIVE);
     let asked = Arc::clone(&peer);
     // Boxed for the time of the request: hyper keeps room for the future as long as the connection lasts.
     let service = service_fn(move |request| Arc::clone(&asked).answer(request).boxed());
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let mut connection =
+        pin!(builder.serve_connection(TokioIo::new(Watched::new(stream, Arc::clone(&peer))), service));
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,

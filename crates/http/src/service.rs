@@ -1,11 +1,14 @@
 //! What becomes of one request.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{
+    convert::Infallible,
+    sync::{Arc, atomic::Ordering},
+};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};
 use http::{
-    HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{AUTHORIZATION, CONTENT_LENGTH, EXPECT},
     request::Parts,
 };
@@ -19,7 +22,8 @@ use tokio::time::timeout;
 
 use crate::{
     answer::{self, Body, CONSISTENCY, SYNC_TOKEN},
-    events,
+    encoding::{decoded, without_bom},
+    events::{self, Framing},
     health::Question,
     json::{self, Others, Results, Strings},
     limits::Answered,
@@ -79,6 +83,7 @@ impl Peer {
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Infallible> {
         let under_way = self.begin();
+        self.streams_events.store(false, Ordering::Relaxed);
         if let Some(question) = Question::of(request.method(), request.uri().path()) {
             return Ok(question.answer(self.shared.ready()).await.map(Either::Left));
         }
@@ -122,7 +127,10 @@ impl Peer {
         let token = URL_SAFE_NO_PAD.encode(caller.token());
         let (allowance, lease) = (caller.allowance(), caller.lease_replies());
         let mut response = match answered {
-            Ok(Answer::Events(begun)) => events::events(caller, begun, under_way),
+            Ok(Answer::Events(begun)) => {
+                self.streams_events.store(head.version < Version::HTTP_2, Ordering::Relaxed);
+                events::events(caller, begun, Framing::of(&head), under_way)
+            }
             Ok(Answer::Response(response)) => {
                 self.keep(caller);
                 response
@@ -204,7 +212,9 @@ async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<An
     let settings = caller.settings();
     let format = Format::of(&head.headers).map_err(refuse)?;
     let mut lease = caller.lease_request();
-    let body = read(body, &head.headers, request_limit(&settings), &mut lease).await?;
+    let limit = request_limit(&settings);
+    let body = read(body, &head.headers, limit, &mut lease).await?;
+    let body = decoded(body, &head.headers, limit, |bytes| lease.arrived(bytes))?;
     let largest = settings.max_bulk;
     let has_body = matches!(head.method, Method::POST | Method::PUT);
     let malformed = |error: request::Malformed| refuse(error.to_string().as_bytes());
@@ -215,7 +225,8 @@ async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<An
     };
     let response = match Endpoint::of(head.uri.path()) {
         Endpoint::Command(words) if words.is_empty() => {
-            let mut commands = work(body.len(), || Commands::one(&body, largest)).map_err(malformed)?;
+            let mut commands =
+                work(body.len(), || Commands::one(without_bom(&body), largest)).map_err(malformed)?;
             under_key(&mut commands)?;
             one(caller, &mut commands, format).await
         }
@@ -233,12 +244,14 @@ async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<An
             )));
         }
         Endpoint::Pipeline => {
-            let mut commands = work(body.len(), || Commands::many(&body, largest)).map_err(malformed)?;
+            let mut commands =
+                work(body.len(), || Commands::many(without_bom(&body), largest)).map_err(malformed)?;
             under_key(&mut commands)?;
             pipeline(caller, commands, format).await
         }
         Endpoint::Transaction => {
-            let commands = work(body.len(), || Commands::many(&body, largest)).map_err(malformed)?;
+            let commands =
+                work(body.len(), || Commands::many(without_bom(&body), largest)).map_err(malformed)?;
             // It is answered in JSON whatever was asked for.
             let strings = if let Format::Json(strings) = format { strings } else { Strings::Text };
             transaction(caller, commands, key, strings).await

@@ -28,4 +28,21 @@ await withEachPackage((connect) => {
     await channels.unsubscribe();
     await until("one stream less", async () => (await redis.publish(`${name}:b`, 0)) === 1);
   });
+
+  test("line breaks and commas neither cut a message nor forge a channel", async (context) => {
+    const [redis, name] = [connect({ enableTelemetry: false }), unique("lines")];
+    if (!redis.subscribe) return context.skip("not in this version");
+    const patterns = redis.psubscribe(`${name}:*`);
+    context.after(() => patterns.unsubscribe());
+    const heard = [];
+    patterns.on("pmessage", ({ channel, message }) => message !== 0 && heard.push([channel, message]));
+    await until("the stream", async () => (await redis.publish(`${name}:a`, 0)) === 1);
+
+    const forged = `hi\r\npmessage,${name}:*,${name}:admin,1`;
+    await redis.publish(`${name}:a`, forged);
+    await redis.publish(`${name}:a`, JSON.stringify({ a: [1] }, null, 2));
+    await redis.publish(`${name}:admin,\n`, 2);
+    await until("three messages", () => heard.length >= 3);
+    assert.deepEqual(heard, [[`${name}:a`, forged], [`${name}:a`, { a: [1] }], [`${name}:admin%2C%0A`, 2]]);
+  });
 });

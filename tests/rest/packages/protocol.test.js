@@ -1,9 +1,13 @@
 // The protocol to the byte, as curl and browsers use it.
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect } from "node:net";
+import { text as readAll } from "node:stream/consumers";
 import { test } from "node:test";
+import { gzipSync } from "node:zlib";
 
 import "../app/environment.js";
-import { unique } from "../app/testing.js";
+import { unique, until } from "../app/testing.js";
 
 const { KV_REST_API_URL: url, KV_REST_API_TOKEN: token, KV_REST_API_READ_ONLY_TOKEN: readOnly } = process.env;
 const authorization = `Bearer ${token}`;
@@ -181,6 +185,27 @@ test("streams of events", async () => {
   const isOurs = (event) => event === 'data: "OK"' || event.includes("watched");
   const [first, second] = await events("monitor", 2, () => ask("/get/watched"), isOurs);
   assert.equal(first, 'data: "OK"');
-  assert.match(second, /^data: \d+\.\d{6} \[0 127\.0\.0\.1:\d+\] "get" "watched"$/);
+  assert.match(second, /^data: \d+\.\d{6} \[0 \S+:\d+\] "get" "watched"$/);
   await refused(400, "wrong number of arguments", "/subscribe");
+});
+
+test("a body may be compressed, and JSON may begin with a byte order mark", async () => {
+  const [key, headers] = [unique("gzip"), { "content-encoding": "gzip" }];
+  await expect(200, '{"result":"OK"}', `/set/${key}`, { body: gzipSync("hello"), headers });
+  await expect(200, '[{"result":"hello"}]', "/pipeline", { body: gzipSync(`\ufeff[["GET","${key}"]]`), headers });
+  await refused(400, "not valid gzip", `/set/${key}`, { body: "plain", headers });
+  await refused(415, "Content-Encoding", `/set/${key}`, { body: "plain", headers: { "content-encoding": "br" } });
+});
+
+test("closing the sending side leaves a request its answer, and ends a stream", { skip: !url.startsWith("http:") }, async () => {
+  const { hostname, port } = new URL(url);
+  const request = (path) => `GET ${path} HTTP/1.1\r\nhost: x\r\nauthorization: ${authorization}\r\n\r\n`;
+  const name = unique("half");
+  assert.match(await readAll(connect(port, hostname).end(request(`/incr/${name}`))), /\{"result":1\}$/);
+
+  const stream = connect(port, hostname);
+  stream.write(request(`/subscribe/${name}`));
+  await once(stream, "data");
+  stream.end();
+  await until("the end of the subscription", async () => (await ask(`/pubsub/numsub/${name}`)).text.endsWith(",0]}"));
 });

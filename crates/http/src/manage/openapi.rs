@@ -54,6 +54,7 @@ pub(super) fn document() -> Value {
 
 fn schemas() -> Value {
     let object = |properties: Value| json!({ "type": "object", "properties": properties });
+    let closed = |properties: Value| json!({ "type": "object", "properties": properties, "additionalProperties": false });
     let reference = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
     let (count, text) = (|| json!({ "type": "integer", "minimum": 0 }), || json!({ "type": "string" }));
     let (flag, time) =
@@ -78,11 +79,7 @@ fn schemas() -> Value {
     });
     let mut created = database.clone();
     created["tokens"] = list("CreatedToken");
-    let mut new = object(json!({
-        "name": text(), "limits": reference("Limits"), "placement": reference("Placement"), "reads": text(),
-    }));
-    new["required"] = json!(["name"]);
-    let mut limits = object(json!({
+    let mut limits = closed(json!({
         "memory_bytes": count(), "eviction": text(), "connections": count(), "commands_per_second": count(),
         "burst": count(), "request_bytes": count(), "commands_per_day": count(),
         "allowed_ips": { "type": "array", "items": text(), "description": "Networks in CIDR notation; none: all" },
@@ -91,6 +88,12 @@ fn schemas() -> Value {
     let mut alteration = limits.clone();
     alteration["properties"]["placement"] = reference("Placement");
     alteration["properties"]["reads"] = text();
+    alteration["properties"]["limits"] = reference("Limits");
+    alteration["properties"]["name"] = text();
+    alteration["description"] =
+        json!("Limits stand in `limits` or at the top level; 0 is no limit. The name cannot change");
+    let mut new = alteration.clone();
+    new["required"] = json!(["name"]);
     json!({
         "Databases": list("Database"),
         "Database": object(database),
@@ -104,7 +107,7 @@ fn schemas() -> Value {
             "id": text(), "access": access, "admin": flag(), "label": text(),
             "created": time(), "last_used": time(), "expires": time(),
         })),
-        "NewToken": object(json!({
+        "NewToken": closed(json!({
             "read_only": flag(), "no_admin": flag(), "label": text(), "expires_in_seconds": count(),
         })),
         "CreatedToken": object(json!({ "id": text(), "access": access, "token": text() })),

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use http::StatusCode;
 use meridian_topology::{Database, Placement, PlacementError, Region};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Failed;
+use super::{Failed, fields::Fields};
 
 /// A placement as it is asked for: what is left out stays as it is.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Debug)]
 pub(super) struct WantedPlacement {
+    /// Empty: no home.
     home: Option<String>,
     survive: Option<String>,
     read_regions: Option<BTreeSet<String>>,
@@ -21,6 +19,18 @@ pub(super) struct WantedPlacement {
 }
 
 impl WantedPlacement {
+    pub(super) fn read(mut fields: Fields) -> Result<WantedPlacement, Failed> {
+        let no_home = fields.is_null("home").then(String::new);
+        let wanted = WantedPlacement {
+            home: fields.take("home")?.or(no_home),
+            survive: fields.take("survive")?,
+            read_regions: fields.take("read_regions")?,
+            voters: fields.count("voters")?,
+            spread: fields.count("spread")?,
+        };
+        fields.finish().map(|()| wanted)
+    }
+
     pub(super) fn over(self, before: &Placement, spread: u32) -> Result<(Placement, u32), Failed> {
         let region = |name: String| Region(name.into());
         let survive = self.survive.map_or(Ok(before.survive), |word| word.parse());
@@ -28,8 +38,7 @@ impl WantedPlacement {
             home: self
                 .home
                 .map_or_else(|| before.home.clone(), |home| (!home.is_empty()).then(|| region(home))),
-            survive: survive
-                .map_err(|error: PlacementError| Failed(StatusCode::BAD_REQUEST, format!("ERR {error}")))?,
+            survive: survive.map_err(|error: PlacementError| Failed::bad_request(error))?,
             read_regions: self.read_regions.map_or_else(
                 || before.read_regions.clone(),
                 |regions| regions.into_iter().map(region).collect(),
@@ -57,8 +66,9 @@ pub(super) fn schema() -> Value {
     let (count, text) = (|| json!({ "type": "integer", "minimum": 0 }), || json!({ "type": "string" }));
     json!({
         "type": "object",
+        "additionalProperties": false,
         "properties": {
-            "home": { "type": ["string", "null"], "description": "The region where writes are fastest" },
+            "home": { "type": ["string", "null"], "description": "The region where writes are fastest; null: none" },
             "survive": { "type": "string", "enum": ["zone", "region"] },
             "read_regions": { "type": "array", "items": text() },
             "voters": count(),

@@ -429,6 +429,10 @@ fn databases_are_managed_over_http_as_the_document_says() {
         for (method, path, body, expected) in [
             ("POST", "/v1/databases", r#"{"name":"two"}"#, 409),
             ("POST", "/v1/databases", r#"{"name":"No Name"}"#, 400),
+            ("POST", "/v1/databases", r#"{"name":"three","limit":{"memory_bytes":1}}"#, 400),
+            ("POST", "/v1/databases", r#"{"name":"three","placement":{"home":"nowhere"}}"#, 400),
+            ("PATCH", "/v1/databases/two", r#"{"placement":{"home":"nowhere"}}"#, 400),
+            ("PATCH", "/v1/databases/two", r#"{"name":"two","limits":{"connections":5.0}}"#, 200),
             ("GET", "/v1/databases/three", "", 404),
             ("PATCH", "/v1/databases/two", r#"{"memory":5}"#, 400),
             ("PATCH", "/v1/databases/two", r#"{"connections":5}"#, 200),

@@ -1,0 +1,79 @@
+//! Notices that the client of an HTTP/1 event stream has gone.
+//!
+//! A client may close its sending side behind a request and still gets the answer, so hyper does not read while it answers. An
+//! event stream has no end, though: its subscription would last until a write fails.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll, ready},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::peer::Peer;
+
+/// A connection whose flush fails once the client of an event stream has closed it. hyper flushes whenever its task wakes.
+pub(crate) struct Watched<S> {
+    stream: S,
+    peer: Arc<Peer>,
+    /// The first byte of a pipelined request, read while looking for the end.
+    ahead: Option<u8>,
+}
+
+impl<S> Watched<S> {
+    pub(crate) fn new(stream: S, peer: Arc<Peer>) -> Watched<S> {
+        Watched { stream, peer, ahead: None }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.ahead.take_if(|_| buffer.remaining() > 0) {
+            Some(byte) => {
+                buffer.put_slice(&[byte]);
+                Poll::Ready(Ok(()))
+            }
+            None => Pin::new(&mut self.stream).poll_read(cx, buffer),
+        }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        if self.ahead.is_none() && self.peer.streams_events.load(Ordering::Relaxed) {
+            let mut byte = [0];
+            let mut buffer = ReadBuf::new(&mut byte);
+            if Pin::new(&mut self.stream).poll_read(cx, &mut buffer)?.is_ready() {
+                self.ahead = Some(*buffer.filled().first().ok_or(io::ErrorKind::UnexpectedEof)?);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
