@@ -514,6 +514,7 @@ commands!(
         Asking = 222 => cluster::ASKING,
         Readonly = 223 => cluster::READONLY,
         Readwrite = 224 => cluster::READWRITE,
+        ClusterSlotStats = 295 => cluster::CLUSTER_SLOT_STATS,
         ModuleLoadex = 225 => administration::MODULE_LOADEX,
         Sync = 226 => administration::SYNC,
         Psync = 227 => administration::PSYNC,

@@ -9,6 +9,7 @@ mod environment;
 mod file;
 mod listener;
 mod log_filter;
+mod paths;
 mod secret;
 mod units;
 
@@ -26,6 +27,7 @@ use address::{
 };
 pub(crate) use listener::{CLUSTER, ListenerKind, NamedListener};
 pub(crate) use log_filter::log_filter;
+pub(crate) use paths::{directory, path};
 pub(crate) use secret::{cluster_secrets, discreetly, read_cluster_secret};
 pub(crate) use units::{EntryName, Size, Span, count};
 
@@ -48,11 +50,6 @@ pub(crate) enum NodeTls {
     Require,
     /// TLS where the other process has it, otherwise without
     Prefer,
-}
-
-/// The name of a file. An empty text is none.
-pub(crate) fn path(text: &str) -> Result<PathBuf, std::convert::Infallible> {
-    Ok(PathBuf::from(text))
 }
 
 /// Whether clients of other machines are refused while the user `default` needs no password.
@@ -141,7 +138,7 @@ settings! {
     roles: Vec<Role> = vec![Role::Node, Role::Proxy];
 
     /// Data directory. It belongs to one node of one cluster for good [default: data]
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = directory)]
     data: PathBuf = PathBuf::from("data");
 
     /// Listen address for the other nodes and for administration (gRPC) [default: 127.0.0.1:7400]
@@ -240,7 +237,7 @@ settings! {
     #[arg(value_name = "TEXT", hide_env_values = true)]
     cluster_secret: String = String::new();
     /// File that holds the cluster secret. Further lines are secrets that are accepted too, while one replaces another
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = paths::expanded)]
     cluster_secret_file: String = String::new();
     /// Send the cluster secret, but have no node require it: for the time in which a cluster gives it up [default: false]
     #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
@@ -312,7 +309,7 @@ settings! {
     password: String = String::new();
 
     /// File that holds the password; - is standard input
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = paths::expanded)]
     password_file: String = String::new();
 
     /// What to do with clients on other machines while the user `default` has no password [default: auto]
@@ -336,7 +333,7 @@ settings! {
     audit: AuditScope = AuditScope::Administration;
 
     /// File of the audit log. The default is audit.log in the data directory
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = paths::expanded)]
     audit_log: String = String::new();
 
     /// Maximum size of a file of the audit log. A full file is renamed, and a new one begun [default: 64MB]
@@ -352,9 +349,10 @@ settings! {
     #[arg(value_name = "FORMAT")]
     log_format: LogFormat = LogFormat::Text;
 
-    /// Further listener for Redis clients, as name=NAME,kind=cluster|proxy,listen=HOST:PORT, and if needed
+    /// Further listener for Redis clients, as name=NAME,kind=cluster|replica|proxy,listen=HOST:PORT, and if needed
     /// advertise=HOST:PORT and tls=true. Its clients are told the addresses of the listeners with this name at other nodes.
-    /// Separate several by semicolons
+    /// A replica listener has the name of a cluster listener, and lets a node that leads be a replica too. Separate several by
+    /// semicolons
     #[arg(value_delimiter = ';', value_name = "LISTENER")]
     listener: Vec<NamedListener> = Vec::new();
 }
@@ -488,15 +486,7 @@ impl Config {
                 "client_listen: empty, and there is no client_tls_listen: no client could connect",
             );
         }
-        let listeners = self.named_listeners();
-        for (at, listener) in listeners.iter().enumerate() {
-            if listeners[..at].iter().any(|before| before.name == listener.name) {
-                return Err(Failure::usage(format!(
-                    "listener: there are two with the name {}",
-                    listener.name
-                )));
-            }
-        }
+        listener::check(&self.named_listeners()).map_err(Failure::usage)?;
         for (name, value) in [("region", &self.region), ("zone", &self.zone)] {
             if value.trim().is_empty() {
                 return Err(Failure::usage(format!("{name}: the name is empty")));

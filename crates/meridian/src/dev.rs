@@ -70,7 +70,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "PORT")]
     metrics_port: Option<u16>,
     /// Keep the data in this directory, and go on with it next time. Without it, the data is removed at the end
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = config::directory)]
     data: Option<PathBuf>,
     /// Number of nodes, spread over the regions
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=31))]
@@ -285,7 +285,7 @@ impl Cluster {
         for machine in &mut self.machines {
             let is_first = regions.insert(machine.place.region.clone());
             let mut listen = if is_first { ports.next().await? } else { Listen::default() };
-            listen.named.push(ports.cluster().await?);
+            listen.named.extend([ports.cluster().await?, ports.replica()]);
             machine.clients = Some(Clients {
                 is_observed: is_first && regions.len() == 1,
                 listen,

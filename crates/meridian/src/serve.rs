@@ -134,6 +134,12 @@ impl Proxy {
         self.end().await;
     }
 
+    /// The same for a node that has handed its leaders over: clients of cluster listeners are sent to other nodes first.
+    pub(crate) async fn leave(self) {
+        self.shared.send_clients_away();
+        self.drain().await;
+    }
+
     async fn end(self) {
         for task in self.tasks {
             if let Err(error) = task.await {

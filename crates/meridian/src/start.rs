@@ -208,7 +208,7 @@ async fn serve(
     // Leaders first: clients that are still here follow them to where they go.
     member.hand_over().await;
     if let Some(proxy) = proxy {
-        proxy.drain().await;
+        proxy.leave().await;
     }
     result
 }

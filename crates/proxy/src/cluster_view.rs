@@ -177,13 +177,27 @@ pub struct Member {
     pub port: u16,
     /// It has not answered for some seconds.
     pub lost: bool,
+    /// Host and port of its replica listener, if it has one.
+    pub replica_address: Option<(String, u16)>,
 }
 
 impl Member {
+    /// The same node as clients see it at its replica listener.
+    pub(crate) fn as_replica(&self) -> Option<Member> {
+        let (host, port) = self.replica_address.clone()?;
+        Some(Member { id: replica_id(&self.id), host, port, lost: self.lost, replica_address: None })
+    }
+
     /// For a client that has reached this process by that address.
     pub(crate) fn resolve(&mut self, reached: IpAddr) {
         self.host = resolved(std::mem::take(&mut self.host), reached);
     }
+}
+
+/// The id of a node at its replica listener: the first digit, which all nodes of a cluster share, is another.
+pub(crate) fn replica_id(id: &str) -> String {
+    let first = if id.starts_with('f') { 'e' } else { 'f' };
+    std::iter::once(first).chain(id.chars().skip(1)).collect()
 }
 
 /// The parts of an address; empty and 0 if there is none.

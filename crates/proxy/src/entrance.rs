@@ -8,6 +8,9 @@ pub enum ListenerKind {
     Proxy,
     /// A node of a Redis Cluster: it sends clients to the leader of a slot by `MOVED`.
     Cluster,
+    /// The second address of a cluster listener of the same name. A node that is a master there is a replica here, of another
+    /// master whose shards it follows.
+    Replica,
 }
 
 /// A listener as its clients see it.
@@ -22,8 +25,18 @@ pub struct Entrance {
 impl Entrance {
     /// Whether its clients know the cluster.
     pub(crate) fn is_cluster(&self) -> bool {
-        self.kind == ListenerKind::Cluster
+        self.kind != ListenerKind::Proxy
     }
+
+    /// The name under which the cluster map has its address.
+    pub fn name_in_map(&self) -> String {
+        if self.kind == ListenerKind::Replica { replica_listener(&self.name) } else { self.name.clone() }
+    }
+}
+
+/// The name in the cluster map of the replica listener that belongs to a cluster listener. No setting can give such a name.
+pub(crate) fn replica_listener(name: &str) -> String {
+    format!("{name}/replica")
 }
 
 /// What clients of listeners that forward are answered when they ask for the nodes of a cluster.

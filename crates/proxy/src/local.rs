@@ -21,6 +21,7 @@ mod pubsub;
 mod reads;
 mod saving;
 mod script;
+mod slot_stats;
 mod slow_log;
 mod time;
 mod tracking;
@@ -37,6 +38,8 @@ use meridian_router::pubsub::Space;
 use crate::{Shared, connection::Output, session::Session};
 pub(crate) use info::Process;
 pub(crate) use saving::Wish;
+
+pub(crate) use pubsub::unsubscribe_moved;
 
 /// What a handler works with besides its arguments.
 pub(crate) struct Context<'a> {
@@ -127,6 +130,7 @@ fn answer(
         C::ClusterNodes => cluster::nodes(context, reply)?,
         C::ClusterSlots => cluster::slots(context, reply)?,
         C::ClusterShards => cluster::shards(context, reply)?,
+        C::ClusterSlotStats => return slot_stats::slot_stats(context, args),
         C::ClusterReplicas | C::ClusterSlaves => cluster::replicas(context, args, reply)?,
         C::ClusterCountFailureReports => cluster::failure_reports(context, args, reply)?,
         // All keys are reached from here.

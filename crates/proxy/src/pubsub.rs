@@ -12,6 +12,7 @@
 //!
 //! A client that publishes to itself gets the message behind the reply.
 
+pub(crate) mod leaders;
 mod own;
 
 use std::{

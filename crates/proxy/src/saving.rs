@@ -10,7 +10,7 @@ use bytes::Bytes;
 use meridian_command::REDIS_VERSION;
 use meridian_router::{CopyError, DatabaseCopy, RdbWriter, Router};
 use meridian_rt::clock::{Instant, wall_micros};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
 /// The name of the file, as in Redis.
@@ -106,7 +106,16 @@ impl Snapshot {
     /// # Errors
     /// If a shard has no leader for some seconds.
     pub async fn begin(router: &Router, database: DatabaseId) -> Result<Snapshot, CopyError> {
-        let copy = router.copy_database(database).await?;
+        Snapshot::of_shards(router, database, None).await
+    }
+
+    /// The same of `only` these shards, if some are given.
+    pub(crate) async fn of_shards(
+        router: &Router,
+        database: DatabaseId,
+        only: Option<&[ShardId]>,
+    ) -> Result<Snapshot, CopyError> {
+        let copy = router.copy_database(database, only).await?;
         let writer = Some(RdbWriter::new(copy.rdb_version));
         Ok(Snapshot { copy, writer, begun: false, without_keys: false, keys: 0 })
     }

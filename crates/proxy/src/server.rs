@@ -16,12 +16,12 @@ use meridian_rt::{
     },
 };
 use thiserror::Error;
-use tokio::io::AsyncWriteExt;
+use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     ClusterView, Entrance, Identity, Settings, Shared, clients::ClientFlags, config::Listens, connection,
-    databases::Counted, users::follow,
+    databases::Counted, pubsub::leaders::leader_changes, users::follow,
 };
 use meridian_router::Router;
 use meridian_topology::DatabaseId;
@@ -34,6 +34,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a refused connection may take to receive the reason.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a node that has handed its leaders over goes on serving while clients of a cluster listener are connected.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// Nobody can listen on the address.
 #[derive(Debug, Error)]
@@ -101,13 +104,21 @@ impl Server {
         &self.shared
     }
 
-    /// Serves until `drain` is cancelled. Then nobody new is accepted, commands under way are finished and answered,
+    /// Serves until `drain` is cancelled, and a moment longer after [`Shared::send_clients_away`]. Then nobody new is accepted, commands under way are finished and answered,
     /// and whoever is not done after `shutdown-timeout` is cut off.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
             let Server { listeners, entrances, shared } = self;
             let connections = TaskTracker::new();
             let is_reachable = listeners.iter().any(is_beyond_loopback);
+            let cluster_clients = ClusterClients {
+                connections: TaskTracker::new(),
+                leaders: entrances.iter().any(|one| one.is_cluster()).then(|| leader_changes(Arc::clone(&shared.router))),
+            };
+            let mut stop = std::pin::pin!(async {
+                drain.cancelled().await;
+                cluster_clients.linger(&shared).await;
+            });
             let mut tick = tokio::time::interval(TICK);
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             for (listener, Entrance { name, kind }) in listeners.iter().zip(entrances.iter().map(|one| &**one)) {
@@ -120,13 +131,15 @@ impl Server {
             loop {
                 tokio::select! {
                     biased;
-                    () = drain.cancelled() => break,
+                    () = &mut stop => break,
                     _ = tick.tick() => {
                         look_after(&shared, Instant::now());
                         shared.tell_whether_open(is_reachable);
                     }
                     (accepted, at) = accept_next(&listeners) => match accepted {
-                        Ok((accepted, peer)) => accept(&shared, &connections, (accepted, peer), &entrances[at]),
+                        Ok((accepted, peer)) => {
+                            accept(&shared, (&connections, &cluster_clients), (accepted, peer), &entrances[at]);
+                        }
                         Err(error) => {
                             tracing::info!(%error, "accept failed");
                             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -140,6 +153,28 @@ impl Server {
             tracing::info!("no clients left");
         }
         .boxed()
+    }
+}
+
+/// The clients of cluster listeners.
+struct ClusterClients {
+    connections: TaskTracker,
+    /// `None` without such a listener.
+    leaders: Option<watch::Receiver<()>>,
+}
+
+impl ClusterClients {
+    /// Gives them time to get `MOVED` for the slots that were handed over, and to leave. Some libraries fail a command whose
+    /// connection closes instead of retrying it at another node.
+    async fn linger(&self, shared: &Shared) {
+        self.connections.close();
+        let longest = LINGER.min(Duration::from_secs(shared.config.load().shutdown_timeout_seconds));
+        if shared.is_leaving() && tokio::time::timeout(longest, self.connections.wait()).await.is_err() {
+            tracing::debug!(
+                connections = self.connections.len(),
+                "cluster clients have not left by themselves"
+            );
+        }
     }
 }
 
@@ -190,7 +225,7 @@ fn look_after(shared: &Shared, now: Instant) {
 
 fn accept(
     shared: &Arc<Shared>,
-    connections: &TaskTracker,
+    (connections, cluster_clients): (&TaskTracker, &ClusterClients),
     (accepted, peer): (Accepted, SocketAddr),
     entrance: &Arc<Entrance>,
 ) {
@@ -216,7 +251,14 @@ fn accept(
     let account = Arc::clone(shared.users.load().default_account());
     let registration = shared.clients.register(peer, local, descriptor(socket), account);
     registration.client().set(ClientFlags::TLS, accepted.is_tls());
-    connections.spawn(connection::run(accepted, registration, Arc::clone(entrance), Arc::clone(shared)));
+    let (entrance, shared) = (Arc::clone(entrance), Arc::clone(shared));
+    if entrance.is_cluster() {
+        let served =
+            connection::run(accepted, registration, entrance, cluster_clients.leaders.clone(), shared);
+        connections.spawn(cluster_clients.connections.track_future(served));
+    } else {
+        connections.spawn(connection::run(accepted, registration, entrance, None, shared));
+    }
 }
 
 async fn refuse(accepted: Accepted) {

@@ -262,6 +262,11 @@ impl Session {
         self.subscriptions.get_or_insert_with(|| Box::new(make(client)))
     }
 
+    /// Its subscriptions, if a change of leaders may end one of them.
+    pub(crate) fn subscriptions_by_leader(&mut self) -> Option<&mut Own> {
+        self.subscriptions.as_deref_mut().filter(|own| own.follows_leaders())
+    }
+
     /// The connection sees every command from now on.
     pub(crate) fn monitor(&mut self, monitoring: Monitoring) {
         self.monitoring = Some(monitoring);

@@ -2,7 +2,10 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use tokio_util::sync::CancellationToken;
@@ -96,6 +99,7 @@ pub struct Shared {
     pub(crate) router: Arc<Router>,
     /// Cancelled when connections shall finish what is in flight and close.
     pub(crate) drain: CancellationToken,
+    is_leaving: Arc<AtomicBool>,
     pub(crate) readiness: Readiness,
     /// Writes snapshot files of the first database.
     pub(crate) saving: Arc<Saving>,
@@ -154,6 +158,7 @@ impl Shared {
             cluster,
             router,
             drain: CancellationToken::new(),
+            is_leaving: Arc::default(),
             readiness: Readiness::default(),
             saving: Arc::default(),
         }
@@ -202,6 +207,7 @@ impl Shared {
             cluster: self.cluster.of(database),
             router: Arc::clone(&self.router),
             drain: self.drain.clone(),
+            is_leaving: Arc::clone(&self.is_leaving),
             readiness: Readiness::default(),
             saving: Arc::clone(&self.saving),
         };
@@ -248,6 +254,16 @@ impl Shared {
     /// Closes the connections of all databases at once, whatever they wait for, as the end of the process would.
     pub fn cut_off(&self) {
         self.clients.everybody().iter().for_each(|client| client.kill());
+    }
+
+    /// Tells clients of cluster listeners from now on to use other nodes. For a node that has handed its leaders over, and stops.
+    pub fn send_clients_away(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Shared::send_clients_away`] was called.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Relaxed)
     }
 
     /// The audit log of the process.

@@ -1,19 +1,21 @@
 //! The cluster as the clients of a listener are told: masters with their slots and replicas.
 //!
 //! Here a node may lead one shard and follow another; in a Redis Cluster it is either master or replica, and clients rely on
-//! that. So a node that leads anything is a master. Any other is the replica of one of those that it follows.
+//! that. So a node that leads anything is a master. Any other is the replica of one of those that it follows. A master with a
+//! replica listener is listed a second time, with that address and another id, as the replica of a master that it follows.
 //!
 //! All processes have to tell the same. So a leader that clients cannot reach by this listener is represented by a node that
 //! is chosen by rule, not by whoever is asked.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use meridian_topology::{SLOT_COUNT, ShardId};
 
 use crate::{
     Member, Replication, ShardView, Shared, Topology,
     clients::{Client, ClientFlags},
-    entrance::{Entrance, ToldTopology},
+    cluster_view::replica_id,
+    entrance::{Entrance, ListenerKind, ToldTopology},
     session::Session,
 };
 
@@ -70,7 +72,57 @@ impl Told {
         }
         let is_single = !entrance.is_cluster() && shared.config.load().told_topology == ToldTopology::Single;
         let groups = if is_single { single(&members, own, &shards) } else { groups(&members, own, &shards) };
-        Told { members, own, groups, tls }
+        let mut told = Told { members, own, groups, tls };
+        if entrance.is_cluster() {
+            told.list_masters_as_replicas(&shards, entrance.kind, address.ip());
+            if shared.is_leaving() {
+                told.fail_as_replica(own);
+            }
+        }
+        told
+    }
+
+    /// Marks a node as failed wherever it is listed as a replica, so that clients stop reading from it.
+    fn fail_as_replica(&mut self, node: usize) {
+        let ids = [self.members[node].id.clone(), replica_id(&self.members[node].id)];
+        for place in self.groups.iter().flat_map(|group| &group.replicas) {
+            let replica = &mut self.members[*place];
+            replica.lost |= ids.contains(&replica.id);
+        }
+    }
+
+    /// Adds the replica listeners of masters, for a client at a listener of this kind.
+    fn list_masters_as_replicas(&mut self, shards: &[ShardView], kind: ListenerKind, reached: IpAddr) {
+        let count = self.groups.len();
+        for at in 0..count {
+            let node = self.groups[at].master;
+            let Some(mut replica) = self.members[node].as_replica() else { continue };
+            let follows = |group: &Group| {
+                shards
+                    .iter()
+                    .any(|shard| group.shards.contains(&shard.shard) && shard.followers.contains(&node))
+            };
+            // Each begins with the next master, so that every master gets one.
+            let others =
+                (1..count).map(|step| (at + step) % count).filter(|other| follows(&self.groups[*other]));
+            let Some(chosen) = others.min_by_key(|other| self.groups[*other].replicas.len()) else {
+                continue;
+            };
+            if node == self.own && kind == ListenerKind::Replica {
+                self.own = self.members.len();
+            }
+            self.groups[chosen].replicas.push(self.members.len());
+            replica.resolve(reached);
+            self.members.push(replica);
+        }
+    }
+
+    /// The config epoch of a member's master. As in Redis no two masters have the same, and none exceeds `current`.
+    pub(crate) fn config_epoch(&self, place: usize, current: u64) -> u64 {
+        let without_slots =
+            || self.groups.len() + (0..place).filter(|other| self.group_of(*other).is_none()).count();
+        let has_part = |group: &Group| group.master == place || group.replicas.contains(&place);
+        current.saturating_sub(self.groups.iter().position(has_part).unwrap_or_else(without_slots) as u64)
     }
 
     /// The group that a member has a part in.
@@ -93,8 +145,9 @@ impl Told {
     pub(crate) fn address(&self, replication: &mut Replication) {
         let replicas = self.led_by(self.own).map(|group| &group.replicas[..]).unwrap_or_default();
         replication.followers.retain_mut(|follower| {
+            let ids = [follower.id.clone(), replica_id(&follower.id)];
             let known =
-                replicas.iter().map(|place| &self.members[*place]).find(|known| known.id == follower.id);
+                replicas.iter().map(|place| &self.members[*place]).find(|known| ids.contains(&known.id));
             known.inspect(|known| (follower.host, follower.port) = (known.host.clone(), known.port)).is_some()
         });
     }
@@ -212,5 +265,31 @@ mod tests {
         let told = single(&members, 0, &shards);
         assert_eq!((told.len(), told[0].master, &told[0].replicas[..]), (1, 1, &[0][..]));
         assert_eq!(told[0].runs, [(0, 16_383)]);
+    }
+
+    #[test]
+    fn every_master_gets_a_replica_and_an_epoch_of_its_own_where_all_nodes_lead() {
+        let mut members = members(&["a", "b", "c"]);
+        for member in &mut members {
+            (member.id, member.replica_address) =
+                (format!("0{}", member.host), Some((member.host.clone(), 7001)));
+        }
+        let shards = [
+            shard(1, (0, 9), Some(0), &[1, 2]),
+            shard(2, (10, 19), Some(1), &[0, 2]),
+            shard(3, (20, 29), Some(2), &[0, 1]),
+        ];
+        for (kind, own) in [(ListenerKind::Cluster, "0a"), (ListenerKind::Replica, "fa")] {
+            let mut told =
+                Told { members: members.clone(), own: 0, groups: groups(&members, 0, &shards), tls: false };
+            told.list_masters_as_replicas(&shards, kind, IpAddr::from([127, 0, 0, 1]));
+            let replicas = told.groups.iter().map(|group| told.members[group.replicas[0]].id.as_str());
+            assert_eq!(replicas.collect::<Vec<_>>(), ["fc", "fa", "fb"]);
+            assert_eq!(told.members[told.own].id, own);
+            assert_eq!([0, 1, 2, 3, 4, 5].map(|place| told.config_epoch(place, 9)), [9, 8, 7, 8, 7, 9]);
+            told.fail_as_replica(0);
+            let lost = told.members.iter().filter(|member| member.lost).map(|member| member.id.as_str());
+            assert_eq!(lost.collect::<Vec<_>>(), ["fa"]);
+        }
     }
 }

@@ -10,6 +10,7 @@ use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChang
 use crate::{
     ClusterView, Contents, Counted, FollowerState, FollowerView, KeyspaceStats, KnownScripts, Member,
     MemoryUse, Replication, ShardView, Summary, Topology, cluster_view::host_and_port,
+    entrance::replica_listener,
 };
 
 /// A replica of which its leader has heard nothing for so long does not follow. It is heard many times a second.
@@ -147,6 +148,7 @@ impl ClusterView for RouterView {
     fn topology(&self, listener: &str) -> Topology {
         let map = self.router.map();
         let place = |node: NodeId| map.nodes.keys().position(|known| *known == node);
+        let for_replicas = replica_listener(listener);
         let members = map.nodes.values().map(|node| {
             let address = match listener {
                 "" => Some(&node.client_address),
@@ -154,7 +156,8 @@ impl ClusterView for RouterView {
             };
             let (host, port) = address.map(|address| host_and_port(address)).unwrap_or_default();
             let id = member_id(&map, node.id);
-            Member { id, host, port, lost: self.router.is_lost(node.id) }
+            let replica_address = node.listeners.get(&for_replicas).map(|address| host_and_port(address));
+            Member { id, host, port, lost: self.router.is_lost(node.id), replica_address }
         });
         let slots = map.databases.get(&self.database).map(|database| &database.slots);
         let runs = slots.map(|slots| slots.ranges()).unwrap_or_default();

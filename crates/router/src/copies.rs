@@ -73,14 +73,18 @@ struct Begun {
 }
 
 impl Router {
-    /// Begins to copy a database. Its writes wait for a moment.
+    /// Begins to copy a database, or `only` its part on these shards. Its writes wait for a moment.
     ///
     /// # Errors
     /// If that is impossible for some seconds, because a shard has no leader.
-    pub async fn copy_database(&self, database: DatabaseId) -> Result<DatabaseCopy, CopyError> {
+    pub async fn copy_database(
+        &self,
+        database: DatabaseId,
+        only: Option<&[ShardId]>,
+    ) -> Result<DatabaseCopy, CopyError> {
         let give_up_at = Instant::now() + PATIENCE;
         loop {
-            let tried = tokio::time::timeout(BEGIN, self.try_to_copy(database)).await;
+            let tried = tokio::time::timeout(BEGIN, self.try_to_copy(database, only)).await;
             let failed = match tried {
                 Ok(Ok(copy)) => return Ok(copy),
                 Ok(Err(status)) => status,
@@ -95,7 +99,11 @@ impl Router {
         }
     }
 
-    async fn try_to_copy(&self, database: DatabaseId) -> Result<DatabaseCopy, Status> {
+    async fn try_to_copy(
+        &self,
+        database: DatabaseId,
+        only: Option<&[ShardId]>,
+    ) -> Result<DatabaseCopy, Status> {
         let map = self.map();
         let known = map.databases.get(&database);
         let known = known.ok_or_else(|| Status::not_found("there is no such database any more"))?;
@@ -110,6 +118,7 @@ impl Router {
             });
             request.runs.push(run_of(run, *shard));
         }
+        requests.retain(|shard, _| only.is_none_or(|only| only.contains(shard)));
         let begun = requests.into_iter().map(|(shard, request)| self.begin_copy(shard, request));
         let mut begun = try_join_all(begun).await?;
         for one in &begun {

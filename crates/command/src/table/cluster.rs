@@ -117,6 +117,28 @@ pub(super) const CLUSTER_GETKEYSINSLOT: Row =
         "O(N) where N is the number of keys asked for",
     );
 
+pub(super) const CLUSTER_SLOT_STATS: Row = Row::local("CLUSTER|SLOT-STATS", Cluster, AtLeast(4))
+    .flags(SHOWS)
+    .tips(&["nondeterministic_output", "request_policy:all_shards"])
+    .args(&[Arg::one_of(
+        "filter",
+        &[
+            Arg::block("slotsrange", &[Arg::integer("start-slot"), Arg::integer("end-slot")])
+                .token("SLOTSRANGE"),
+            Arg::block(
+                "orderby",
+                &[
+                    Arg::string("metric"),
+                    Arg::integer("limit").token("LIMIT").optional(),
+                    Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional(),
+                ],
+            )
+            .token("ORDERBY"),
+        ],
+    )])
+    .doc("8.2.0", "Returns how many keys each slot of the node has.", "O(N) where N is the number of slots")
+    .differs("The only metric is `key-count`, as in a Redis without `cluster-slot-stats-enabled`.");
+
 /// A command of Redis' cluster administration. Its error says what does that work here.
 const fn elsewhere(name: &'static str, arity: crate::Arity, since: &'static str) -> Row {
     Row::local(name, Cluster, arity)

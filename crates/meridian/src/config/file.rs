@@ -32,7 +32,8 @@ pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         let line = text.lines().nth(line_of(at)).unwrap_or_default();
-        wrong(at, &(error.message().to_owned() + hint(line)))
+        let instead = line.split([' ', '\t', '=']).next().and_then(instead_of_redis).unwrap_or_default();
+        wrong(at, &(error.message().to_owned() + hint(line) + &instead))
     })?;
     let mut settings = Settings::default();
     for (key, value) in table.get_ref() {
@@ -45,13 +46,42 @@ pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
             return Err(wrong(at, &format!("settings have no sections, remove `[{key}]`")));
         }
         if !keys.iter().any(|known| known == key) {
-            let hint = closest(key, keys).map_or_else(String::new, |key| format!("; did you mean `{key}`?"));
+            let similar = || closest(key, keys).map(|key| format!("; did you mean `{key}`?"));
+            let hint = instead_of_redis(key).or_else(similar).unwrap_or_default();
             return Err(wrong(at, &format!("unknown key `{key}`{hint}")));
         }
         let read = texts(key, value.get_ref()).and_then(|values| setting(key, &values));
         settings = settings.over(read.map_err(|reason| wrong(at, &reason))?);
     }
     Ok(settings)
+}
+
+/// What takes the place of a key of `redis.conf`, as the end of a complaint.
+fn instead_of_redis(key: &str) -> Option<String> {
+    let key = key.replace('_', "-");
+    let setting = match key.as_str() {
+        "port" | "bind" => "client_listen",
+        "requirepass" => "password",
+        "dir" => "data",
+        "maxclients" => "max_clients",
+        "timeout" => "idle_timeout",
+        "loglevel" => "log",
+        "proto-max-bulk-len" => "max_value",
+        "cluster-enabled" => "cluster_listen",
+        "replicaof" | "slaveof" => "join",
+        "tls-port" => "client_tls_listen",
+        "tls-cert-file" => "tls_cert",
+        "tls-key-file" => "tls_key",
+        "tls-ca-cert-file" => "tls_client_ca",
+        "maxmemory" | "maxmemory-policy" | "notify-keyspace-events" => {
+            return Some(format!("; the cluster keeps this setting, use `CONFIG SET {key}`"));
+        }
+        "save" | "appendonly" | "appendfsync" => {
+            return Some("; leave it out, every write is on disk before its reply".to_owned());
+        }
+        _ => return None,
+    };
+    Some(format!("; the setting for that is `{setting}`"))
 }
 
 /// What a newcomer to TOML probably has to change in a line that could not be read.

@@ -19,6 +19,8 @@ pub(crate) enum ListenerKind {
     Proxy,
     /// A node of a Redis Cluster, which redirects.
     Cluster,
+    /// The address at which a master of the cluster listener of the same name is a replica of another.
+    Replica,
 }
 
 /// One more listener for Redis clients.
@@ -53,7 +55,12 @@ impl FromStr for NamedListener {
                     kind = Some(match value {
                         "proxy" => ListenerKind::Proxy,
                         "cluster" => ListenerKind::Cluster,
-                        _ => return Err(format!("kind: {value}: write \"proxy\" or \"cluster\"")),
+                        "replica" => ListenerKind::Replica,
+                        _ => {
+                            return Err(format!(
+                                "kind: {value}: write \"proxy\" or \"cluster\", or \"replica\" beside a cluster listener"
+                            ));
+                        }
                     });
                 }
                 "listen" => {
@@ -100,6 +107,30 @@ impl NamedListener {
     }
 }
 
+/// Refuses listeners that clients could not tell apart, and a replica listener without its cluster listener.
+pub(super) fn check(listeners: &[NamedListener]) -> Result<(), String> {
+    let is_replica = |listener: &NamedListener| listener.kind == ListenerKind::Replica;
+    for (at, listener) in listeners.iter().enumerate() {
+        let name = &listener.name;
+        if listeners[..at]
+            .iter()
+            .any(|before| before.name == *name && is_replica(before) == is_replica(listener))
+        {
+            return Err(format!("listener: there are two with the name {name}"));
+        }
+        let is_its_own = |other: &NamedListener| {
+            other.name == *name && other.kind == ListenerKind::Cluster && other.tls == listener.tls
+        };
+        if is_replica(listener) && !listeners.iter().any(is_its_own) {
+            return Err(format!(
+                "listener: the replica listener {name} needs a cluster listener with the same name and tls; that of \
+                 cluster_listen has the name {CLUSTER}"
+            ));
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,6 +164,26 @@ mod tests {
         ] {
             let said = text.parse::<NamedListener>().expect_err(text);
             assert!(said.contains(right), "{text}: {said}");
+        }
+    }
+
+    #[test]
+    fn a_replica_listener_belongs_to_a_cluster_listener() {
+        let checked = |kinds: &[&str]| {
+            let listeners = kinds
+                .iter()
+                .map(|kind| format!("name=a,listen=a:1,kind={kind}").parse().expect("a listener"));
+            check(&listeners.collect::<Vec<_>>()).is_ok()
+        };
+        assert!(checked(&["replica", "cluster"]));
+        for wrong in [
+            &["replica"][..],
+            &["proxy", "replica"],
+            &["cluster", "proxy"],
+            &["cluster", "replica,tls=true"],
+            &["cluster", "replica", "replica"],
+        ] {
+            assert!(!checked(wrong), "{wrong:?}");
         }
     }
 }

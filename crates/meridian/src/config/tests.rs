@@ -42,6 +42,13 @@ fn an_unknown_key_is_refused_with_the_one_that_was_meant() {
     assert!(line.ends_with("unknown key `client-listen`; did you mean `client_listen`?"), "{line}");
     let line = refused("xyzzy = 1\n");
     assert!(line.ends_with("unknown key `xyzzy`"), "{line}");
+    for (text, instead) in [
+        ("port = 1", "`client_listen`"),
+        ("requirepass a", "`password`"),
+        ("maxmemory = 1gb", "CONFIG SET maxmemory"),
+    ] {
+        assert!(refused(text).contains(instead), "{text}");
+    }
     assert!(refused("[node]\nregion = \"a\"\n").contains("remove `[node]`"));
 }
 

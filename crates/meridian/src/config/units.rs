@@ -4,12 +4,12 @@ use std::{fmt, str::FromStr, time::Duration};
 
 use serde::Serialize;
 
-/// A duration: `250ms`, `5s`, `10min`, `1h30m`.
+/// A duration: `250ms`, `0.5s`, `10min`, `1h30m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "String")]
 pub(crate) struct Span(pub(crate) Duration);
 
-/// A number of bytes: `512B`, `64KB`, `64MB`, `1GB`. As in `redis.conf`, `KB`, `MB` and `GB` are powers of 1024, and `k`,
+/// A number of bytes: `512B`, `64KB`, `64MB`, `1.5GB`. As in `redis.conf`, `KB`, `MB` and `GB` are powers of 1024, and `k`,
 /// `m` and `g` powers of 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "String")]
@@ -49,21 +49,29 @@ fn parse(text: &str, units: &[Unit]) -> Option<u64> {
     }
     let (mut rest, mut total) = (text, 0_u64);
     while !rest.is_empty() {
-        let end = rest.find(|character: char| !character.is_ascii_digit())?;
+        let end = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
         let (number, tail) = rest.split_at(end);
         let tail = tail.trim_start();
         let end = tail.find(|character: char| !character.is_ascii_alphabetic()).unwrap_or(tail.len());
         let (name, next) = tail.split_at(end);
         let (_, factor) =
             units.iter().find(|(names, _)| names.iter().any(|known| known.eq_ignore_ascii_case(name)))?;
-        total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(*factor)?)?;
+        total = total.checked_add(times(number, *factor)?)?;
         rest = next.trim_start();
     }
     (!text.is_empty()).then_some(total)
 }
 
+/// A decimal number times a unit. It is rounded up, because 0 often means that there is no limit.
+fn times(number: &str, unit: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    u64::try_from(digits.checked_mul(unit.into())?.div_ceil(scale)).ok()
+}
+
 fn lacks_unit(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+    text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') && times(text, 0).is_some()
 }
 
 /// With the largest unit that leaves nothing over.
@@ -177,6 +185,9 @@ mod tests {
             ("1m 5s", 65_000),
             ("1d", 86_400_000),
             ("0", 0),
+            ("0.5s", 500),
+            ("1.5h", 5_400_000),
+            ("0.1ms", 1),
         ] {
             assert_eq!(text.parse(), Ok(Span(Duration::from_millis(millis))), "{text}");
         }
@@ -186,6 +197,8 @@ mod tests {
             ("512M", 512_000_000),
             ("1g", 1_000_000_000),
             ("1 GB", 1 << 30),
+            ("1.5gb", 3 << 29),
+            (".1k", 100),
         ] {
             assert_eq!(text.parse(), Ok(Size(bytes)), "{text}");
         }
@@ -201,9 +214,20 @@ mod tests {
 
     #[test]
     fn what_is_no_amount_is_refused() {
-        for text in
-            ["", "5", "s", "5 parsecs", "-1s", "1.5s", "5s5", "99999999999999999999h", "99999999999999h"]
-        {
+        for text in [
+            "",
+            "5",
+            "s",
+            "5 parsecs",
+            "-1s",
+            "1.5",
+            "1.2.3m",
+            ".m",
+            "1,5m",
+            "5s5",
+            "99999999999999999999h",
+            "99999999999999h",
+        ] {
             assert!(text.parse::<Span>().is_err(), "{text}");
             assert!(text.parse::<Size>().is_err(), "{text}");
         }

@@ -156,7 +156,7 @@ impl Machine {
         };
         for (named, addresses) in clients.listen.named.iter_mut().zip(&proxy.named) {
             named.addresses.clone_from(addresses);
-            advertised.named.insert(named.entrance.name.clone(), addresses[0].to_string());
+            advertised.named.insert(named.entrance.name_in_map(), addresses[0].to_string());
         }
         member.announce_listeners(advertised);
         clients.tokens = rest::let_in(&proxy.shared, &clients.secret)?;
@@ -200,7 +200,7 @@ impl Machine {
         // Nothing of the node stays in memory.
         drop(member);
         match self.proxy.take() {
-            Some(proxy) if graceful => proxy.drain().await,
+            Some(proxy) if graceful => proxy.leave().await,
             Some(proxy) => proxy.kill().await,
             None => {}
         }

@@ -56,6 +56,13 @@ impl Ports {
         Ok(Named { entrance: Arc::new(entrance), addresses, tls: false })
     }
 
+    /// The replica listener of a machine, on any free port: clients learn it from the cluster.
+    pub(super) fn replica(&self) -> Named {
+        let entrance = Entrance { name: CLUSTER.to_owned(), kind: ListenerKind::Replica };
+        let addresses = self.redis.iter().map(|address| SocketAddr::new(address.ip(), 0)).collect();
+        Named { entrance: Arc::new(entrance), addresses, tls: false }
+    }
+
     /// Those of the next region.
     ///
     /// # Errors

@@ -55,13 +55,15 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ForClient
     let given = given.map(|address| complete(address, first.port())).transpose().map_err(Failure::usage)?;
     let usual = advertised("client_advertise", given, first, node)?;
     let mut named = BTreeMap::new();
-    for (listener, Named { addresses, .. }) in config.named_listeners().iter().zip(&listen.named) {
+    for (listener, Named { addresses, entrance, .. }) in config.named_listeners().iter().zip(&listen.named) {
         let setting = match listener.name.as_str() {
-            CLUSTER if !config.cluster_listen.is_empty() => "cluster_advertise".to_owned(),
+            CLUSTER if !config.cluster_listen.is_empty() && listener.kind == ListenerKind::Cluster => {
+                "cluster_advertise".to_owned()
+            }
             name => format!("advertise of the listener {name}"),
         };
         let given = listener.advertised(addresses[0].port()).map_err(Failure::usage)?;
-        named.insert(listener.name.clone(), advertised(&setting, given, addresses[0], node)?);
+        named.insert(entrance.name_in_map(), advertised(&setting, given, addresses[0], node)?);
     }
     Ok(ForClients { listen, advertised: ClientListeners { usual, named } })
 }
@@ -105,6 +107,7 @@ pub(super) async fn listen(config: &Config) -> Result<Listen, Failure> {
         let kind = match listener.kind {
             ListenerKind::Proxy => meridian_proxy::ListenerKind::Proxy,
             ListenerKind::Cluster => meridian_proxy::ListenerKind::Cluster,
+            ListenerKind::Replica => meridian_proxy::ListenerKind::Replica,
         };
         let addresses = at(&format!("listener {}", listener.name), &listener.listen).await?;
         named.push(Named {

@@ -118,7 +118,7 @@ fn send_to_leader(
         Command::Proxy(ProxyCommand::Ssubscribe | ProxyCommand::Spublish) => true,
         Command::Proxy(_) => false,
     };
-    if may_follow && shared.router.has_replica(link.shard()) {
+    if may_follow && !shared.is_leaving() && shared.router.has_replica(link.shard()) {
         return Ok(());
     }
     let map = shared.router.map();

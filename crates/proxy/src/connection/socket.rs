@@ -13,10 +13,13 @@ use std::{
 use meridian_command::ReplyError;
 use meridian_resp::{Limits, Progress, RequestParser};
 use meridian_rt::net::tls::{Accepted, Protocol, Reader};
-use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, ReadBuf},
+    sync::watch,
+};
 
 use super::{Connection, Output, READ, READ_MAX, requests::Requests};
-use crate::{Entrance, Shared, clients::Registration, gate, pool::Lease, session::Session};
+use crate::{Entrance, Shared, clients::Registration, gate, local, pool::Lease, session::Session};
 
 /// An input buffer larger than this is given back once it is empty: most clients say nothing most of the time.
 const KEPT: usize = 1 << 10;
@@ -54,11 +57,22 @@ async fn pause() {
     tokio::time::sleep(Duration::from_millis(10)).await;
 }
 
-/// Serves the client until it leaves, is told to, or is drained.
+/// Waits for the next change of leaders; for ever if they are not watched.
+async fn next_change(leaders: Option<&mut watch::Receiver<()>>) {
+    if let Some(leaders) = leaders
+        && leaders.changed().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}
+
+/// Serves the client until it leaves, is told to, or is drained. `leaders` changes with them, at a cluster listener.
 pub(crate) async fn run(
     accepted: Accepted,
     registration: Registration,
     entrance: Arc<Entrance>,
+    leaders: Option<watch::Receiver<()>>,
     shared: Arc<Shared>,
 ) {
     let client = Arc::clone(registration.client());
@@ -73,8 +87,14 @@ pub(crate) async fn run(
     let output = Output::new(writer, Arc::clone(&shared.stats));
     let mut connection = Connection::new(registration, output, shared);
     connection.session.set_entrance(entrance);
-    let mut socket =
-        Socket { reader, parser: RequestParser::new(), input: Vec::new(), before: None, lease: None };
+    let mut socket = Socket {
+        reader,
+        parser: RequestParser::new(),
+        input: Vec::new(),
+        before: None,
+        lease: None,
+        leaders,
+    };
     tokio::select! {
         biased;
         () = client.killed() => {}
@@ -92,6 +112,7 @@ struct Socket {
     before: Option<Box<RequestParser>>,
     /// There while a large request arrives.
     lease: Option<Lease>,
+    leaders: Option<watch::Receiver<()>>,
 }
 
 impl Requests for Socket {
@@ -191,10 +212,17 @@ impl Connection {
             let is_busy = output.unfinished() > 0 || socket.input.len() >= READ;
             let is_slowed = is_busy && self.shared.stats.pools.running.is_crowded(0);
             let reads = output.unfinished() < BATCHES && !is_slowed;
-            let Socket { reader, parser, input, .. } = socket;
+            let Socket { reader, parser, input, leaders, .. } = socket;
+            let follows_leaders = self.session.subscriptions_by_leader().is_some();
             let wanted = parser.wanted(input);
             tokio::select! {
                 biased;
+                () = next_change(leaders.as_mut()), if follows_leaders => {
+                    let ended = local::unsubscribe_moved(&mut self.session, &self.shared);
+                    if !ended.is_empty() {
+                        output.send_message(&ended);
+                    }
+                }
                 read = read(reader, input, wanted), if reads => match read {
                     Ok(length) if length > 0 => {
                         self.received(length);

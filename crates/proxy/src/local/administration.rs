@@ -14,7 +14,7 @@ pub(super) fn elsewhere(command: ProxyCommand) -> ReplyError {
         C::Shutdown => "ERR a process is stopped by the signal TERM; it hands its shards over first",
         C::Replicaof | C::Slaveof => {
             "ERR this cluster copies its data by itself and cannot be a replica of another server: \
-             MIGRATE, or DUMP and RESTORE, copy keys"
+             'meridian import redis://HOST:PORT' copies that server's keys"
         }
         C::ClusterReplicate | C::ClusterMeet => {
             "ERR replicas are placed by the cluster: 'meridian start --join HOST:PORT' adds a node, which gets its share"

@@ -15,7 +15,8 @@ pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
 }
 
 pub(super) fn my_id(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    reply.bulk(context.shared.cluster.summary().id.as_bytes());
+    let told = told(context);
+    reply.bulk(told.members[told.own].id.as_bytes());
     Ok(())
 }
 
@@ -26,7 +27,7 @@ pub(super) fn info(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer
     let text = format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{served}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:{unserved}\r\ncluster_known_nodes:{nodes}\r\n\
-         cluster_size:{masters}\r\ncluster_current_epoch:{epoch}\r\ncluster_my_epoch:{epoch}\r\n\
+         cluster_size:{masters}\r\ncluster_current_epoch:{epoch}\r\ncluster_my_epoch:{own_epoch}\r\n\
          cluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n\
          total_cluster_links_buffer_limit_exceeded:0\r\n",
         assigned = summary.slots_assigned,
@@ -34,6 +35,7 @@ pub(super) fn info(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer
         nodes = told.reachable().count(),
         masters = told.groups.len(),
         epoch = summary.epoch,
+        own_epoch = told.config_epoch(told.own, summary.epoch),
     );
     reply.verbatim("txt", text.as_bytes());
     Ok(())
@@ -61,8 +63,9 @@ impl Told {
     }
 
     /// A line of CLUSTER NODES.
-    fn line(&self, place: usize, epoch: u64) -> String {
-        let Member { id, host, port, lost } = &self.members[place];
+    fn line(&self, place: usize, current_epoch: u64) -> String {
+        let epoch = self.config_epoch(place, current_epoch);
+        let Member { id, host, port, lost, .. } = &self.members[place];
         let myself = if place == self.own { "myself," } else { "" };
         let (failed, link) = if *lost { (",fail", "disconnected") } else { ("", "connected") };
         let group = self.group_of(place);
@@ -78,7 +81,10 @@ impl Told {
     }
 }
 
-pub(super) fn nodes(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn nodes(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    if context.session.entrance().is_cluster() {
+        context.session.wish().note_cluster_tool();
+    }
     let (told, epoch) = (told(context), context.shared.cluster.summary().epoch);
     let lines: String = told.reachable().map(|place| told.line(place, epoch) + "\n").collect();
     reply.verbatim("txt", lines.as_bytes());
@@ -121,7 +127,7 @@ pub(super) fn shards(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
         let members = told.members_of(group, true);
         reply.bulk(b"nodes");
         reply.array(members.clone().count());
-        for (at, Member { id, host, port, lost }) in members.enumerate() {
+        for (at, Member { id, host, port, lost, .. }) in members.enumerate() {
             reply.map(7);
             reply.bulk(b"id");
             reply.bulk(id.as_bytes());

@@ -8,7 +8,11 @@ use meridian_command::{Args, ReplyError, ReplyWriter, Steps};
 use meridian_router::pubsub::{Message, Space};
 
 use super::{Context, Outcome};
-use crate::pubsub::Own;
+use crate::{
+    Shared,
+    pubsub::{Own, leaders::other_leader},
+    session::Session,
+};
 
 fn own<'c>(context: &'c mut Context<'_>) -> &'c mut Own {
     let (shared, output) = (context.shared, context.output);
@@ -49,6 +53,9 @@ pub(super) fn subscribe(
         return Err(ReplyError::new("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
     let protocol = context.session.protocol();
+    let (shared, entrance) = (context.shared, context.session.entrance());
+    let cluster_listener =
+        (space == Space::ShardChannels && entrance.is_cluster()).then(|| entrance.name.clone());
     let own = own(context);
     own.reserve(args)?;
     let (mut bytes, mut new) = (Vec::new(), Vec::new());
@@ -57,6 +64,9 @@ pub(super) fn subscribe(
         let name = Bytes::copy_from_slice(name);
         if own.add(space, &name) {
             new.push(name.clone());
+        }
+        if let Some(listener) = &cluster_listener {
+            own.note_leader(name.clone(), other_leader(shared, listener, &name));
         }
         confirm(&mut reply, word(space, true), Some(&name), own.shown_count(space));
     }
@@ -91,6 +101,19 @@ pub(super) fn unsubscribe(context: &mut Context<'_>, space: Space, args: &Args<'
         confirm(&mut reply, word(space, false), None, own.shown_count(space));
     }
     Outcome::Push(Box::pin(std::future::ready(bytes)))
+}
+
+/// Ends the subscriptions to shard channels whose slot another node has taken over. Returns what the client is to be sent.
+pub(crate) fn unsubscribe_moved(session: &mut Session, shared: &Shared) -> Vec<u8> {
+    let (protocol, listener) = (session.protocol(), session.entrance().name.clone());
+    let (space, mut bytes) = (Space::ShardChannels, Vec::new());
+    let Some(own) = session.subscriptions_by_leader() else { return bytes };
+    let mut reply = ReplyWriter::new(&mut bytes, protocol);
+    for name in own.moved(|name| other_leader(shared, &listener, name)) {
+        own.remove(space, &name);
+        confirm(&mut reply, word(space, false), Some(&name), own.shown_count(space));
+    }
+    bytes
 }
 
 pub(super) fn publish(

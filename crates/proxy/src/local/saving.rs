@@ -10,6 +10,7 @@ use crate::{
     Shared,
     connection::Output,
     saving::{FILE, Snapshot},
+    told::Told,
 };
 
 /// So much may wait for the client to read it.
@@ -26,6 +27,14 @@ pub(crate) struct Wish {
     functions_only: bool,
     /// It is a server that would follow this one.
     replicates: bool,
+}
+
+impl Wish {
+    /// The client has asked a cluster listener for CLUSTER NODES. `redis-cli --cluster backup` does that before SYNC, and
+    /// understands the end mark without saying so.
+    pub(super) fn note_cluster_tool(&mut self) {
+        self.until_mark = true;
+    }
 }
 
 /// Writes the file before it answers.
@@ -97,7 +106,7 @@ pub(super) fn configure(context: &mut Context<'_>, args: &Args<'_>, reply: &mut 
     Ok(())
 }
 
-/// Sends a snapshot file, and closes the connection.
+/// Sends a snapshot file, and closes the connection. At a cluster listener the file has the slots of this member alone.
 pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
     let wish = *context.session.wish();
     if wish.replicates {
@@ -110,10 +119,11 @@ pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
     }
     let (shared, output) = (Arc::clone(context.shared), Arc::clone(context.output));
     let client = Arc::clone(context.session.client());
+    let only = Told::of_cluster(&shared, context.session).map(|told| told.own_shards());
     // What is sent comes behind the reply.
     output.hold();
     Ok(Outcome::Push(Box::pin(async move {
-        match Snapshot::begin(&shared.router, shared.database).await {
+        match Snapshot::of_shards(&shared.router, shared.database, only.as_deref()).await {
             Err(error) => format!("-ERR {error}\r\n").into_bytes(),
             Ok(snapshot) => {
                 let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);

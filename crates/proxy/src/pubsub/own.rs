@@ -1,10 +1,15 @@
 //! What one connection subscribes to.
 
-use std::{collections::BTreeSet, mem, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use meridian_command::{Args, ReplyError};
 use meridian_router::pubsub::Space;
+use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
 use super::{PubSub, Subscriber};
@@ -21,6 +26,8 @@ pub(crate) struct Own {
     subscriber: Arc<Subscriber>,
     /// In the order of [`Space`].
     names: [BTreeSet<Bytes>; 3],
+    /// At a cluster listener: for each shard channel, the other node that led its slot when it was subscribed to.
+    leaders: BTreeMap<Bytes, Option<NodeId>>,
     lease: Lease,
 }
 
@@ -40,7 +47,7 @@ fn place(space: Space) -> usize {
 impl Own {
     pub(crate) fn new(pubsub: Arc<PubSub>, client: Arc<Client>, output: Arc<Output>, lease: Lease) -> Own {
         let subscriber = Arc::new(Subscriber { client, output, own: Mutex::default() });
-        Own { pubsub, subscriber, names: Default::default(), lease }
+        Own { pubsub, subscriber, names: Default::default(), leaders: BTreeMap::new(), lease }
     }
 
     pub(crate) fn subscriber(&self) -> &Arc<Subscriber> {
@@ -67,9 +74,31 @@ impl Own {
         new
     }
 
+    /// Notes who leads the slot of a shard channel that was added; `None`: no other node.
+    pub(crate) fn note_leader(&mut self, name: Bytes, leader: Option<NodeId>) {
+        self.leaders.insert(name, leader);
+    }
+
+    /// Whether a change of leaders may end a subscription.
+    pub(crate) fn follows_leaders(&self) -> bool {
+        !self.leaders.is_empty()
+    }
+
+    /// The shard channels whose slot another node has taken over. `leader` answers as for [`Own::note_leader`].
+    pub(crate) fn moved(&self, leader: impl Fn(&[u8]) -> Option<NodeId>) -> Vec<Bytes> {
+        let moved = self
+            .leaders
+            .iter()
+            .filter(|(name, before)| leader(name).is_some_and(|now| Some(now) != **before));
+        moved.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Ends a subscription, if there is one.
     pub(crate) fn remove(&mut self, space: Space, name: &Bytes) {
         if self.names[place(space)].remove(name) {
+            if space == Space::ShardChannels {
+                self.leaders.remove(name);
+            }
             self.lease.set(self.lease.bytes() - weight(name));
             self.pubsub.table.remove(space, name, self.subscriber.client.id);
             self.pubsub.follower.want(self.pubsub.database, space, name, false);

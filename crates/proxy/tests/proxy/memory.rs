@@ -318,7 +318,7 @@ impl ClusterView for View {
             id: format!("{id:040}"),
             host: host.into(),
             port: 7000,
-            lost: false,
+            ..Member::default()
         };
         let lost = Member { lost: true, ..member(4, "10.0.0.4") };
         Topology {

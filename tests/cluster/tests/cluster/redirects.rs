@@ -2,7 +2,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
@@ -283,5 +284,103 @@ fn the_port_of_the_listener_can_be_set_to_what_it_is() {
         let refused = refusal(client.call(&["CONFIG", "SET", "port", "1"]))?;
         ensure!(refused.contains("it is set when the process starts"), "{refused}");
         Ok(())
+    });
+}
+
+/// Restarts every node with a replica listener, and returns their addresses.
+fn add_replica_listeners(cluster: &mut Cluster) -> Result<Vec<SocketAddr>> {
+    let mut addresses = Vec::new();
+    for node in 0..cluster.len() {
+        let usual = cluster.nodes()[node].cluster_listen();
+        let listen = SocketAddr::new(usual.ip(), usual.port() + 1000);
+        cluster
+            .node(node)
+            .set_environment([("MERIDIAN_LISTENER", format!("name=cluster,kind=replica,listen={listen}"))]);
+        cluster.node(node).kill();
+        cluster.start_node(node)?;
+        cluster.wait_ready()?;
+        addresses.push(listen);
+    }
+    Ok(addresses)
+}
+
+#[test]
+fn a_master_is_a_replica_at_its_replica_listener() {
+    Setup::new(3).shards(3).cluster_clients().run(|cluster| {
+        let addresses = add_replica_listeners(cluster)?;
+        let mut client = cluster.client(0)?;
+        (0..30).try_for_each(|count| client.call(&["SET", &format!("key:{count}"), "x"]).map(drop))?;
+        // Leaders may still be on their way back to the restarted nodes.
+        let keys_at_replicas = || -> Result<usize> {
+            let mut read = BTreeSet::new();
+            for address in &addresses {
+                let mut replica = Client::connect(*address, WITHIN)?;
+                let nodes = replica.call(&["CLUSTER", "NODES"])?;
+                ensure!(
+                    nodes.as_str().is_some_and(|nodes| nodes.contains(&format!("{address}@0 myself,slave")))
+                );
+                replica.call(&["READONLY"])?;
+                for key in scan(&mut replica)? {
+                    ensure!(replica.call(&["GET", &key])? == Value::Bulk("x".into()));
+                    read.insert(key);
+                }
+            }
+            Ok(read.len())
+        };
+        until(WITHIN, "a replica for every key", || keys_at_replicas().is_ok_and(|count| count == 30))
+    });
+}
+
+/// The file that `redis-cli --cluster backup` gets from a node.
+fn snapshot(address: SocketAddr) -> Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(WITHIN))?;
+    stream.write_all(b"CLUSTER NODES\r\nSYNC\r\n")?;
+    let mut file = Vec::new();
+    stream.read_to_end(&mut file)?;
+    Ok(file)
+}
+
+#[test]
+fn snapshots_and_slot_statistics_of_all_masters_have_each_key_once() {
+    Setup::new(3).shards(3).cluster_clients().run(|cluster| {
+        let mut clients = clients(cluster)?;
+        let mut client = cluster.client(0)?;
+        (0..30).try_for_each(|count| client.call(&["SET", &format!("key:{count}"), "x"]).map(drop))?;
+        let mut counted = || -> Result<Vec<(usize, i64, usize)>> {
+            let of_nodes = clients.iter_mut().zip(cluster.nodes()).map(|(client, node)| {
+                let stats = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", "key-count", "LIMIT", "30"])?;
+                let keys = |slot: &Value| number(&slot.as_array()?.last()?.as_array()?[1]).ok();
+                let in_slots = stats.as_array().context("slots")?.iter().filter_map(keys).sum();
+                let in_file =
+                    snapshot(node.cluster_listen())?.windows(4).filter(|part| part == b"key:").count();
+                Ok((scan(client)?.len(), in_slots, in_file))
+            });
+            of_nodes.collect()
+        };
+        until(WITHIN, "three masters with their own keys", || {
+            counted().is_ok_and(|nodes| {
+                nodes.iter().all(|(keys, in_slots, in_file)| *in_slots == *keys as i64 && in_file == keys)
+                    && nodes.iter().map(|(keys, ..)| keys).sum::<usize>() == 30
+            })
+        })
+    });
+}
+
+#[test]
+fn a_master_that_stops_ends_its_shard_subscriptions_and_redirects_before_it_closes() {
+    Setup::new(3).cluster_clients().run(|cluster| {
+        let mut clients = clients(cluster)?;
+        let leader = cluster.busiest()?;
+        let mut client = clients.remove(leader);
+        client.call(&["SSUBSCRIBE", "news"])?;
+        thread::scope(|scope| {
+            let stopped = scope.spawn(|| cluster.node(leader).stop(WITHIN));
+            let ended = [Value::Bulk("sunsubscribe".into()), Value::Bulk("news".into()), Value::Integer(0)];
+            ensure!(client.read()? == Value::Array(ended.into()));
+            ensure!(refusal(client.call(&["SET", "key", "x"]))?.starts_with("MOVED "));
+            drop(client);
+            stopped.join().expect("stopping does not panic").map(drop)
+        })
     });
 }

@@ -1,0 +1,41 @@
+//! Who leads the slots of shard channels. A cluster listener ends a subscription when another node takes the slot over, as Redis
+//! does: the client subscribes at the new master, and would get every message twice.
+
+use std::{sync::Arc, time::Duration};
+
+use meridian_router::Router;
+use meridian_topology::{NodeId, slot_of};
+use tokio::sync::watch;
+
+use crate::Shared;
+
+/// How often the leaders are compared with those before.
+const POLL: Duration = Duration::from_millis(200);
+
+/// Changes whenever slots have moved or a shard has another leader. One task polls for all connections, until the last receiver
+/// is dropped.
+pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
+    let (changed, changes) = watch::channel(());
+    tokio::spawn(async move {
+        let mut before = None;
+        while tokio::time::timeout(POLL, changed.closed()).await.is_err() {
+            let version = router.version();
+            let leaders: Vec<_> =
+                router.data_links().iter().map(|link| router.leads_elsewhere(link)).collect();
+            let now = Some((version, leaders));
+            if now != before {
+                before = now;
+                changed.send_replace(());
+            }
+        }
+    });
+    changes
+}
+
+/// The other node that leads the slot of a channel, if there is one and clients reach it at a listener of this name.
+pub(crate) fn other_leader(shared: &Shared, listener: &str, channel: &[u8]) -> Option<NodeId> {
+    let table = shared.router.table();
+    let leader =
+        shared.router.leads_elsewhere(table.link(table.owner(shared.database, slot_of(channel))?))?;
+    shared.router.map().nodes.get(&leader)?.listeners.contains_key(listener).then_some(leader)
+}
