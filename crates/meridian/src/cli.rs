@@ -157,7 +157,8 @@ fn refused(error: &clap::Error) -> Result<(), Failure> {
         return output::print(&error.render().to_string());
     }
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        return Err(Failure::usage("no command was given; `meridian --help` lists them"));
+        output::help(&error.render().to_string());
+        return Err(Failure::usage("no command was given"));
     }
     Err(Failure::usage(complaint::line(error, variable_of)))
 }

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 use meridian_http::checked_eviction;
 use meridian_proto::admin::ListDatabasesRequest;
 use meridian_router::ManageError;
-use meridian_topology::{AllowList, DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel};
+use meridian_topology::{AllowList, Database, DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel};
 
 use crate::{
     admin::{Admin, Target},
@@ -176,13 +176,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         match &arguments.verb {
             Verb::Create(arguments) => create(arguments).await,
             Verb::List(arguments) => {
-                let listed = list(&arguments.target.admin()?).await?;
-                output::print(&show::all(&listed, arguments.json)?)
+                let admin = arguments.target.admin()?;
+                let listed = list(&admin).await?;
+                output::print(&show::all(&listed, arguments.json)?)?;
+                show::warn_of_old_figures(&listed, &admin.survey(ANSWER).await?);
+                Ok(())
             }
             Verb::Show(arguments) => {
                 let admin = arguments.target.admin()?;
                 let found = find(&admin, &arguments.name).await?;
-                output::print(&show::one(&found, &admin.survey(ANSWER).await?, arguments.json)?)
+                let survey = admin.survey(ANSWER).await?;
+                output::print(&show::one(&found, &survey, arguments.json)?)?;
+                show::warn_of_old_figures(&[found], &survey);
+                Ok(())
             }
             Verb::Alter(arguments) => alter(arguments).await,
             Verb::Explain(arguments) => explain::run(arguments).await,
@@ -198,6 +204,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 async fn create(arguments: &ChangeArguments) -> Result<(), Failure> {
     let (admin, name) = (arguments.target.admin()?, &arguments.name);
+    Database::check_name(name).map_err(Failure::usage)?;
     let limits = arguments.limits.over(&Limits::default())?;
     let (placement, spread) = arguments.placement.over(&Placement::default(), 0);
     if arguments.dry_run {

@@ -27,6 +27,12 @@ pub(crate) fn complain(failure: &Failure) {
     let _ = writeln!(io::stderr().lock(), "meridian: {}", printable(failure.to_string().as_bytes()));
 }
 
+/// Shows help that was not asked for, before a complaint.
+pub(crate) fn help(text: &str) {
+    // As above.
+    let _ = writeln!(io::stderr().lock(), "{text}");
+}
+
 /// Tells the user what the program is waiting for.
 pub(crate) fn note(line: &str) {
     // As above.
@@ -40,6 +46,15 @@ pub(crate) fn columns(table: Builder) -> String {
         rows.map(|row| row.into_iter().map(|cell| printable(cell.as_bytes()))).collect::<Builder>().build();
     table.with(Style::empty()).with(Padding::new(0, 2, 0, 0));
     table.to_string().lines().map(|line| line.trim_end().to_owned() + "\n").collect()
+}
+
+/// The first few names, and how many more there are.
+pub(crate) fn some_of<S: std::borrow::Borrow<str>>(names: &[S]) -> String {
+    const SHOWN: usize = 5;
+    match names.split_at_checked(SHOWN) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
 }
 
 /// `shard 2`, or `meta`.
@@ -68,5 +83,11 @@ mod tests {
         for (bytes, text) in [(0, "0B"), (1000, "1000B"), (512 << 20, "512MB"), (1_500_000, "1.4MB")] {
             assert_eq!(size(bytes), text);
         }
+    }
+
+    #[test]
+    fn long_lists_of_names_are_cut() {
+        let names = ["a", "b", "c", "d", "e", "f", "g"];
+        assert_eq!([some_of(&names[..5]), some_of(&names)], ["a, b, c, d, e", "a, b, c, d, e and 2 more"]);
     }
 }

@@ -121,6 +121,15 @@ pub(crate) fn failed(address: &str, status: &Status) -> Failure {
         Code::PermissionDenied if status.message().contains("http2") => Failure::no_tls(format!(
             "{address} speaks TLS only: add --node-ca, --node-cert and --node-key, or set MERIDIAN_NODE_CA and so on"
         )),
+        _ if is_other_protocol(status) => Failure::running(format!("{address}: {}", status.message()))
+            .with_advice("if this is a port for Redis or HTTP clients, give the node's `listen` instead, by default port 7400"),
         _ => Failure::running(format!("{address}: {}", status.message())),
     }
+}
+
+/// Whether the error is what tonic makes of an answer in RESP or JSON.
+fn is_other_protocol(status: &Status) -> bool {
+    ["h2 protocol error", "invalid compression flag", "grpc-status header missing"]
+        .iter()
+        .any(|words| status.message().contains(words))
 }

@@ -260,3 +260,17 @@ fn shells_complete_commands() {
         assert_eq!((words.join(" ").as_str(), &*complaint), (expected, ""), "{}", arguments[0]);
     }
 }
+
+#[test]
+fn without_a_command_the_commands_are_listed() {
+    for (arguments, listed) in [(&[][..], "  status "), (&["backup"], "  restore ")] {
+        let output = run(arguments);
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(2) && said.contains(listed), "{said}");
+    }
+}
+
+#[test]
+fn a_wrong_name_of_a_database_is_a_wrong_argument() {
+    assert!(refused(&["db", "create", "Shop"]).contains("is no name for a database"));
+}

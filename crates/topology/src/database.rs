@@ -46,6 +46,14 @@ pub struct Database {
 }
 
 impl Database {
+    /// Whether a database can have this name.
+    ///
+    /// # Errors
+    /// [`ChangeDatabaseError::Name`] if not.
+    pub fn check_name(name: &str) -> Result<(), ChangeDatabaseError> {
+        if is_name(name) { Ok(()) } else { Err(ChangeDatabaseError::Name(name.to_owned())) }
+    }
+
     /// A database without users or limits.
     pub fn new(name: &str, slots: SlotMap) -> Database {
         Database {
@@ -127,9 +135,7 @@ impl ClusterMap {
         name: &str,
         mut users: impl Iterator<Item = &'n Vec<u8>>,
     ) -> Result<(), ChangeDatabaseError> {
-        if !is_name(name) {
-            return Err(ChangeDatabaseError::Name(name.to_owned()));
-        }
+        Database::check_name(name)?;
         if self.database_named(name).is_some() {
             return Err(ChangeDatabaseError::Exists(name.to_owned()));
         }

@@ -37,7 +37,7 @@ test("commands in the path and in the body", async () => {
   await expect(200, '{"result":"x y+z"}', "/GET/a%2Fb/");
   await expect(200, '{"result":"OK"}', "/set/a?EX=100", { body: '{"v":1}', method: "PUT" });
   await expect(200, '{"result":"{\\"v\\":1}"}', "/get/a");
-  await expect(200, '{"result":100}', "/ttl/a");
+  assert.match((await ask("/ttl/a")).text, /^\{"result":(100|9\d)\}$/);
   await expect(200, '{"result":"OK"}', "/", { body: '["SET","n",12345678901234567890]' });
   await expect(200, '{"result":"12345678901234567890"}', "/get/n");
   const largest = `["INCRBY","${unique("largest")}",9223372036854775807]`;

@@ -240,6 +240,12 @@ impl Urls {
                 "the node serves no HTTP clients (see http_listen): the variables for them are left out",
             );
         }
+        if ports.https != 0 || ports.redis_tls != 0 {
+            output::note(
+                "if a private authority signed the certificate, as with `meridian cert`, applications must trust its ca.crt: \
+                 start Node.js with NODE_EXTRA_CA_CERTS=/path/to/ca.crt in its environment",
+            );
+        }
         Ok(Urls { redis, http: http.map(|(scheme, host)| format!("{scheme}{host}")) })
     }
 }

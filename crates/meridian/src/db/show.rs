@@ -8,7 +8,7 @@ use crate::{
     admin::Survey,
     converge::{self, Scope},
     failure::Failure,
-    output::{columns, size},
+    output::{self, columns, size},
 };
 
 /// All of them: a table, or an array in JSON.
@@ -31,6 +31,23 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
         ]);
     }
     Ok(columns(table))
+}
+
+/// Names the databases with a shard that has no quorum, so that their figures are the last that were reported.
+pub(super) fn warn_of_old_figures(listed: &[ListedDatabase], survey: &Survey) {
+    let present = survey.present();
+    let is_down = |shard| {
+        let Some(info) = survey.map.shards.get(&shard) else { return false };
+        info.voters().filter(|voter| present.contains(voter)).count() * 2 <= info.voters().count()
+    };
+    let affected = listed.iter().filter(|one| one.database.slots.shards().into_iter().any(is_down));
+    let names: Vec<&str> = affected.map(|one| one.database.name.as_str()).collect();
+    if !names.is_empty() {
+        output::note(&format!(
+            "warning: a shard is down, so the figures of these databases are old or incomplete: {}. See `meridian status`",
+            output::some_of(&names)
+        ));
+    }
 }
 
 /// One of them, with its limits beside what it uses.
@@ -59,8 +76,8 @@ pub(super) fn one(listed: &ListedDatabase, survey: &Survey, json: bool) -> Resul
         ("size of a command", String::new(), limit(limits.request_bytes, size)),
         ("allowed addresses", String::new(), limits.allowed.to_string()),
         ("commands today", number(listed.today.commands), limit(limits.commands_per_day, number)),
-        ("sent today", size(listed.today.input_bytes), String::new()),
-        ("received today", size(listed.today.output_bytes), String::new()),
+        ("from clients today", size(listed.today.input_bytes), String::new()),
+        ("to clients today", size(listed.today.output_bytes), String::new()),
         ("commands in all", number(listed.total.commands), String::new()),
     ];
     for (name, used, limit) in rows {

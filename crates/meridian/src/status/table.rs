@@ -10,7 +10,7 @@ use meridian_topology::ShardId;
 use tabled::builder::Builder;
 
 use super::view::{Consistency, NodeView, ReplicaState, ReplicaView, ShardState, ShardView, View};
-use crate::output::columns;
+use crate::output::{columns, some_of};
 
 /// What is not known.
 const UNKNOWN: &str = "-";
@@ -35,6 +35,7 @@ pub(super) fn render(view: &View) -> String {
     let shards = view.shards.iter().map(shard);
     text +=
         &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
+    text += &databases(view);
     text += &blockers(view);
     text += &consistency(view);
     if !view.crossslot.is_empty() {
@@ -64,6 +65,18 @@ pub(super) fn render(view: &View) -> String {
         );
     }
     text
+}
+
+/// Which databases are on which shard, unless the cluster has only one.
+fn databases(view: &View) -> String {
+    let all: BTreeSet<&String> = view.shards.iter().flat_map(|shard| &shard.databases).collect();
+    if all.len() < 2 {
+        return String::new();
+    }
+    let used = view.shards.iter().filter(|shard| !shard.databases.is_empty());
+    let lines =
+        used.map(|shard| format!("databases on shard {}: {}\n", shard.name, some_of(&shard.databases)));
+    format!("\n{}", lines.collect::<String>())
 }
 
 /// The blockers. Of those with the same remedy only the first few are shown: one node affects many shards.
@@ -260,6 +273,7 @@ mod tests {
             id: 1,
             name: "1".into(),
             slots: vec![(0, 8191)],
+            databases: vec!["default".into(), "shop".into()],
             state: ShardState::Down,
             copies: 0,
             copies_wanted: 2,
@@ -287,6 +301,7 @@ mod tests {
         };
         let text = render(&view);
         assert!(text.ends_with("several shards: SUNION 7\n"), "{text}");
+        assert!(text.contains("\ndatabases on shard 1: default, shop\n"), "{text}");
         view.open_processes = 1;
         assert!(render(&view).contains("need no password"));
         view.breakable = vec![2, 3];

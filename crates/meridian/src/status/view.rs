@@ -103,6 +103,8 @@ pub(super) struct ShardView {
     pub(super) name: String,
     /// Runs of slots, both ends included.
     pub(super) slots: Vec<(u16, u16)>,
+    /// The names of the databases that have slots on it.
+    pub(super) databases: Vec<String>,
     pub(super) state: ShardState,
     pub(super) consistency: Consistency,
     /// The nodes whose replicas differ.
@@ -430,6 +432,14 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -
         slots: slots
             .filter(|(_, owner)| *owner == id)
             .map(|(range, _)| (range.first.number(), range.last.number()))
+            .collect(),
+        databases: map
+            .databases
+            .values()
+            .filter(|database| {
+                !database.dropped && database.slots.ranges().iter().any(|(_, owner)| *owner == id)
+            })
+            .map(|database| database.name.clone())
             .collect(),
         state,
         consistency,
