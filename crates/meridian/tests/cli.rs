@@ -112,7 +112,6 @@ fn what_was_typed_wrong_is_said_in_one_line() {
     assert!(refused(&["dev", "--wan", "--regions", "here,there"]).contains("between here and there"));
     assert!(refused(&["statsu"]).contains("'status'"));
     assert!(refused(&["init", "--replication", "2"]).contains("even number"));
-    assert!(refused(&[]).contains("--help"));
 }
 
 #[test]

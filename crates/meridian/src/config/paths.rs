@@ -40,9 +40,9 @@ mod tests {
 
     #[test]
     fn a_leading_tilde_is_the_home_directory() {
-        let home = || Some("/home/a".to_owned());
+        let home = || Some("/users/a".to_owned());
         for (text, whole) in
-            [("~/data", "/home/a/data"), ("~", "/home/a"), ("a/~/b", "a/~/b"), ("~a", "~a"), ("", "")]
+            [("~/data", "/users/a/data"), ("~", "/users/a"), ("a/~/b", "a/~/b"), ("~a", "~a"), ("", "")]
         {
             assert_eq!(in_home(text, home()).as_deref(), Ok(whole));
         }

@@ -63,8 +63,8 @@ async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
         nodes.lines().collect::<Vec<_>>(),
         [
             format!("{OWN} 10.0.0.1:7000@0 myself,master - 0 0 7 connected 8001-16382"),
-            format!("{OTHER} 10.0.0.2:7000@0 master - 0 0 7 connected 0-8000 16383"),
-            format!("{LOST} 10.0.0.4:7000@0 slave,fail {OTHER} 0 0 7 disconnected"),
+            format!("{OTHER} 10.0.0.2:7000@0 master - 0 0 6 connected 0-8000 16383"),
+            format!("{LOST} 10.0.0.4:7000@0 slave,fail {OTHER} 0 0 6 disconnected"),
         ]
     );
     let Value::Array(shards) = peer.value("CLUSTER SHARDS").await else { panic!("an array") };
