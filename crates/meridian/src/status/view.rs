@@ -378,6 +378,12 @@ fn replica_of(statuses: &Statuses, node: NodeId, shard: ShardId) -> Option<&Repl
     status.replicas.iter().find(|replica| replica.shard == shard.0)
 }
 
+fn databases_on(map: &ClusterMap, shard: ShardId) -> Vec<String> {
+    let live = map.databases.values().filter(|database| !database.dropped);
+    let here = live.filter(|database| database.slots.ranges().iter().any(|(_, owner)| *owner == shard));
+    here.map(|database| database.name.clone()).collect()
+}
+
 fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -> ShardView {
     let known = info.replicas.keys().filter_map(|node| Some((*node, replica_of(statuses, *node, id)?)));
     // One that is cut off still takes itself for the leader. Of two that serve as far as they say, the one of the later term
@@ -433,14 +439,7 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &Statuses) -
             .filter(|(_, owner)| *owner == id)
             .map(|(range, _)| (range.first.number(), range.last.number()))
             .collect(),
-        databases: map
-            .databases
-            .values()
-            .filter(|database| {
-                !database.dropped && database.slots.ranges().iter().any(|(_, owner)| *owner == id)
-            })
-            .map(|database| database.name.clone())
-            .collect(),
+        databases: databases_on(map, id),
         state,
         consistency,
         diverged: checked.diverged,
