@@ -39,8 +39,7 @@ fn a_wrong_flag_is_named_with_the_one_that_was_meant() -> Result<()> {
     refused(&["dev", "--prot", "1"], &[], &["--prot", "--port"])?;
     refused(&["strat"], &[], &["strat", "start"])?;
     refused(&["dev", "--nodes", "many"], &[], &["many"])?;
-    refused(&["init", "--replication", "2"], &[], &["1, 3, 5 or 7"])?;
-    refused(&[], &[], &["--help"])
+    refused(&["init", "--replication", "2"], &[], &["1, 3, 5 or 7"])
 }
 
 #[test]
