@@ -27,6 +27,8 @@ pub(crate) struct Wish {
     functions_only: bool,
     /// It is a server that would follow this one.
     replicates: bool,
+    /// It fetches one file from each master.
+    is_cluster_tool: bool,
 }
 
 impl Wish {
@@ -34,6 +36,7 @@ impl Wish {
     /// understands the end mark without saying so.
     pub(super) fn note_cluster_tool(&mut self) {
         self.until_mark = true;
+        self.is_cluster_tool = true;
     }
 }
 
@@ -106,7 +109,8 @@ pub(super) fn configure(context: &mut Context<'_>, args: &Args<'_>, reply: &mut 
     Ok(())
 }
 
-/// Sends a snapshot file, and closes the connection. At a cluster listener the file has the slots of this member alone.
+/// Sends a snapshot file, and closes the connection. A tool for clusters gets the slots of this member alone; any other
+/// client gets the whole database, since it would take a part for all of it.
 pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
     let wish = *context.session.wish();
     if wish.replicates {
@@ -119,7 +123,7 @@ pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
     }
     let (shared, output) = (Arc::clone(context.shared), Arc::clone(context.output));
     let client = Arc::clone(context.session.client());
-    let only = Told::of_cluster(&shared, context.session).map(|told| told.own_shards());
+    let only = Told::of_cluster(&shared, context.session).filter(|_| wish.is_cluster_tool).map(|told| told.own_shards());
     // What is sent comes behind the reply.
     output.hold();
     Ok(Outcome::Push(Box::pin(async move {
