@@ -13,6 +13,9 @@ RUN cargo build --locked --profile production --package meridian
 
 # From here on the same as in Dockerfile.binary.
 FROM ${BASE}
+# Root certificates, for backups to S3.
+RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
+    || { apt-get update && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
 RUN groupadd --gid 7400 meridian \
     && useradd --uid 7400 --gid 7400 --home-dir /var/lib/meridian --no-create-home --shell /usr/sbin/nologin meridian \
     && install --directory --owner meridian --group meridian --mode 700 /var/lib/meridian

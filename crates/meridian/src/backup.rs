@@ -10,14 +10,18 @@ mod manifest;
 mod pace;
 mod read;
 mod restore;
+mod s3;
 mod store;
+mod upload;
 mod verify;
 mod write;
+
+use std::time::Duration;
 
 use rustix::fs::Mode;
 use tokio_util::sync::CancellationToken;
 
-use crate::{failure::Failure, process, signals};
+use crate::{config::Span, failure::Failure, process, signals};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -43,6 +47,19 @@ struct Place {
     /// Folder, or s3://BUCKET/PREFIX with the credentials of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the region of
     /// AWS_REGION and, for other services than Amazon's, the URL of AWS_ENDPOINT_URL
     destination: String,
+    /// How long a request to S3 is retried while it fails or hangs, up to 14min [default: 10min, and 20s for `list`]
+    #[arg(long, value_name = "DURATION", value_parser = retry_timeout)]
+    retry_timeout: Option<Duration>,
+}
+
+/// The default of `--retry-timeout`.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+
+fn retry_timeout(text: &str) -> Result<Duration, String> {
+    match text.parse::<Span>()?.0 {
+        timeout if timeout <= s3::RETRY_TIMEOUT_MAX => Ok(timeout),
+        _ => Err(format!("the maximum is {}, because signatures expire", Span(s3::RETRY_TIMEOUT_MAX))),
+    }
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {

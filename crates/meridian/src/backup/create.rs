@@ -2,15 +2,17 @@
 
 use meridian_proxy::Snapshot;
 use meridian_topology::{AdminRole, ListedDatabase};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Place,
+    Place, RETRY_TIMEOUT,
     cluster::{Cluster, chosen},
     manifest::{Manifest, Saved, SavedUser, name_of, now},
     pace::Pace,
-    store::Store,
+    store::{CLEANUP_TIMEOUT, Store, reason},
     unless,
+    upload::Upload,
 };
 use crate::{
     admin::Target,
@@ -41,7 +43,8 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Result<(), Failure> {
-    let store = Store::open_or_make(&arguments.place.destination)?;
+    let Place { destination, retry_timeout } = &arguments.place;
+    let store = Store::open_or_make(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT))?;
     let (cluster, databases) = unless(stop, async {
         let cluster = Cluster::reach(&arguments.target, AdminRole::Backup).await?;
         let databases = cluster.databases().await?;
@@ -53,9 +56,7 @@ pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Resu
     .await?;
     let mut manifest = Manifest::begin(cluster.id.clone());
     let backup = name_of(&manifest.begun);
-    if unless(stop, store.list()).await?.iter().any(|found| found.name == backup) {
-        return Err(Failure::running(format!("the backup {backup} was begun a moment ago: try again")));
-    }
+    unless(stop, store.begin(&backup)).await?;
     let mut copying =
         Copying { store: &store, cluster: &cluster, backup: &backup, pace: Pace::new(arguments.rate), stop };
     let made = async {
@@ -138,19 +139,20 @@ impl Copying<'_> {
                     format!("{place}: {part} %, {}", size(bytes))
                 });
             }
-            Ok((taken, snapshot.keys))
+            let keys = snapshot.keys;
+            // The shards need not keep overwritten values while the last parts are sent.
+            drop(snapshot);
+            Ok((taken, keys, upload.finish().await.map_err(failed)?))
         });
         let copied = copied.await.unwrap_or_else(|| Err(Trouble::Failed(Failure::running("interrupted"))));
-        let (taken, keys) = match copied {
+        let (taken, keys, sha256) = match copied {
             Ok(copied) => copied,
             Err(trouble) => {
-                // The first trouble is what counts. What is left, a list shows as incomplete.
-                let _ = upload.abort().await;
+                abort(upload, &file).await;
                 return Err(trouble);
             }
         };
         let bytes = upload.bytes;
-        let sha256 = upload.finish().await.map_err(failed)?;
         let mut settings = meridian_http::shown(listed);
         if let Some(settings) = settings.as_object_mut() {
             settings.remove("usage");
@@ -158,4 +160,16 @@ impl Copying<'_> {
         let users = SavedUser::of(&listed.database);
         Ok(Saved { name: name.clone(), taken, file, keys, bytes, sha256, settings, users })
     }
+}
+
+/// Aborts an upload. A failure to do so is only noted: the error that led here is the one to report.
+async fn abort(upload: Upload, file: &str) {
+    let why = match timeout(CLEANUP_TIMEOUT, upload.abort()).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => reason(&error),
+        Err(_) => "timed out".to_owned(),
+    };
+    output::note(&format!(
+        "the upload of {file} could not be aborted, and its parts may take storage: {why}"
+    ));
 }

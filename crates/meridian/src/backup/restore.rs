@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response};
 
 use super::{
-    Place,
+    Place, RETRY_TIMEOUT,
     cluster::{Cluster, chosen},
-    manifest::Saved,
+    manifest::{Saved, SavedUser},
     pace::Pace,
     read::read,
     store::Store,
@@ -37,7 +37,7 @@ use crate::{
 pub(super) struct Arguments {
     #[command(flatten)]
     place: Place,
-    /// Name of the backup, as `meridian backup list` shows it [default: the newest that is complete]
+    /// Name of the backup, as `meridian backup list` shows it [default: the newest that was finished]
     backup: Option<String>,
     /// Restore this database only. Can be given several times
     #[arg(long = "db", value_name = "NAME")]
@@ -81,6 +81,8 @@ struct Restored {
     /// Users that were made, and those whose names were taken.
     users: Vec<String>,
     left_out: Vec<String>,
+    /// Of those that were left out, the ones that the cluster has just as the backup does.
+    unchanged: Vec<String>,
     /// Users that the cluster lacks, and that were not made.
     withheld: Vec<String>,
 }
@@ -89,7 +91,8 @@ pub(super) async fn run(arguments: &Arguments, stop: &CancellationToken) -> Resu
     if arguments.renamed.is_some() && arguments.databases.len() != 1 {
         return Err(Failure::usage("--as takes one database: name it with --db"));
     }
-    let store = Store::open(&arguments.place.destination)?;
+    let Place { destination, retry_timeout } = &arguments.place;
+    let store = Store::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT))?;
     let mut pace = Pace::new(arguments.rate);
     let (cluster, backup, tasks) = unless(stop, prepare(arguments, &store, &mut pace)).await?;
     let mut done = Vec::new();
@@ -144,6 +147,11 @@ async fn prepare(
     pace: &mut Pace,
 ) -> Result<(Cluster, String, Vec<Task>), Failure> {
     let (backup, manifest) = store.find(arguments.backup.as_deref()).await?;
+    let used = format!("using the backup {backup}, made by meridian {}", manifest.meridian);
+    match arguments.json {
+        true => output::note(&used),
+        false => output::print(&(printable(used.as_bytes()) + "\n"))?,
+    }
     let saved = chosen(manifest.databases, &arguments.databases, |saved| &saved.name)?;
     let cluster = Cluster::reach(&arguments.target, AdminRole::Admin).await?;
     let names: Vec<&String> =
@@ -235,9 +243,10 @@ impl Restoring<'_> {
         writer.finish().await?;
         let written = writer.written;
         // Applications are let in when all of their data is there.
+        let unchanged = unchanged_users(&router.map(), saved);
         let (free, left_out) = self.users(task, id).await?;
         let (users, withheld) = if task.with_users { (free, Vec::new()) } else { (Vec::new(), free) };
-        Ok(Restored { name: name.clone(), created, written, users, left_out, withheld })
+        Ok(Restored { name: name.clone(), created, written, users, left_out, unchanged, withheld })
     }
 
     async fn change(&self, change: DatabaseChange) -> Result<(), Failure> {
@@ -281,7 +290,7 @@ impl Restoring<'_> {
     /// Makes the users whose names are free in the cluster, if the task is to. Returns those, and the others.
     async fn users(&self, task: &Task, database: DatabaseId) -> Result<(Vec<String>, Vec<String>), Failure> {
         let map = self.cluster.router.map();
-        let users = task.saved.users.iter().map(super::manifest::SavedUser::change);
+        let users = task.saved.users.iter().map(SavedUser::change);
         let (changes, taken): (Vec<_>, Vec<_>) = users.partition(|change| {
             map.database_of_user(&change.name).is_none()
                 && (database == DatabaseId::DEFAULT || change.name != DEFAULT_USER)
@@ -295,6 +304,14 @@ impl Restoring<'_> {
         }
         Ok(named)
     }
+}
+
+/// The users of a saved database that the database of that name still has, with the same rules and token.
+fn unchanged_users(map: &ClusterMap, saved: &Saved) -> Vec<String> {
+    let present =
+        map.database_named(&saved.name).map(|(_, database)| SavedUser::of(database)).unwrap_or_default();
+    let unchanged = saved.users.iter().filter(|user| present.contains(user));
+    unchanged.map(|user| String::from_utf8_lossy(&user.change().name).into_owned()).collect()
 }
 
 fn find<'m>(map: &'m Arc<ClusterMap>, name: &str) -> Result<(DatabaseId, &'m Database), Failure> {
@@ -316,11 +333,11 @@ impl Restored {
         for (count, what) in counts.into_iter().filter(|(count, _)| *count > 0) {
             text += &format!(", {count} {what}");
         }
-        if !self.left_out.is_empty() {
-            text += &format!(
-                "; the cluster has other users of these names, which stay: {}",
-                self.left_out.join(" ")
-            );
+        let others: Vec<&str> =
+            self.left_out.iter().filter(|name| !self.unchanged.contains(name)).map(String::as_str).collect();
+        if !others.is_empty() {
+            text +=
+                &format!("; the cluster has other users of these names, which stay: {}", others.join(" "));
         }
         if !self.users.is_empty() {
             text += &format!("; users added: {}", self.users.join(" "));
@@ -344,6 +361,7 @@ impl Restored {
             "libraries": libraries,
             "users": self.users,
             "users_left_out": self.left_out,
+            "users_unchanged": self.unchanged,
             "users_withheld": self.withheld,
         })
     }

@@ -11,33 +11,31 @@ use std::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use object_store::{
-    BackoffConfig, ClientOptions, Error, ObjectStore, ObjectStoreExt, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key},
-    buffered::BufWriter,
+    Error, ObjectStore, ObjectStoreExt, PutMode,
     local::LocalFileSystem,
     path::{Path as Place, PathPart},
 };
-use rustls::crypto::CryptoProvider;
-use sha2::{Digest, Sha256};
-use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
 
-use super::manifest::{MANIFEST, Manifest, is_name};
-use crate::failure::Failure;
+use super::{
+    manifest::{MANIFEST, Manifest, is_name},
+    s3,
+    upload::Upload,
+};
+use crate::{failure::Failure, output};
 
 const S3: &str = "s3://";
-/// What is sent and fetched at once, but for large files: S3 takes at most [`PARTS_MAX`] parts.
-const PART_BYTES: u64 = 16 << 20;
-const PARTS_MAX: u64 = 10_000;
+/// The longest prefix, in bytes. Keys of S3 have 1024 at most.
+const PREFIX_BYTES_MAX: usize = 900;
+/// An empty object that is written first in S3, where unfinished uploads are not listed.
+const MARKER: &str = "begun";
+/// What is fetched with one request, and how many of these are in flight.
 const READ_BYTES: u64 = 8 << 20;
-/// How many parts are on their way at the same time.
-const PARTS_AT_ONCE: usize = 3;
 const READS_AT_ONCE: usize = 2;
-/// How many manifests are read at the same time.
+/// How many backups are examined at the same time.
 const MANIFESTS_AT_ONCE: usize = 8;
-/// How long one request may take, with a part of a file. It is tried again, as after other failures that may pass.
-const REQUEST: Duration = Duration::from_secs(180);
-const TRIES: usize = 7;
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How long each step of cleaning up after a failure may take: the outage that caused it may last.
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// See the module.
 #[derive(Debug)]
@@ -55,27 +53,51 @@ pub(super) struct Store {
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) name: String,
-    /// `None`: there is no manifest. An error says why there is none that can be read.
-    pub(super) manifest: Option<Result<Manifest, String>>,
+    pub(super) state: State,
+}
+
+/// What the manifest and the listing say of a backup. The contents of its files are not read.
+#[derive(Debug)]
+pub(super) enum State {
+    /// All of its files are there, with their sizes.
+    Complete(Manifest),
+    /// A file is missing or has another size, as the text says.
+    Damaged(Manifest, String),
+    /// Its manifest or its listing cannot be read, for this reason.
+    Unreadable(String),
+    /// It has no manifest.
+    Incomplete,
 }
 
 impl Store {
-    /// Opens a destination as it stands on the command line.
+    /// Opens a destination as it stands on the command line. Each request to S3 is retried for `retry_timeout`.
     ///
     /// # Errors
-    /// If there is no such folder, or no credentials for S3.
-    pub(super) fn open(destination: &str) -> Result<Store, Failure> {
+    /// If there is no such folder, or the settings for S3 are not valid.
+    pub(super) fn open(destination: &str, retry_timeout: Duration) -> Result<Store, Failure> {
         if let Some(rest) = destination.strip_prefix(S3) {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            if bucket.is_empty() {
+                return Err(wrong(destination, &format!("the bucket is missing, write {S3}BUCKET/PREFIX")));
+            }
+            if prefix.len() > PREFIX_BYTES_MAX {
+                return Err(wrong(destination, &format!("a prefix has {PREFIX_BYTES_MAX} bytes at most")));
+            }
             let prefix = Place::parse(prefix).map_err(|error| wrong(destination, &error))?;
-            let objects = Arc::new(bucket_of(destination, bucket)?);
-            return Ok(Store { name: destination.to_owned(), objects, prefix, folder: None });
+            let bucket = s3::bucket(bucket, std::env::vars_os(), retry_timeout);
+            let objects = Arc::new(bucket.map_err(|why| wrong(destination, &why))?);
+            let name = destination.trim_end_matches('/').to_owned();
+            return Ok(Store { name, objects, prefix, folder: None });
         }
         if let Some((scheme, _)) = destination.split_once("://") {
             return Err(wrong(
                 destination,
                 &format!("{scheme}:// is not known, write a folder or {S3}BUCKET/PREFIX"),
             ));
+        }
+        if is_like_url(destination) {
+            let advice = format!("write {S3}BUCKET/PREFIX, or ./{destination} for a folder of this name");
+            return Err(wrong(destination, &advice));
         }
         let found = fs::metadata(destination).map_err(|error| wrong(destination, &error))?;
         if !found.is_dir() {
@@ -95,12 +117,12 @@ impl Store {
     ///
     /// # Errors
     /// The same, and if it cannot be made.
-    pub(super) fn open_or_make(destination: &str) -> Result<Store, Failure> {
-        if !destination.contains("://") && !Path::new(destination).exists() {
+    pub(super) fn open_or_make(destination: &str, retry_timeout: Duration) -> Result<Store, Failure> {
+        if !is_like_url(destination) && !Path::new(destination).exists() {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(destination);
             made.map_err(|error| wrong(destination, &error))?;
         }
-        Store::open(destination)
+        Store::open(destination, retry_timeout)
     }
 
     fn place(&self, backup: &str) -> Place {
@@ -117,67 +139,117 @@ impl Store {
         Failure::running(format!("{place}: {}", reason(error)))
     }
 
-    /// All backups, the oldest first.
-    ///
-    /// # Errors
-    /// If the destination cannot be read.
-    pub(super) async fn list(&self) -> Result<Vec<Found>, Failure> {
+    /// The names of all backups, the oldest first.
+    async fn names(&self) -> Result<Vec<String>, Failure> {
         let prefix = Some(&self.prefix).filter(|prefix| !prefix.as_ref().is_empty());
         let listed = self.objects.list_with_delimiter(prefix).await;
         let listed = listed.map_err(|error| self.failed("", &error))?;
         let names = listed.common_prefixes.iter().filter_map(|place| Some(place.filename()?.to_owned()));
         let mut names: Vec<String> = names.filter(|name| is_name(name)).collect();
         names.sort();
-        let read = names.into_iter().map(|name| async move {
-            let manifest = self.manifest(&name).await?;
-            Ok(Found { name, manifest })
-        });
-        stream::iter(read).buffered(MANIFESTS_AT_ONCE).try_collect().await
+        Ok(names)
     }
 
-    /// The manifest of a backup, as [`Found::manifest`].
-    async fn manifest(&self, backup: &str) -> Result<Option<Result<Manifest, String>>, Failure> {
-        let read = async { self.objects.get(&self.file(backup, MANIFEST)).await?.bytes().await };
-        match read.await {
-            Ok(text) => Ok(Some(Manifest::read(&text))),
-            Err(Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed(&format!("{backup}/{MANIFEST}"), &error)),
-        }
-    }
-
-    /// The backup of that name, or the newest that is whole.
+    /// All backups, the oldest first.
     ///
     /// # Errors
-    /// If there is none, or it is not whole.
-    pub(super) async fn find(&self, name: Option<&str>) -> Result<(String, Manifest), Failure> {
-        let Some(name) = name else {
-            let whole = self
-                .list()
-                .await?
-                .into_iter()
-                .rev()
-                .find_map(|found| Some((found.name, found.manifest?.ok()?)));
-            return whole
-                .ok_or_else(|| Failure::running(format!("{}: there is no complete backup", self.name)));
-        };
-        let failed = |what: &str| Failure::running(format!("{}/{name}: {what}", self.name));
-        if !is_name(name) {
-            return Err(failed("this is no name of a backup: `meridian backup list` shows them"));
+    /// If the destination cannot be listed.
+    pub(super) async fn list(&self) -> Result<Vec<Found>, Failure> {
+        let found = self.names().await?.into_iter().map(|name| async move {
+            Found { state: self.state(&name).await.unwrap_or_else(State::Unreadable), name }
+        });
+        Ok(stream::iter(found).buffered(MANIFESTS_AT_ONCE).collect().await)
+    }
+
+    async fn state(&self, backup: &str) -> Result<State, String> {
+        let Some(manifest) = self.manifest(backup).await? else { return Ok(State::Incomplete) };
+        let listed = self.objects.list_with_delimiter(Some(&self.place(backup))).await;
+        let files = listed.map_err(|error| reason(&error))?.objects;
+        let damage = manifest.databases.iter().find_map(|saved| {
+            let place = self.file(backup, &saved.file);
+            match files.iter().find(|file| file.location == place) {
+                Some(file) if file.size == saved.bytes => None,
+                Some(file) => {
+                    Some(format!("{} has {} bytes instead of {}", saved.file, file.size, saved.bytes))
+                }
+                None => Some(format!("{} is missing", saved.file)),
+            }
+        });
+        Ok(match damage {
+            Some(why) => State::Damaged(manifest, why),
+            None => State::Complete(manifest),
+        })
+    }
+
+    /// The manifest of a backup; `None` if it has none. The error says why it cannot be read.
+    async fn manifest(&self, backup: &str) -> Result<Option<Manifest>, String> {
+        let read = async { self.objects.get(&self.file(backup, MANIFEST)).await?.bytes().await };
+        match read.await {
+            Ok(text) => Manifest::read(&text).map(Some),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(format!("{MANIFEST}: {}", reason(&error))),
         }
-        match self.manifest(name).await? {
-            Some(Ok(manifest)) => Ok((name.to_owned(), manifest)),
-            Some(Err(error)) => Err(failed(&error)),
-            None => Err(failed("there is no such backup, or it was never finished")),
+    }
+
+    /// The backup of that name, or the newest that was finished. Newer ones that were not are named on standard error.
+    ///
+    /// # Errors
+    /// If there is none, or its manifest cannot be read. An older backup is never taken in its place.
+    pub(super) async fn find(&self, name: Option<&str>) -> Result<(String, Manifest), Failure> {
+        let failed = |name: &str, what: &str| Failure::running(format!("{}/{name}: {what}", self.name));
+        if let Some(name) = name {
+            if !is_name(name) {
+                return Err(failed(name, "this is no name of a backup: `meridian backup list` shows them"));
+            }
+            return match self.manifest(name).await.map_err(|why| failed(name, &why))? {
+                Some(manifest) => Ok((name.to_owned(), manifest)),
+                None => Err(failed(name, "there is no such backup, or it was never finished")),
+            };
+        }
+        for name in self.names().await?.into_iter().rev() {
+            match self.manifest(&name).await {
+                Ok(Some(manifest)) => return Ok((name, manifest)),
+                Ok(None) => output::note(&format!(
+                    "the backup {name} is skipped: it has no manifest, so it was interrupted or is being written"
+                )),
+                Err(why) => {
+                    return Err(failed(&name, &why).with_advice(
+                        "this is the newest backup. To use an older one, add its name from `meridian backup list`",
+                    ));
+                }
+            }
+        }
+        Err(Failure::running(format!("{}: there is no complete backup", self.name)))
+    }
+
+    /// Begins a backup. It looks at no other backup, and needs no right to read or to list.
+    ///
+    /// # Errors
+    /// If the name is taken, or the destination cannot be written.
+    pub(super) async fn begin(&self, backup: &str) -> Result<(), Failure> {
+        let taken = || Failure::running(format!("the backup {backup} was begun a moment ago: try again"));
+        if let Some(folder) = &self.folder {
+            return if folder.join(backup).exists() { Err(taken()) } else { Ok(()) };
+        }
+        let marker = self.file(backup, MARKER);
+        // The response to HEAD would not say what is wrong.
+        let mode = match self.objects.get(&marker).await {
+            Ok(_) => return Err(taken()),
+            // Not every service has conditional writes, so they are only for keys that may not read.
+            Err(Error::NotFound { .. }) => PutMode::Overwrite,
+            Err(Error::PermissionDenied { .. }) => PutMode::Create,
+            Err(error) => return Err(self.failed("", &error)),
+        };
+        match self.objects.put_opts(&marker, Bytes::new().into(), mode.into()).await {
+            Ok(_) => Ok(()),
+            Err(Error::AlreadyExists { .. }) => Err(taken()),
+            Err(error) => Err(self.failed("", &error)),
         }
     }
 
     /// Begins a file of about so many bytes.
     pub(super) fn create(&self, backup: &str, file: &str, expected: u64) -> Upload {
-        // Twice as many parts as are expected are still few enough.
-        let part = PART_BYTES.max((2 * expected).div_ceil(PARTS_MAX));
-        let part = usize::try_from(part).unwrap_or(usize::MAX);
-        let writer = BufWriter::with_capacity(Arc::clone(&self.objects), self.file(backup, file), part);
-        Upload { writer: writer.with_max_concurrency(PARTS_AT_ONCE), sum: Sha256::new(), bytes: 0 }
+        Upload::new(Arc::clone(&self.objects), self.file(backup, file), expected)
     }
 
     /// Writes the manifest: the backup is whole.
@@ -211,7 +283,8 @@ impl Store {
             }
             Ok(())
         };
-        removed.await.map_err(|error| self.failed(backup, &error))
+        let late = |_| Failure::running(format!("{}/{backup}: timed out", self.name));
+        timeout(CLEANUP_TIMEOUT, removed).await.map_err(late)?.map_err(|error| self.failed(backup, &error))
     }
 
     /// A file in pieces.
@@ -235,43 +308,6 @@ impl Store {
     }
 }
 
-/// A file that is being written. It is there once [`Upload::finish`] has returned.
-pub(super) struct Upload {
-    writer: BufWriter,
-    sum: Sha256,
-    /// How many were written.
-    pub(super) bytes: u64,
-}
-
-impl Upload {
-    /// Writes a piece behind the others. Waits while too much is on its way.
-    ///
-    /// # Errors
-    /// If the destination does not take it.
-    pub(super) async fn write(&mut self, piece: Bytes) -> Result<(), Error> {
-        self.sum.update(&piece);
-        self.bytes += piece.len() as u64;
-        self.writer.put(piece).await
-    }
-
-    /// Ends the file and returns its SHA-256.
-    ///
-    /// # Errors
-    /// If the file is not there whole.
-    pub(super) async fn finish(mut self) -> Result<String, Error> {
-        self.writer.shutdown().await.map_err(|error| Error::Generic { store: "", source: error.into() })?;
-        Ok(hex(&self.sum.finalize()))
-    }
-
-    /// Gives the file up: nothing of it stays.
-    ///
-    /// # Errors
-    /// If something may be left.
-    pub(super) async fn abort(mut self) -> Result<(), Error> {
-        self.writer.abort().await
-    }
-}
-
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -280,45 +316,11 @@ fn wrong(destination: &str, why: &dyn std::fmt::Display) -> Failure {
     Failure::usage(format!("{destination}: {why}"))
 }
 
-/// A bucket, with what the usual variables say.
-fn bucket_of(destination: &str, bucket: &str) -> Result<AmazonS3, Failure> {
-    if bucket.is_empty() {
-        return Err(wrong(destination, &format!("the bucket is missing, write {S3}BUCKET/PREFIX")));
-    }
-    let builder = AmazonS3Builder::from_env();
-    let says = |key: Key| builder.get_config_value(&key).filter(|value| !value.is_empty());
-    // Without any of them the library would ask an address for machines at Amazon, which others do not have.
-    let sources = [
-        Key::AccessKeyId,
-        Key::SecretAccessKey,
-        Key::WebIdentityTokenFile,
-        Key::ContainerCredentialsRelativeUri,
-        Key::ContainerCredentialsFullUri,
-        Key::MetadataEndpoint,
-    ];
-    if sources.into_iter().all(|key| says(key).is_none())
-        && says(Key::SkipSignature).is_none_or(|skip| skip != "true")
-    {
-        return Err(wrong(
-            destination,
-            &"there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-        ));
-    }
-    let endpoint = says(Key::S3Endpoint).or_else(|| says(Key::Endpoint)).unwrap_or_default();
-    #[expect(deprecated, reason = "the same library as in the rest of the program")]
-    let provider = rustls::crypto::ring::default_provider();
-    // Another command of this process may have done so.
-    drop(CryptoProvider::install_default(provider));
-    let backoff = BackoffConfig { max_backoff: PAUSE_MAX, ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: TRIES, ..RetryConfig::default() };
-    let client = ClientOptions::new().with_timeout(REQUEST).with_allow_http(endpoint.starts_with("http://"));
-    let built = builder
-        .with_bucket_name(bucket)
-        .with_client_options(client)
-        .with_retry(retry)
-        .with_disable_bulk_delete(true)
-        .build();
-    built.map_err(|error| wrong(destination, &reason(&error)))
+/// Whether a destination is a URL, or a mistyped one such as `s3:/bucket`, which must not become a local folder.
+fn is_like_url(destination: &str) -> bool {
+    let first = destination.split('/').next().unwrap_or_default().to_ascii_lowercase();
+    let lacks_colon = destination.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("s3//"));
+    destination.contains("://") || first.starts_with("s3:") || first.ends_with(':') || lacks_colon
 }
 
 /// What has gone wrong at the bottom of an error: the words of the disk, the network or the service.
@@ -357,7 +359,12 @@ mod tests {
 
     #[test]
     fn a_destination_that_is_none_is_refused() {
-        let said = |destination: &str| Store::open(destination).expect_err(destination).to_string();
+        let said =
+            |destination: &str| Store::open(destination, Duration::ZERO).expect_err(destination).to_string();
+        for mistyped in ["s3:/bucket/prefix", "s3:bucket", "S3:/bucket", "s3//bucket", "gs:/bucket"] {
+            let refused = Store::open_or_make(mistyped, Duration::ZERO).expect_err(mistyped).to_string();
+            assert!(refused.contains("write s3://BUCKET/PREFIX"), "{refused}");
+        }
         assert!(said("gs://bucket").contains("gs:// is not known"));
         assert!(said("s3://").contains("the bucket is missing"));
         assert!(said("Cargo.toml").contains("no folder"));

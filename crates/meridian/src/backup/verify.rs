@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tabled::builder::Builder;
 
 use super::{
-    Place,
+    Place, RETRY_TIMEOUT,
     manifest::{Manifest, Saved},
     pace::Pace,
     read::{Trouble, read},
@@ -21,7 +21,7 @@ use crate::{
 pub(super) struct Arguments {
     #[command(flatten)]
     place: Place,
-    /// Name of the backup, as `meridian backup list` shows it [default: the newest that is complete]
+    /// Name of the backup, as `meridian backup list` shows it [default: the newest that was finished]
     backup: Option<String>,
     /// Maximum speed per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
@@ -32,7 +32,8 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let store = Store::open(&arguments.place.destination)?;
+    let Place { destination, retry_timeout } = &arguments.place;
+    let store = Store::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT))?;
     let (backup, manifest) = store.find(arguments.backup.as_deref()).await?;
     let checked = check(&store, &backup, &manifest.databases, &mut Pace::new(arguments.rate)).await?;
     let damaged = checked.iter().filter(|why| why.is_some()).count();

@@ -1,5 +1,6 @@
 //! `meridian backup`: what was there comes back, and nothing that is damaged or was never finished passes for a backup.
 
+mod faults;
 mod s3;
 
 use std::{
@@ -120,8 +121,10 @@ fn a_cluster_comes_back_with_its_databases_and_users() -> Result<()> {
     shop.call(&["SET", "order:0", "changed"])?;
     shop.call(&["SET", "mine", "stays"])?;
     let said = backup(&other, &["restore", place, "--db", "shop", "--as", "copy"])?;
-    ensure!(said.contains("copy: created, 700 keys") && said.contains("which stay: shop-"), "{said}");
-    backup(&other, &["restore", place, "--db", "shop", "--replace", "--unchecked"])?;
+    ensure!(said.contains("copy: created, 700 keys") && !said.contains("which stay"), "{said}");
+    shop.call(&["ACL", "SETUSER", &user, "-flushall"])?;
+    let said = backup(&other, &["restore", place, "--db", "shop", "--replace", "--unchecked"])?;
+    ensure!(said.ends_with(&format!("which stay: {user}\n")), "{said}");
     read_back(&mut shop, "order", 700)?;
     ensure!(shop.call(&["GET", "mine"])?.as_str() == Some("stays"));
     for (arguments, complaint) in [
@@ -180,6 +183,9 @@ fn what_is_damaged_or_unfinished_is_no_backup() -> Result<()> {
             Some(bytes) => fs::write(&file, bytes)?,
             None => fs::remove_file(&file)?,
         }
+        let listed = backup(&dev, &["list", place])?;
+        let is_seen = damaged.is_none_or(|bytes| bytes.len() != whole.len());
+        ensure!(listed.contains("damaged") == is_seen, "{listed}");
         let output = command(&dev, &["verify", place])?.output()?;
         refused(&output, 1)?;
         let said = String::from_utf8(output.stdout)?;

@@ -36,6 +36,10 @@ pub(super) struct State {
     pub(super) in_parts: usize,
     /// So many of the next requests that write are answered with "slow down".
     pub(super) busy: usize,
+    /// So many of the next requests that write get no response.
+    pub(super) hanging: usize,
+    /// Requests with one of these methods, for keys that end like this, are refused with 403 and this code.
+    pub(super) denied: Vec<(&'static str, &'static str, &'static str)>,
     next: usize,
 }
 
@@ -91,8 +95,13 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> Result<()> {
     let mut writer = stream;
     while let Some(request) = read(&mut reader)? {
         let is_head = request.method == "HEAD";
-        let Reply { status, headers, body } =
-            answer(request, &mut state.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        if request.method == "PUT" && state.hanging > 0 {
+            state.hanging -= 1;
+            continue;
+        }
+        let Reply { status, headers, body } = answer(request, &mut state);
+        drop(state);
         let mut head = format!("HTTP/1.1 {status} Answer\r\ncontent-length: {}\r\n", body.len());
         for (name, value) in headers {
             head += &format!("{name}: {value}\r\n");
@@ -158,22 +167,28 @@ fn error(status: u16, code: &str, message: &str) -> Reply {
 
 /// What is wrong with a request whatever it asks for.
 fn refusal(request: &Request, state: &mut State) -> Option<Reply> {
-    let Request { method, bucket, headers, body, .. } = request;
+    let Request { method, bucket, key, headers, body, .. } = request;
     let credential = format!("Credential={KEY}/");
     let sum: String = Sha256::digest(body).iter().map(|byte| format!("{byte:02x}")).collect();
-    let (status, code, message) =
-        if !headers.get("authorization").is_some_and(|signed| signed.contains(&credential)) {
-            (403, "InvalidAccessKeyId", "The AWS Access Key Id you provided does not exist in our records.")
-        } else if headers.get("x-amz-content-sha256") != Some(&sum) {
-            (400, "XAmzContentSHA256Mismatch", "The provided checksum does not match what was computed.")
-        } else if bucket != BUCKET {
-            (404, "NoSuchBucket", "The specified bucket does not exist")
-        } else if state.busy > 0 && method == "PUT" {
-            state.busy -= 1;
-            (503, "SlowDown", "Please reduce your request rate.")
-        } else {
-            return None;
-        };
+    let (status, code, message) = if !headers
+        .get("authorization")
+        .is_some_and(|signed| signed.contains(&credential))
+    {
+        (403, "InvalidAccessKeyId", "The AWS Access Key Id you provided does not exist in our records.")
+    } else if headers.get("x-amz-content-sha256") != Some(&sum) {
+        (400, "XAmzContentSHA256Mismatch", "The provided checksum does not match what was computed.")
+    } else if bucket != BUCKET {
+        (404, "NoSuchBucket", "The specified bucket does not exist")
+    } else if let Some((.., code)) =
+        state.denied.iter().find(|(methods, end, _)| methods.contains(method.as_str()) && key.ends_with(end))
+    {
+        (403, *code, "Denied")
+    } else if state.busy > 0 && method == "PUT" {
+        state.busy -= 1;
+        (503, "SlowDown", "Please reduce your request rate.")
+    } else {
+        return None;
+    };
     Some(error(status, code, message))
 }
 

@@ -1,0 +1,103 @@
+//! Backups where the destination fails or holds something unexpected, and the nightly job of the manual.
+
+use std::{fs, path::Path, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Dev, binary};
+
+use super::{
+    backup, command, done, only, refused,
+    s3::{BUCKET, S3},
+};
+
+const OLD: &str = "2020-01-01T00-00-00Z";
+
+#[test]
+fn an_older_backup_is_used_only_by_its_name() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().to_str().context("a path")?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    backup(&dev, &["create", place])?;
+    fs::rename(only(folder.path())?, folder.path().join(OLD))?;
+    let newer = folder.path().join("2021-01-01T00-00-00Z");
+    fs::create_dir(&newer)?;
+    let output = command(&dev, &["restore", place])?.output()?;
+    ensure!(refused(&output, 0)?.contains("2021-01-01T00-00-00Z is skipped"), "{output:?}");
+    ensure!(done(output)?.starts_with(&format!("using the backup {OLD}")));
+    for (manifest, complaint) in [(r#"{"format":2,"meridian":"0.2.0"}"#, "later version"), ("{", "damaged")] {
+        fs::write(newer.join("manifest.json"), manifest)?;
+        for verb in ["verify", "restore"] {
+            let said = refused(&command(&dev, &[verb, place])?.output()?, 1)?;
+            ensure!(said.contains(complaint) && said.contains("add its name"), "{said}");
+            ensure!(backup(&dev, &[verb, place, OLD])?.contains(OLD));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn faults_of_s3_are_retried_or_named() -> Result<()> {
+    let s3 = S3::start()?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let run = |verb: &str, prefix: &str, more: &[&str]| {
+        let mut command = command(&dev, &[verb, &format!("s3://{BUCKET}/{prefix}")])?;
+        command.args(more).envs(s3.environment());
+        anyhow::Ok(command)
+    };
+    s3.state().hanging = 1;
+    let output = run("create", "hang", &[])?.env("AWS_TIMEOUT", "1s").output()?;
+    ensure!(refused(&output, 0)?.contains("retrying"), "{output:?}");
+
+    s3.state().busy = usize::MAX;
+    let said = refused(&run("create", "outage", &["--retry-timeout", "100ms"])?.output()?, 1)?;
+    ensure!(said.contains("(SlowDown)"), "{said}");
+    s3.state().busy = 0;
+
+    // An archived manifest stops nothing else.
+    s3.state().objects.insert(format!("cold/{OLD}/manifest.json"), Vec::new());
+    s3.state().denied = vec![("GET", "2020-01-01T00-00-00Z/manifest.json", "InvalidObjectState")];
+    done(run("create", "cold", &[])?.output()?)?;
+    done(run("verify", "cold", &[])?.output()?)?;
+    let listed = done(run("list", "cold", &[])?.output()?)?;
+    ensure!(
+        ["unreadable", "InvalidObjectState", " complete"].iter().all(|it| listed.contains(it)),
+        "{listed}"
+    );
+
+    s3.state().denied = vec![("GET HEAD DELETE", "", "AccessDenied")];
+    done(run("create", "write-only", &[])?.output()?)?;
+
+    // A part is refused, and so is cleaning up: the first error is the one that counts.
+    dev.client()?.call(&["SET", "large", &"v".repeat(17 << 20)])?;
+    s3.state().denied = vec![("PUT", ".rdb", "QuotaExceeded"), ("DELETE", "", "AccessDenied")];
+    let said = refused(&run("create", "full", &[])?.output()?, 1)?;
+    ensure!(
+        said.contains("default.rdb: Denied (QuotaExceeded)") && said.contains("not be aborted"),
+        "{said}"
+    );
+    ensure!(done(run("list", "full", &[])?.output()?)?.contains("incomplete"));
+    Ok(())
+}
+
+#[test]
+fn the_cron_job_of_the_manual_runs_with_nothing_but_its_own_variables() -> Result<()> {
+    let manual = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/README.md"))?;
+    let (_, file) = manual.split_once("# /etc/cron.d/meridian\n").context("the cron file")?;
+    let lines: Vec<&str> = file.lines().take_while(|line| *line != "```").collect();
+    let (job, variables) = lines.split_last().context("a job")?;
+    let (s3, dev) = (S3::start()?, Dev::start(&["--nodes", "1"])?);
+    let installed = binary()?.parent().context("a folder")?.display().to_string();
+    let mut cron = Command::new("/bin/sh");
+    cron.env_clear().env("PATH", "/usr/bin:/bin").env("MERIDIAN_ADDRESS", dev.node_address()?);
+    for (name, value) in variables.iter().filter_map(|line| line.split_once('=')) {
+        // What the reader fills in.
+        if value != "…" {
+            cron.env(name, value.replace("/usr/local/bin", &installed));
+        }
+    }
+    // Five fields of the schedule, and the user.
+    let job = job.split_whitespace().skip(6).collect::<Vec<_>>().join(" ").replace("my-bucket", BUCKET);
+    let said = done(cron.envs(s3.environment()).args(["-c", &job]).output()?)?;
+    ensure!(said.contains("1 database") && said.contains(" ok"), "{said}");
+    Ok(())
+}
