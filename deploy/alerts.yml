@@ -1,15 +1,28 @@
 # Alerts for Prometheus. The section "Alerts" of README.md says what to do about each.
+# Each cluster is one job, whose name begins with "meridian". tests/cluster/alerts.yml tests the rules.
 groups:
   - name: meridian
     rules:
       - alert: MeridianProcessDown
-        expr: up{job="meridian"} == 0
+        expr: up{job=~"meridian.*"} == 0
         for: 1m
+        labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not answer"
 
+      # Without any process there are no series, and all rules below are silent.
+      - alert: MeridianClusterDown
+        expr: >
+          max by (job) (up{job=~"meridian.*"}) == 0
+          or label_replace(absent(up{job=~"meridian.*"}), "job", "meridian", "", "")
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "no process of {{ $labels.job }} answers, or Prometheus knows of none"
+
+      # The second term keeps a shard in sight when none of its replicas runs.
       - alert: MeridianShardDown
-        expr: max by (shard) (meridian_replica_leads) == 0
+        expr: max by (job, shard) (meridian_replica_leads or 0 * meridian_shard_info) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -18,18 +31,22 @@ groups:
       - alert: MeridianRedundancyLost
         expr: meridian_shard_replicas_up < meridian_shard_replicas
         for: 5m
+        labels: { severity: warning }
         annotations:
           summary: "shard {{ $labels.shard }} lacks a copy"
 
       - alert: MeridianBlocked
         expr: meridian_blocked == 1
         for: 5m
+        labels: { severity: warning }
         annotations:
           summary: "the cluster cannot reach its desired state ({{ $labels.why }}): `meridian status` names the remedy"
 
+      # A stopped replica is opened again within a minute, so a lasting fault shows as 1 only now and then.
       - alert: MeridianReplicaStopped
-        expr: meridian_replica_stopped == 1
+        expr: max_over_time(meridian_replica_stopped[5m]) == 1
         for: 1m
+        labels: { severity: warning }
         annotations:
           summary: "the replica of shard {{ $labels.shard }} on node {{ $labels.node }} has stopped"
 
@@ -40,39 +57,67 @@ groups:
         annotations:
           summary: "replicas of shard {{ $labels.shard }} hold different data"
 
+      # A rebuild may be over before the rule above fires.
+      - alert: MeridianMismatchFound
+        expr: increase(meridian_shard_mismatches_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "replicas of shard {{ $labels.shard }} were found to differ within the last hour"
+
       - alert: MeridianReplicasNotCompared
         expr: meridian_shard_full_check_age_seconds > 172800
         for: 2h
+        labels: { severity: warning }
         annotations:
           summary: "the replicas of shard {{ $labels.shard }} were not found equal for two days"
 
       - alert: MeridianReplicaBehind
         expr: meridian_follower_lag_entries > 10000
         for: 10m
+        labels: { severity: warning }
         annotations:
           summary: "node {{ $labels.node }} is {{ $value }} entries behind in shard {{ $labels.shard }}"
 
       - alert: MeridianMemoryHigh
         expr: meridian_node_data_bytes > 0.9 * meridian_node_data_limit_bytes
         for: 10m
+        labels: { severity: warning }
         annotations:
           summary: "node {{ $labels.node }} has used {{ $value | humanize1024 }}B, more than 90 % of maxmemory"
 
-      - alert: MeridianErrors
-        expr: sum by (code) (rate(meridian_errors_total{code=~"CLUSTERDOWN|TIMEOUT|MISCONF|OOM"}[5m])) > 0
-        for: 2m
+      # A database that may evict any key is meant to be full.
+      - alert: MeridianDatabaseMemoryHigh
+        expr: >
+          sum by (job, database) (meridian_memory_bytes)
+          / max by (job, database) (meridian_memory_limit_bytes{eviction!~"allkeys-.*"}) > 0.9
+        for: 5m
+        labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanize }} errors {{ $labels.code }} per second"
+          summary: "the database {{ $labels.database }} has used {{ $value | humanizePercentage }} of its memory limit"
+
+      # The first term is for errors that a new process has counted before its first scrape, which an increase misses.
+      - alert: MeridianErrors
+        expr: >
+          sum by (job, code) (
+            (meridian_errors_total{code=~"CLUSTERDOWN|TIMEOUT|MISCONF|OOM"} and on (job, instance) time() - process_start_time_seconds < 300)
+            or increase(meridian_errors_total{code=~"CLUSTERDOWN|TIMEOUT|MISCONF|OOM"}[5m])
+          ) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanize }} errors {{ $labels.code }} in five minutes"
 
       - alert: MeridianLatencyHigh
-        expr: histogram_quantile(0.99, sum by (le) (rate(meridian_command_duration_seconds_bucket[5m]))) > 0.25
+        expr: histogram_quantile(0.99, sum by (job, le) (rate(meridian_command_duration_seconds_bucket[5m]))) > 0.25
         for: 10m
+        labels: { severity: warning }
         annotations:
           summary: "one of 100 commands takes longer than {{ $value | humanizeDuration }}"
 
       - alert: MeridianClockOff
         expr: abs(meridian_node_clock_offset_seconds) > 0.5
         for: 5m
+        labels: { severity: warning }
         annotations:
           summary: "the clock of node {{ $labels.node }} is off by {{ $value | humanizeDuration }}"
 
@@ -84,6 +129,7 @@ groups:
           summary: "the disk of node {{ $labels.node }} is full"
 
       - alert: MeridianCertificateExpires
-        expr: meridian_node_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: meridian_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: warning }
         annotations:
-          summary: "the certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
+          summary: "the certificate {{ $labels.subject }} ({{ $labels.role }} {{ $labels.file }}) at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

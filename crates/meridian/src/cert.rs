@@ -12,16 +12,17 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use meridian_rt::net::tls::Certificate;
+use meridian_rt::net::tls::{Certificate, without_byte_order_marks};
 use meridian_topology::{AdministratorChange, DatabaseChange};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
-use x509_parser::{extensions::GeneralName, pem::Pem};
+use x509_parser::{extensions::GeneralName, pem::Pem, time::ASN1Time};
 
 use crate::{admin::Target, failure::Failure, output, process};
 
+const NEW_AUTHORITY: &str = "make a new authority with `meridian cert ca --dir DIR`";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Names that a node has besides its own: administrators ask the node of their machine.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -121,12 +122,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             let mut params = params(&names[0], all.map(str::to_owned).collect(), *days)?;
             params.extended_key_usages =
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-            make(&params, place, &names[0], "node")
+            make(params, place, &names[0], "node")
         }
         Verb::Admin { name, place, days } => {
             let mut params = params(name, Vec::new(), *days)?;
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-            make(&params, place, name, "admin")
+            make(params, place, name, "admin")
         }
         Verb::Renew { files, dir, days } => {
             let authority = Authority::read(dir)?;
@@ -138,8 +139,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 async fn revoke(file: &Path, undo: bool, target: &Target) -> Result<(), Failure> {
     let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
-    let text = fs::read(file).map_err(|error| wrong(&error))?;
-    let pem = Pem::iter_from_buffer(&text).next().and_then(Result::ok);
+    let text = without_byte_order_marks(&fs::read(file).map_err(|error| wrong(&error))?);
+    let pem = Pem::iter_from_buffer(text.as_bytes()).next().and_then(Result::ok);
     let pem = pem.ok_or_else(|| wrong(&"there is no certificate in PEM format in it"))?;
     if pem.parse_x509().map_err(|error| wrong(&error))?.is_ca() {
         return Err(wrong(&"it is the certificate of an authority: name that of a node or an administrator"));
@@ -160,6 +161,8 @@ fn params(name: &str, others: Vec<String>, days: u32) -> Result<CertificateParam
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
+    // The default is a hash of the key, which a renewal keeps; RFC 5280, 4.1.2.2, demands unique numbers.
+    params.serial_number = Some(SerialNumber::from_slice(&meridian_rt::random::next_u128().to_be_bytes()));
     last(&mut params, days);
     Ok(params)
 }
@@ -168,6 +171,11 @@ fn last(params: &mut CertificateParams, days: u32) {
     let now = SystemTime::now();
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
+}
+
+/// A key on P-256, with which a handshake takes less processor time than with the library's default.
+fn new_key() -> Result<KeyPair, Failure> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Failure::running)
 }
 
 fn make_authority(place: &Place, days: u32) -> Result<(), Failure> {
@@ -180,7 +188,7 @@ fn make_authority(place: &Place, days: u32) -> Result<(), Failure> {
     let mut params = params(&name, Vec::new(), days)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate().map_err(Failure::running)?;
+    let key = new_key()?;
     let made = params.self_signed(&key).map_err(Failure::running)?;
     create(&place.dir)?;
     write(&private, &key.serialize_pem(), true)?;
@@ -194,14 +202,14 @@ fn make_authority(place: &Place, days: u32) -> Result<(), Failure> {
 }
 
 /// Makes a key, its certificate, and the directory with both.
-fn make(params: &CertificateParams, place: &Place, name: &str, kind: &str) -> Result<(), Failure> {
+fn make(mut params: CertificateParams, place: &Place, name: &str, kind: &str) -> Result<(), Failure> {
     let authority = Authority::read(&place.dir)?;
     let directory = place.dir.join(name);
     let file = |name: String| directory.join(name);
     let (certificate, private) = (file(format!("{kind}.crt")), file(format!("{kind}.key")));
     place.check(&[&certificate, &private])?;
-    let key = KeyPair::generate().map_err(Failure::running)?;
-    let made = params.signed_by(&key, &authority.issuer).map_err(Failure::running)?;
+    let key = new_key()?;
+    let made = authority.sign(&mut params, &key).map_err(Failure::running)?;
     create(&directory)?;
     write(&private, &key.serialize_pem(), true)?;
     write(&certificate, &made.pem(), false)?;
@@ -231,29 +239,67 @@ struct Authority {
     /// Its certificate, in PEM format.
     text: String,
     file: PathBuf,
+    /// The end of its validity.
+    expires: ASN1Time,
 }
 
 impl Authority {
     fn read(directory: &Path) -> Result<Authority, Failure> {
         let (file, private) = (directory.join("ca.crt"), directory.join("ca.key"));
         let read = |path: &Path| {
-            fs::read_to_string(path).map_err(|error| {
+            fs::read(path).map(|text| without_byte_order_marks(&text)).map_err(|error| {
                 Failure::usage(format!("{}: {error}; `meridian cert ca` makes an authority", path.display()))
             })
         };
         let (text, key) = (read(&file)?, read(&private)?);
-        let wrong = |path: &Path, error: rcgen::Error| Failure::usage(format!("{}: {error}", path.display()));
-        let key = KeyPair::from_pem(&key).map_err(|error| wrong(&private, error))?;
-        let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|error| wrong(&file, error))?;
-        Ok(Authority { issuer, text, file })
+        let wrong = |path: &Path, why: &str| Failure::usage(format!("{}: {why}", path.display()));
+        let key = KeyPair::from_pem(&key).map_err(|_| {
+            let why = "this is no key in PKCS #8 of RSA, P-256, P-384 or Ed25519 without a password: \
+                       `openssl pkey -in FILE -out NEW` converts and decrypts one";
+            wrong(&private, why)
+        })?;
+        let unreadable = || wrong(&file, "there is no certificate of an authority in PEM format in it");
+        let (_, pem) = x509_parser::pem::parse_x509_pem(text.as_bytes()).map_err(|_| unreadable())?;
+        let own = pem.parse_x509().map_err(|_| unreadable())?;
+        if own.public_key().subject_public_key.data != key.der_bytes() {
+            return Err(wrong(
+                &private,
+                &format!("the key belongs to another certificate than {}", file.display()),
+            ));
+        }
+        let expires = own.validity().not_after;
+        if expires <= ASN1Time::now() {
+            let why =
+                format!("the authority has expired on {}: {NEW_AUTHORITY}", expires.to_datetime().date());
+            return Err(wrong(&file, &why));
+        }
+        let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|_| unreadable())?;
+        Ok(Authority { issuer, text, file, expires })
+    }
+
+    /// Signs a certificate. Its validity is cut to that of the authority, beyond which nobody would accept it.
+    fn sign(
+        &self,
+        params: &mut CertificateParams,
+        key: &impl PublicKeyData,
+    ) -> Result<rcgen::Certificate, rcgen::Error> {
+        let end = self.expires.to_datetime();
+        if params.not_after.date() > end.date() {
+            output::note(&format!(
+                "the certificate ends with its authority, on {}; for a longer one, {NEW_AUTHORITY}",
+                end.date()
+            ));
+        }
+        params.not_after = params.not_after.min(end);
+        params.signed_by(key, &self.issuer)
     }
 
     /// Replaces a certificate of this authority by one that is valid for longer.
     fn renew(&self, path: &Path, days: u32) -> Result<(), Failure> {
         let name = path.display();
         let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{name}: {error}"));
-        let text = fs::read(path).map_err(|error| wrong(&error))?;
-        let pem = Pem::iter_from_buffer(&text).next();
+        let text = without_byte_order_marks(&fs::read(path).map_err(|error| wrong(&error))?);
+        let pem = Pem::iter_from_buffer(text.as_bytes()).next();
         let pem = pem.ok_or_else(|| wrong(&"there is no certificate in PEM format in it"))?;
         let pem = pem.map_err(|error| wrong(&error))?;
         let old = pem.parse_x509().map_err(|error| wrong(&error))?;
@@ -280,7 +326,7 @@ impl Authority {
         }
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         let key = SubjectPublicKeyInfo::from_der(old.public_key().raw).map_err(|error| wrong(&error))?;
-        let made = params.signed_by(&key, &self.issuer).map_err(|error| wrong(&error))?;
+        let made = self.sign(&mut params, &key).map_err(|error| wrong(&error))?;
         write(path, &made.pem(), false)?;
         output::print(&format!("{name}  valid until {}\n", params.not_after.date()))
     }
@@ -394,6 +440,31 @@ mod tests {
         let renewed = described(&file);
         assert_eq!((renewed.0, renewed.1), (names, key));
         assert!(renewed.2 > end + 300 * 86_400);
+    }
+
+    #[test]
+    fn a_certificate_has_a_serial_number_of_its_own_and_ends_with_its_authority() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, file) = (folder.path(), folder.path().join("db/node.crt"));
+        let serial_and_end = |path: &Path| {
+            let pem = x509_parser::pem::parse_x509_pem(&fs::read(path).unwrap()).unwrap().1;
+            let parsed = pem.parse_x509().unwrap();
+            (parsed.raw_serial().to_vec(), parsed.validity().not_after)
+        };
+        cert("ca --days 2", folder).unwrap();
+        cert("node db", folder).unwrap();
+        let made = serial_and_end(&file);
+        cert(&format!("renew {}", file.display()), folder).unwrap();
+        let (renewed, authority) = (serial_and_end(&file), serial_and_end(&folder.join("ca.crt")));
+        assert_ne!(made.0, renewed.0);
+        assert_eq!([made.1, renewed.1], [authority.1; 2]);
+
+        let (mut expired, key) = (params("old", Vec::new(), 1).unwrap(), new_key().unwrap());
+        expired.not_after = expired.not_before;
+        fs::write(folder.join("ca.crt"), expired.self_signed(&key).unwrap().pem()).unwrap();
+        assert!(cert("admin", folder).unwrap_err().contains("belongs to another certificate"));
+        fs::write(folder.join("ca.key"), key.serialize_pem()).unwrap();
+        assert!(cert("admin", folder).unwrap_err().contains("the authority has expired"));
     }
 
     #[test]

@@ -125,6 +125,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         }
         Verb::Config(ConfigArguments { verb: ConfigVerb::Print(arguments) }) => {
             let config = Config::load(arguments.settings, arguments.config.as_deref())?;
+            crate::tls::Tls::check(&config)?;
             output::print(&config.to_toml()?)
         }
     }

@@ -47,17 +47,20 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         let places = stretch(config, &mut tls)?;
         tls.follow(hangups);
         let telemetry = Telemetry::new(config.has_role(Role::Proxy), stop.clone());
+        telemetry.watch_certificates(tls.credentials());
         if !config.metrics_listen.is_empty() {
             let address = process::resolve("metrics_listen", &config.metrics_listen).await?[0];
             telemetry.serve(process::listen(address).await?)?;
         }
-        if !config.traces.is_empty() {
-            traces::export(&config.traces, config.trace_one_in)?;
-        }
-        match config.has_role(Role::Node) {
+        let traces = traces::export(config, &telemetry)?;
+        let end = match config.has_role(Role::Node) {
             true => run_node(config, (&tls, places), file, &telemetry, stop).await,
             false => run_proxy(config, &tls, file, &telemetry, stop).await,
+        };
+        if let Some(traces) = traces {
+            traces.flush().await;
         }
+        end
     })
 }
 
@@ -108,6 +111,7 @@ async fn run_node(
             .collect(),
         timing: Timing::for_round_trip(config.round_trip.0),
         dialer: tls.dialer.clone(),
+        client_tls: tls.clients.clone(),
         secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
         limits: LogLimits::default(),
         skipped: config.skip_entries.iter().map(|entry| (ShardId(entry.shard), entry.index)).collect(),
@@ -170,6 +174,7 @@ async fn serve(
         member = node.member() => member,
         () = stop.cancelled() => return Ok(End::Stop),
     };
+    telemetry.node.get_or_init(|| member.id);
     if let Some(places) = places {
         places.follow(member.map());
     }

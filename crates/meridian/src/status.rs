@@ -1,5 +1,6 @@
 //! `meridian status`: the cluster as its nodes see it.
 
+mod certificates;
 mod table;
 mod view;
 

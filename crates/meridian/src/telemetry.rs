@@ -10,14 +10,21 @@ pub(crate) mod traces;
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_http::Operated;
 use meridian_node::Observer;
 use meridian_proxy::Shared;
-use meridian_rt::{clock::wall_ms, net::TcpListener};
+use meridian_rt::{
+    clock::wall_ms,
+    net::{
+        TcpListener,
+        tls::{self, Credentials},
+    },
+};
+use meridian_topology::NodeId;
 use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
@@ -34,13 +41,24 @@ pub(crate) struct Telemetry {
     is_proxy: bool,
     nodes: RwLock<Vec<Observer>>,
     proxy: RwLock<Weak<Shared>>,
+    credentials: RwLock<Vec<Arc<Credentials>>>,
+    /// The node of the process, for traces. Set once it belongs to a cluster.
+    pub(crate) node: OnceLock<NodeId>,
 }
 
 impl Telemetry {
     /// Of a process that has nothing yet.
     pub(crate) fn new(is_proxy: bool, stop: CancellationToken) -> Arc<Telemetry> {
         let started = wall_ms() as f64 / 1e3;
-        Arc::new(Telemetry { started, stop, is_proxy, nodes: RwLock::default(), proxy: RwLock::default() })
+        Arc::new(Telemetry {
+            started,
+            stop,
+            is_proxy,
+            nodes: RwLock::default(),
+            proxy: RwLock::default(),
+            credentials: RwLock::default(),
+            node: OnceLock::new(),
+        })
     }
 
     /// Answers at this listener for as long as the process runs. Returns its address.
@@ -64,6 +82,11 @@ impl Telemetry {
         *self.proxy.write() = Arc::downgrade(shared);
     }
 
+    /// Takes the certificates of the process.
+    pub(crate) fn watch_certificates(&self, credentials: Vec<Arc<Credentials>>) {
+        *self.credentials.write() = credentials;
+    }
+
     fn proxy(&self) -> Option<Arc<Shared>> {
         self.proxy.read().upgrade()
     }
@@ -77,6 +100,12 @@ impl Operated for Telemetry {
     fn metrics(&self) -> (&'static str, String) {
         let mut samples = Samples::default();
         collect::process(&mut samples, self.started);
+        collect::certificates(&mut samples, &tls::expiries(self.credentials.read().iter()));
+        let of_nodes = self.nodes().into_iter().filter_map(|node| Some(collect::map(&*node.member()?)));
+        if let Some(map) = of_nodes.chain(self.proxy().map(|shared| shared.map())).max_by_key(|map| map.epoch)
+        {
+            collect::cluster(&mut samples, &map);
+        }
         if let Some(shared) = self.proxy() {
             collect::clients(&mut samples, &shared);
         }

@@ -1,9 +1,10 @@
 //! Which certificates a process uses, and how it takes over changed ones.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Once},
     time::Duration,
 };
 
@@ -12,7 +13,7 @@ use meridian_rt::{
     clock::Instant,
     net::{
         Bearer, Dialer,
-        tls::{Credentials, Files, PeerTls},
+        tls::{self, Credentials, Expiry, Files, PeerTls},
     },
 };
 use tokio::{
@@ -23,13 +24,12 @@ use tokio::{
 use crate::{
     config::{Config, NodeTls, Role, cluster_secrets, path, read_cluster_secret},
     failure::Failure,
+    output,
 };
 
 /// How often the files are looked at.
 const LOOK: Duration = Duration::from_secs(15);
-/// A certificate that expires within this time is warned of.
-const SOON: Duration = Duration::from_secs(14 * 24 * 3600);
-/// How often.
+/// How often the log warns of each certificate that expires soon.
 const REMIND: Duration = Duration::from_secs(24 * 3600);
 
 /// The certificates of a process of a cluster.
@@ -74,12 +74,37 @@ impl Tls {
         Ok(Tls { clients: clients.filter(|_| serves), dialer: dialer.bearing(bearer.unwrap_or_default()) })
     }
 
+    /// All credentials that are in use.
+    pub(crate) fn credentials(&self) -> Vec<Arc<Credentials>> {
+        self.clients.iter().chain(self.dialer.tls().map(PeerTls::credentials)).cloned().collect()
+    }
+
+    /// Checks the certificates as a start does, and names those that expire soon on standard error.
+    ///
+    /// # Errors
+    /// As [`Tls::load`].
+    pub(crate) fn check(config: &Config) -> Result<(), Failure> {
+        note_expiries(&Tls::load(config)?.credentials());
+        Ok(())
+    }
+
     /// Takes over changed files from now on: at once when SIGHUP comes, otherwise within half a minute. Must be called in a
     /// runtime.
     pub(crate) fn follow(&self, hangups: Signal) {
         let clients = self.clients.iter().map(|credentials| Watched::new(credentials, "clients"));
         let nodes = self.dialer.tls().map(|tls| Watched::new(tls.credentials(), "nodes"));
         tokio::spawn(follow(clients.chain(nodes).collect(), hangups));
+    }
+}
+
+/// Tells the user of a command which certificates expire soon.
+fn note_expiries<'c>(credentials: impl IntoIterator<Item = &'c Arc<Credentials>>) {
+    for expiry in tls::expiries(credentials).iter().filter(|expiry| expiry.is_near()) {
+        let when = match expiry.days_left() {
+            ..0 => "has expired".to_owned(),
+            days => format!("expires in {days}d"),
+        };
+        output::note(&format!("{}: the certificate \"{}\" {when}", expiry.file, expiry.subject));
     }
 }
 
@@ -137,7 +162,7 @@ fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Fai
         }
     }
     let files = Files { certificate, key, authority: Some(authority) };
-    let credentials = Credentials::load(files).map_err(Failure::usage)?;
+    let credentials = Credentials::load_for_peers(files).map_err(Failure::usage)?;
     Ok(Dialer::encrypting(PeerTls::new(credentials, when == NodeTls::Require)))
 }
 
@@ -205,6 +230,9 @@ impl Access {
     /// If a file is missing or cannot be used.
     pub(crate) fn dialer(&self) -> Result<Dialer, Failure> {
         let dialer = dialer([&self.node_ca, &self.node_cert, &self.node_key], self.node_tls, "--")?;
+        // A command may ask for its dialer several times.
+        static NOTED: Once = Once::new();
+        NOTED.call_once(|| note_expiries(dialer.tls().map(PeerTls::credentials)));
         let no_token = || Failure::usage("--admin-token: that is no token of `meridian admin token create`");
         let token = read_cluster_secret("--admin-token", &self.admin_token, &self.admin_token_file);
         let token = if self.admin_token_file.is_empty() { token.map_err(|_| no_token()) } else { token }?;
@@ -241,13 +269,11 @@ struct Watched {
     seen_by: &'static str,
     /// Why the files could not be taken over when they were last looked at, and whether that was said.
     failure: Option<(String, bool)>,
-    /// When it was last said that the certificate expires.
-    reminded: Option<Instant>,
 }
 
 impl Watched {
     fn new(credentials: &Arc<Credentials>, seen_by: &'static str) -> Watched {
-        Watched { credentials: Arc::clone(credentials), seen_by, failure: None, reminded: None }
+        Watched { credentials: Arc::clone(credentials), seen_by, failure: None }
     }
 
     /// Takes over what has changed. Files that do not fit together may be on their way: unless `asked` to look, it complains
@@ -257,7 +283,7 @@ impl Watched {
         match blocking::offload(move || credentials.reload()).await {
             Ok(false) => self.failure = None,
             Ok(true) => {
-                (self.failure, self.reminded) = (None, None);
+                self.failure = None;
                 tracing::info!(file = %self.file(), seen_by, "the certificate has changed: new connections use it");
             }
             Err(error) => {
@@ -276,29 +302,29 @@ impl Watched {
         }
     }
 
-    /// Warns of a certificate that is about to expire.
-    fn remind(&mut self) {
-        let left = self.credentials.left();
-        if left.is_some_and(|left| left > SOON) || self.reminded.is_some_and(|last| last.elapsed() < REMIND) {
-            return;
-        }
-        self.reminded = Some(Instant::now());
-        let (file, seen_by) = (self.file(), self.seen_by);
-        match left {
-            Some(left) => {
-                tracing::warn!(%file, seen_by, days = left.as_secs() / 86_400, "the certificate expires soon")
-            }
-            None => tracing::warn!(%file, seen_by, "the certificate has expired: others refuse it"),
-        }
-    }
-
     fn file(&self) -> impl fmt::Display {
         self.credentials.certificate().display()
     }
 }
 
+/// Warns of each certificate that expires soon, unless it was `reminded` of lately.
+fn remind(watched: &[Watched], reminded: &mut BTreeMap<Expiry, Instant>) {
+    reminded.retain(|_, last| last.elapsed() < REMIND);
+    for expiry in tls::expiries(watched.iter().map(|one| &one.credentials)) {
+        if !expiry.is_near() || reminded.contains_key(&expiry) {
+            continue;
+        }
+        let (Expiry { file, subject, .. }, role) = (&expiry, expiry.role.as_str());
+        match expiry.days_left() {
+            ..0 => tracing::warn!(%file, role, subject, "the certificate has expired: others refuse it"),
+            days => tracing::warn!(%file, role, subject, days, "the certificate expires soon"),
+        }
+        reminded.insert(expiry, Instant::now());
+    }
+}
+
 async fn follow(mut watched: Vec<Watched>, mut hangups: Signal) {
-    let mut looks = interval(LOOK);
+    let (mut looks, mut reminded) = (interval(LOOK), BTreeMap::new());
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let asked = tokio::select! {
@@ -311,7 +337,7 @@ async fn follow(mut watched: Vec<Watched>, mut hangups: Signal) {
         }
         for one in &mut watched {
             one.look(asked).await;
-            one.remind();
         }
+        remind(&watched, &mut reminded);
     }
 }

@@ -29,7 +29,7 @@ use meridian_rt::{
     blocking,
     clock::{self, Instant},
     disk::Disk,
-    net::{self, Dialer, TcpListener},
+    net::{self, Dialer, TcpListener, tls},
     random,
 };
 use meridian_storage::{DataDir, Identity, LogOptions, OpenError};
@@ -95,6 +95,8 @@ pub struct NodeOptions {
     pub timing: Timing,
     /// How it reaches others.
     pub dialer: Dialer,
+    /// What the process shows to clients with TLS. The node only reports when it expires.
+    pub client_tls: Option<Arc<tls::Credentials>>,
     /// The cluster secrets that it accepts; `dialer` sends the first of them.
     pub secrets: Secrets,
     /// What its log may take.

@@ -6,12 +6,13 @@ use std::{
 };
 
 use meridian_proto::{
-    admin::{Progress, ReplicaStatus, Role, RoundTrip, StatusResponse},
+    admin::{ExpiringCertificate, Progress, ReplicaStatus, Role, RoundTrip, StatusResponse},
     convert::bytes_of_u128,
     meta,
 };
 use meridian_raft::{Group, Role as RaftRole};
 use meridian_router::local::Replicas;
+use meridian_rt::net::tls::{self, Expiry, PeerTls};
 use meridian_topology::{Format, NodeId, ShardId};
 
 use crate::{VERSION, member::Member, node::Process};
@@ -37,6 +38,22 @@ impl Observer {
     }
 }
 
+/// How many expiring certificates a status names.
+const CERTIFICATES_MAX: usize = 10;
+
+fn expiring_certificates(process: &Process) -> Vec<ExpiringCertificate> {
+    let for_peers = process.options.dialer.tls().map(PeerTls::credentials);
+    let expiries = tls::expiries(for_peers.into_iter().chain(&process.options.client_tls));
+    let near = expiries.into_iter().filter(Expiry::is_near).take(CERTIFICATES_MAX);
+    let told = |Expiry { role, file, subject, at }| ExpiringCertificate {
+        role: role.as_str().to_owned(),
+        file,
+        subject,
+        expires_s: at,
+    };
+    near.map(told).collect()
+}
+
 pub(crate) fn of(process: &Process) -> StatusResponse {
     let member = process.member.borrow().clone();
     let uptime = process.started.elapsed();
@@ -47,6 +64,7 @@ pub(crate) fn of(process: &Process) -> StatusResponse {
         unprotected: process.is_unprotected(),
         founding: process.founding.lock().map(bytes_of_u128).unwrap_or_default(),
         certificate_expires_s: process.options.dialer.tls().map(|tls| tls.credentials().expires()),
+        expiring_certificates: expiring_certificates(process),
         ..StatusResponse::default()
     };
     if let Some(member) = member {

@@ -400,7 +400,9 @@ impl Connection {
         self.shared.observed.monitors.show_scripts();
         let failed = self.shared.stats.reply(&reply);
         audit::outcome(&self.shared, self.session.client(), command, &reply);
-        let took = started.elapsed();
+        // The client has asked to wait for replicas: as with BLPOP, that time is no latency.
+        let waits = matches!(command, Command::Proxy(ProxyCommand::Wait | ProxyCommand::Waitaof));
+        let took = if waits { Duration::ZERO } else { started.elapsed() };
         self.shared.stats.executed(command, 1, took, u64::from(failed));
         self.note_slow(command, took, words.iter().map(Vec::as_slice));
         if !self.output.is_broken() {

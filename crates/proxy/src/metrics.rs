@@ -2,10 +2,15 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
-use crate::{NearReads, Shared, clients::ClientFlags, local::Process};
+use meridian_topology::ClusterMap;
+
+use crate::{NearReads, Shared, clients::ClientFlags, local::Process, stats::ALERTED_CODES};
 
 /// Calls are told apart by whether they took longer than these times, in microseconds.
 pub const LATENCY_LIMITS: [u64; 17] = [
@@ -88,6 +93,27 @@ impl Shared {
             None => shared.database.to_string(),
         };
         self.databases.all().iter().map(|shared| shared.own_metrics(name(shared))).collect()
+    }
+
+    /// The error counters that have not counted yet and that alerts watch, as database and code. They are exported as 0,
+    /// because a rate misses what a counter has counted before its first sample. `metrics` are from [`Shared::metrics`].
+    pub fn unseen_errors(&self, metrics: &[DatabaseMetrics]) -> Vec<(String, &'static str)> {
+        let seen: BTreeMap<&String, _> = metrics.iter().map(|one| (&one.name, &one.errors)).collect();
+        let mut unseen = Vec::new();
+        // Also of the databases whose users have not logged in here yet.
+        for database in self.map().databases.values().filter(|database| !database.dropped) {
+            let is_unseen =
+                |code: &&str| seen.get(&database.name).is_none_or(|errors| !errors.contains_key(*code));
+            unseen.extend(
+                ALERTED_CODES.into_iter().filter(is_unseen).map(|code| (database.name.clone(), code)),
+            );
+        }
+        unseen
+    }
+
+    /// The cluster map as this process knows it.
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.router.map()
     }
 
     fn own_metrics(&self, name: String) -> DatabaseMetrics {

@@ -21,6 +21,8 @@ use crate::{Counted, observe::Histogram, pool::Pools, reads};
 
 /// Codes of errors counted by name; further ones are only in the total.
 const ERROR_CODES_MAX: usize = 128;
+/// The codes that alerts watch. They are counted however many others scripts have invented.
+pub(crate) const ALERTED_CODES: [&str; 4] = ["CLUSTERDOWN", "MISCONF", "OOM", "TIMEOUT"];
 
 /// Counters of one command.
 #[derive(Debug, Default)]
@@ -201,7 +203,7 @@ impl Stats {
         let mut errors = self.errors.lock();
         if let Some(known) = errors.get_mut(code) {
             *known += count;
-        } else if errors.len() < ERROR_CODES_MAX && !code.is_empty() {
+        } else if (errors.len() < ERROR_CODES_MAX && !code.is_empty()) || ALERTED_CODES.contains(&code) {
             errors.insert(code.to_owned(), count);
         }
     }
@@ -408,6 +410,8 @@ mod tests {
         assert_eq!(errors.get("NOCODE"), Some(&1));
         assert_eq!(errors.len(), ERROR_CODES_MAX);
         assert_eq!(stats.totals.error_replies.load(Ordering::Relaxed), 1002);
+        assert!(stats.reply(b"-OOM no room\r\n"));
+        assert_eq!(stats.errors().get("OOM"), Some(&1));
         stats.reset(Counted::default());
         assert!(stats.errors().is_empty());
     }

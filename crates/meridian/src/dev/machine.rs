@@ -110,6 +110,7 @@ impl Machine {
             join: self.place.join.clone(),
             timing: self.place.timing,
             dialer: self.dialer.clone(),
+            client_tls: None,
             secrets: Secrets::default(),
             limits: LogLimits::default(),
             skipped: BTreeSet::new(),

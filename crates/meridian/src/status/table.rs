@@ -9,15 +9,16 @@ use meridian_command::quotes::printable;
 use meridian_topology::ShardId;
 use tabled::builder::Builder;
 
-use super::view::{Consistency, NodeView, ReplicaState, ReplicaView, ShardState, ShardView, View};
+use super::{
+    certificates,
+    view::{Consistency, NodeView, ReplicaState, ReplicaView, ShardState, ShardView, View},
+};
 use crate::output::columns;
 
 /// What is not known.
 const UNKNOWN: &str = "-";
 /// A clock that differs from most others by more is shown to be off, in milliseconds.
 const CLOCK_OFF_MS: u64 = 1000;
-/// A certificate is shown when it is valid for fewer days.
-const CERTIFICATE_DAYS: i64 = 14;
 /// Blockers that are shown for one remedy.
 const BLOCKERS_SHOWN: usize = 4;
 
@@ -141,7 +142,7 @@ fn node(node: &NodeView) -> [String; 8] {
         _ => "no answer".to_owned(),
     };
     let clock = node.clock_offset_ms.filter(|offset| offset.unsigned_abs() > CLOCK_OFF_MS).map(clock);
-    let certificate = node.certificate_days.filter(|days| *days < CERTIFICATE_DAYS).map(certificate);
+    let certificate = certificates::warning(&node.expiring_certificates, node.certificate_days);
     [
         node.id.to_string(),
         node.region.clone(),
@@ -158,15 +159,6 @@ fn node(node: &NodeView) -> [String; 8] {
 fn clock(offset_ms: i64) -> String {
     let side = if offset_ms > 0 { "ahead" } else { "behind" };
     format!(", clock {} {side}", age(Duration::from_millis(offset_ms.unsigned_abs())))
-}
-
-/// That a certificate expires.
-fn certificate(days: i64) -> String {
-    match days {
-        ..0 => ", certificate expired".to_owned(),
-        0 => ", certificate expires today".to_owned(),
-        _ => format!(", certificate expires in {days}d"),
-    }
 }
 
 fn shard(shard: &ShardView) -> [String; 8] {
@@ -232,14 +224,6 @@ mod tests {
     fn a_clock_that_is_off_is_shown_with_its_side() {
         assert_eq!(clock(3_600_000), ", clock 1h0m ahead");
         assert_eq!(clock(-2900), ", clock 2s behind");
-    }
-
-    #[test]
-    fn a_certificate_is_shown_with_its_days() {
-        assert_eq!(
-            [-1, 0, 13].map(certificate),
-            [", certificate expired", ", certificate expires today", ", certificate expires in 13d"]
-        );
     }
 
     #[test]

@@ -7,10 +7,10 @@ use meridian_proto::{
     admin::{Blocker, ReplicaStatus, Role, StatusResponse, blocker::Subject},
     exec::RefusedCommands,
 };
-use meridian_rt::clock;
 use meridian_topology::{ClusterMap, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo};
 use serde::Serialize;
 
+use super::certificates::{CertificateView, days_until};
 use crate::failure::Failure;
 
 /// The cluster.
@@ -90,6 +90,8 @@ pub(super) struct NodeView {
     /// How long the certificate is valid that it shows to other processes; negative once it has expired. Absent if it has
     /// none.
     pub(super) certificate_days: Option<i64>,
+    /// The certificates of all of its listeners, their authorities and their clients that expire soon, the earliest first.
+    pub(super) expiring_certificates: Vec<CertificateView>,
     /// Shards that it leads, meta not counted.
     pub(super) leads: u64,
     /// Replicas that it has, meta not counted.
@@ -214,6 +216,7 @@ impl View {
                 uptime_ms: status.map(|status| status.uptime_ms),
                 clock_offset_ms: status.and_then(|status| status.clock_offset_ms),
                 certificate_days: status.and_then(|status| status.certificate_expires_s).map(days_until),
+                expiring_certificates: status.map(CertificateView::all).unwrap_or_default(),
                 leads: data(node.id).filter(|shard| shard.leader == Some(node.id.0)).count() as u64,
                 replicas: data(node.id).count() as u64,
             }
@@ -311,12 +314,6 @@ impl View {
     pub(super) fn to_json(&self) -> Result<String, Failure> {
         serde_json::to_string(self).map(|json| json + "\n").map_err(Failure::running)
     }
-}
-
-/// How many days are left until then, in seconds since 1970.
-fn days_until(seconds: i64) -> i64 {
-    let now = i64::try_from(clock::wall_ms() / 1000).unwrap_or(i64::MAX);
-    seconds.saturating_sub(now).div_euclid(24 * 3600)
 }
 
 /// What processes have told, by their numbers. Several nodes may tell of the same process that has no node.

@@ -10,6 +10,7 @@ use meridian_router::{
     ShardStatistics,
     local::{Replica, Replicas},
 };
+use meridian_rt::net::tls::Expiry;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, Value};
@@ -21,6 +22,26 @@ pub(super) fn process(samples: &mut Samples, started: f64) {
     samples.add(Metric::Started, &[], started);
     samples.add(Metric::Cpu, &[], process.cpu_seconds);
     samples.add(Metric::Resident, &[], process.resident_bytes);
+}
+
+/// The certificates that the connections of the process depend on.
+pub(super) fn certificates(samples: &mut Samples, expiries: &[Expiry]) {
+    for Expiry { role, file, subject, at } in expiries {
+        samples.add(Metric::Certificate, &[&role.as_str(), file, subject], *at as f64);
+    }
+}
+
+/// What the cluster map says, which every process knows.
+pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
+    let others = map.shards.keys().filter(|shard| **shard != ShardId::META);
+    for shard in others.chain([&ShardId::META]) {
+        samples.add(Metric::Shard, &[&shard_label(shard.0)], 1);
+    }
+    for database in map.databases.values().filter(|one| !one.dropped && one.limits.memory_bytes > 0) {
+        let limits = &database.limits;
+        let eviction = if limits.eviction.is_empty() { "noeviction" } else { &limits.eviction };
+        samples.add(Metric::MemoryLimit, &[&database.name, &eviction], limits.memory_bytes);
+    }
 }
 
 /// What clients have done here.
@@ -51,6 +72,9 @@ pub(super) fn clients(samples: &mut Samples, shared: &Shared) {
         for (code, count) in &database.errors {
             samples.add(Metric::Errors, &[name, code], *count);
         }
+    }
+    for (database, code) in shared.unseen_errors(&databases) {
+        samples.add(Metric::Errors, &[&database, &code], 0);
     }
     latency(samples, &databases);
     near_ages(samples, &databases);
@@ -159,7 +183,7 @@ fn name(map: &ClusterMap, database: u32) -> String {
     map.databases.get(&DatabaseId(database)).map_or_else(|| database.to_string(), |known| known.name.clone())
 }
 
-fn map(member: &Member) -> Arc<ClusterMap> {
+pub(super) fn map(member: &Member) -> Arc<ClusterMap> {
     Arc::clone(&member.map().borrow())
 }
 

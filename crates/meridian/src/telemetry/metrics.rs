@@ -65,6 +65,13 @@ metrics! {
     Cpu: Counter "process_cpu_seconds_total" [];
     /// Memory of the process, `used_memory_rss` in `INFO`.
     Resident: Gauge "process_resident_memory_bytes" [];
+    /// When a certificate expires, in seconds since 1970. `role` is `own` for that of a listener, `chain` for those behind it in its file,
+    /// `authority`, or `client` for one that a client or an administrator has shown in the last 25 hours and that expires within 14 days.
+    Certificate: Gauge "meridian_certificate_expiry_timestamp_seconds" ["role", "file", "subject"];
+    /// Always 1, for each shard in the cluster map. Every process has it, so a shard is seen even if none of its replicas runs.
+    Shard: Gauge "meridian_shard_info" ["shard"];
+    /// The memory limit of the database, for the sum of its `meridian_memory_bytes`. Every process has it; missing if there is no limit.
+    MemoryLimit: Gauge "meridian_memory_limit_bytes" ["database", "eviction"];
 
     /// Connected clients.
     Clients: Gauge "meridian_clients" ["database"];
@@ -86,14 +93,14 @@ metrics! {
     FailedCommands: Counter "meridian_failed_commands_total" ["database", "command"];
     /// Calls that were refused before they were executed.
     RejectedCommands: Counter "meridian_rejected_commands_total" ["database", "command"];
-    /// How long calls took, over all databases. Buckets are exact to a sixteenth of their bound.
+    /// How long calls took, over all databases, without the waiting of `BLPOP`, `WAIT` and the like. Buckets are exact to a sixteenth of their bound.
     Latency: Histogram "meridian_command_duration_seconds" ["command"];
     /// Reads that a replica may answer, by their level (`session`, `bounded` or `eventual`) and by who answered: `near` is a replica near this
     /// process, `leader` the leader, because no replica was new enough.
     NearReads: Counter "meridian_near_reads_total" ["database", "level", "answered_by"];
     /// How old the answers of replicas near this process were, over all databases.
     NearAge: Histogram "meridian_near_read_age_seconds" [];
-    /// Errors by their first word, such as `WRONGTYPE` or `CLUSTERDOWN`.
+    /// Errors by their first word, such as `WRONGTYPE`. `CLUSTERDOWN`, `MISCONF`, `OOM` and `TIMEOUT` are there from 0.
     Errors: Counter "meridian_errors_total" ["database", "code"];
 
     /// Data of all replicas on the node, which is compared with `maxmemory`.

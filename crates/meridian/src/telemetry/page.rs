@@ -10,8 +10,8 @@ const HEADER: &str = "\
 Made of the table in `src/telemetry/metrics.rs`; do not edit. `MERIDIAN_BLESS=1 cargo test -p meridian page` writes it anew.
 
 `/metrics` has these ([how to turn it on](../../deploy/README.md#metrics-and-health)). Series with the label `database` and without \
-`shard` are of the process: they count what clients have done there, since its start or since `CONFIG RESETSTAT`. Those with the label \
-`node` are of the node in the process. Those with `shard` and without `node` come from the leader of the shard alone, as does \
+`shard` are of the process (but for the limit): they count what clients have done there, since its start or since `CONFIG RESETSTAT`. Those with the label \
+`node` are of the node in the process. Those with `shard` and without `node` come from the leader of the shard alone (but for `meridian_shard_info`), as does \
 `meridian_follower_lag_entries`, so a sum over all processes counts everything once. The meta group is the shard `meta`.
 
 | metric | type | labels | what it is |

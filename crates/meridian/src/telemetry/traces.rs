@@ -1,6 +1,6 @@
 //! Sends what [`spans`] tells to an OpenTelemetry collector.
 
-use std::time::Duration;
+use std::{fs, sync::Arc, time::Duration};
 
 use meridian_rt::spans::{self, Span};
 use opentelemetry_proto::tonic::{
@@ -9,10 +9,12 @@ use opentelemetry_proto::tonic::{
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span as WireSpan, span::SpanKind},
 };
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::failure::Failure;
+use super::Telemetry;
+use crate::{config::Config, failure::Failure};
 
 /// Spans that wait to be sent; more are dropped.
 const WAITING: usize = 4096;
@@ -22,34 +24,89 @@ const TOGETHER: usize = 512;
 const GATHERED: Duration = Duration::from_secs(1);
 /// How long the collector may take.
 const ANSWER: Duration = Duration::from_secs(10);
+/// How long a process that stops waits for its last spans to be taken.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// From now on one in so many writes is told to the collector at this address.
+/// The task that sends spans.
+pub(crate) struct Exporter {
+    task: JoinHandle<()>,
+    closing: CancellationToken,
+}
+
+impl Exporter {
+    /// Sends the spans that are waiting, and ends.
+    pub(crate) async fn flush(self) {
+        self.closing.cancel();
+        if !matches!(timeout(FLUSH_TIMEOUT, self.task).await, Ok(Ok(()))) {
+            tracing::warn!("the collector has not taken the last traces in time");
+        }
+    }
+}
+
+/// From now on one in `trace_one_in` writes is told to the collector of the setting `traces`, if that is set.
 ///
 /// # Errors
 /// If it is no address.
-pub(crate) fn export(collector: &str, one_in: u64) -> Result<(), Failure> {
+pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Option<Exporter>, Failure> {
+    let collector = &config.traces;
+    if collector.is_empty() {
+        return Ok(None);
+    }
     let wrong = || Failure::usage(format!("traces: {collector:?} is no URL like http://localhost:4317"));
     let endpoint = Endpoint::from_shared(collector.to_owned()).map_err(|_| wrong())?;
     if endpoint.uri().scheme_str() != Some("http") || endpoint.uri().port_u16().is_none() {
         return Err(wrong());
     }
     let (sender, spans) = mpsc::channel(WAITING);
-    spans::collect(one_in, sender);
-    tokio::spawn(run(endpoint.timeout(ANSWER).connect_lazy(), spans));
-    Ok(())
+    spans::collect(config.trace_one_in, sender);
+    let (process, telemetry) = (of_process(config), Arc::clone(telemetry));
+    let resource = move || {
+        let node = telemetry.node.get().and_then(|node| i64::try_from(node.0).ok());
+        let node = node.map(|node| attribute("meridian.node", Value::IntValue(node)));
+        Resource { attributes: process.iter().cloned().chain(node).collect(), ..Resource::default() }
+    };
+    let closing = CancellationToken::new();
+    let task = tokio::spawn(run(endpoint.timeout(ANSWER).connect_lazy(), spans, resource, closing.clone()));
+    Ok(Some(Exporter { task, closing }))
 }
 
-async fn run(channel: Channel, mut spans: mpsc::Receiver<Span>) {
+/// Which process this is, by OpenTelemetry's semantic conventions.
+fn of_process(config: &Config) -> Vec<KeyValue> {
+    // A system that does not tell its name leaves the attribute out.
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let attributes = [
+        ("service.name", "meridian"),
+        ("service.version", env!("CARGO_PKG_VERSION")),
+        ("service.instance.id", &format!("{:032x}", meridian_rt::random::next_u128())),
+        ("host.name", host.trim()),
+        ("cloud.region", &config.region),
+        ("cloud.availability_zone", &config.zone),
+    ];
+    let known = attributes.into_iter().filter(|(_, value)| !value.is_empty());
+    known.map(|(key, value)| attribute(key, Value::StringValue(value.to_owned()))).collect()
+}
+
+async fn run(
+    channel: Channel,
+    mut spans: mpsc::Receiver<Span>,
+    resource: impl Fn() -> Resource,
+    closing: CancellationToken,
+) {
     let mut client = TraceServiceClient::new(channel);
     let (mut taken, mut is_heard) = (Vec::new(), true);
-    while spans.recv_many(&mut taken, TOGETHER).await > 0 {
-        tokio::time::sleep(GATHERED).await;
+    loop {
+        if closing.run_until_cancelled(spans.recv_many(&mut taken, TOGETHER)).await.is_some() {
+            closing.run_until_cancelled(tokio::time::sleep(GATHERED)).await;
+        }
         while taken.len() < TOGETHER
             && let Ok(span) = spans.try_recv()
         {
             taken.push(span);
         }
-        let sent = client.export(request(std::mem::take(&mut taken))).await;
+        if taken.is_empty() {
+            return;
+        }
+        let sent = client.export(request(resource(), std::mem::take(&mut taken))).await;
         // Said once, and once more when it is over.
         match (&sent, is_heard) {
             (Err(status), true) => {
@@ -66,15 +123,11 @@ fn attribute(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
 }
 
-fn request(spans: Vec<Span>) -> ExportTraceServiceRequest {
+fn request(resource: Resource, spans: Vec<Span>) -> ExportTraceServiceRequest {
     let scope = InstrumentationScope {
         name: "meridian".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ..InstrumentationScope::default()
-    };
-    let resource = Resource {
-        attributes: vec![attribute("service.name", Value::StringValue("meridian".to_owned()))],
-        ..Resource::default()
     };
     let spans = spans.into_iter().map(on_the_wire).collect();
     let scope_spans = vec![ScopeSpans { scope: Some(scope), spans, ..ScopeSpans::default() }];

@@ -83,6 +83,7 @@ impl Nodes {
             join: join.to_vec(),
             timing: Timing::default(),
             dialer: Dialer::direct(),
+            client_tls: None,
             secrets: Secrets::default(),
             limits: LogLimits::default(),
             skipped: Default::default(),

@@ -5,29 +5,32 @@
 
 mod accept;
 mod certificate;
+mod expiry;
+#[cfg(feature = "p521")]
+mod p521;
 mod peers;
+mod pem;
 mod stream;
 
 use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use parking_lot::RwLock;
 use rustls::{
-    ClientConfig, InconsistentKeys, RootCertStore, ServerConfig,
+    ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
+    sign::SingleCertAndKey,
 };
-
-use crate::clock;
 
 pub use accept::{Accepted, Listener, Place, Protocol};
 pub use certificate::{Certificate, Remote};
+pub use expiry::{Expiry, Role, WARNING_DAYS};
 pub use peers::{NO_TLS, PeerTls};
+pub use pem::without_byte_order_marks;
 pub use stream::{MaybeTls, Reader, Writer};
 
 /// Protocols that HTTP clients may choose, the best first.
@@ -47,7 +50,10 @@ pub struct Files {
 /// What a process shows to others, and whom it believes.
 pub struct Credentials {
     files: Files,
+    /// Other processes of the cluster verify them.
+    for_peers: bool,
     current: RwLock<Arc<Loaded>>,
+    clients: expiry::Clients,
 }
 
 /// Credentials as they were when the files were read.
@@ -59,8 +65,8 @@ struct Loaded {
     http_server: Arc<ServerConfig>,
     /// For those who connect to others. Only with an authority.
     client: Option<Arc<ClientConfig>>,
-    /// The end of the certificate's life, in seconds since 1970.
-    expires: i64,
+    /// Of all certificates in the files, the process's own first.
+    expiries: Vec<Expiry>,
     is_for_servers: bool,
 }
 
@@ -72,13 +78,25 @@ struct Texts {
 }
 
 impl Credentials {
-    /// Reads the files.
+    /// Reads the files, to serve clients with them.
     ///
     /// # Errors
     /// If one cannot be read, or if they do not fit together. The text names the file.
     pub fn load(files: Files) -> io::Result<Arc<Credentials>> {
-        let loaded = Loaded::new(&files, Texts::read(&files)?)?;
-        Ok(Arc::new(Credentials { files, current: RwLock::new(Arc::new(loaded)) }))
+        Credentials::new(files, false)
+    }
+
+    /// Reads the files, for connections between the processes of a cluster.
+    ///
+    /// # Errors
+    /// As [`Credentials::load`], and if the certificate is of a kind that those do not accept.
+    pub fn load_for_peers(files: Files) -> io::Result<Arc<Credentials>> {
+        Credentials::new(files, true)
+    }
+
+    fn new(files: Files, for_peers: bool) -> io::Result<Arc<Credentials>> {
+        let current = RwLock::new(Arc::new(Loaded::new(&files, Texts::read(&files)?, for_peers)?));
+        Ok(Arc::new(Credentials { files, for_peers, current, clients: expiry::Clients::default() }))
     }
 
     /// Reads the files again. New connections use what is in them; whether that is anything new.
@@ -90,7 +108,7 @@ impl Credentials {
         if texts == self.current.read().texts {
             return Ok(false);
         }
-        let loaded = Loaded::new(&self.files, texts)?;
+        let loaded = Loaded::new(&self.files, texts, self.for_peers)?;
         if self.is_for_servers() && !loaded.is_for_servers {
             return Err(about(&self.files.certificate, "it is not for servers"));
         }
@@ -115,18 +133,28 @@ impl Credentials {
 
     /// The end of the certificate's life, in seconds since 1970.
     pub fn expires(&self) -> i64 {
-        self.current.read().expires
+        self.current.read().expiries[0].at
     }
 
-    /// How long the certificate is still valid; `None` if it has expired.
-    pub fn left(&self) -> Option<Duration> {
-        let now = i64::try_from(clock::wall_ms() / 1000).unwrap_or(i64::MAX);
-        u64::try_from(self.expires().saturating_sub(now)).ok().map(Duration::from_secs)
+    /// The expiry of every certificate in the files, and of those of clients that expire soon.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        [self.current.read().expiries.clone(), self.clients.expiries()].concat()
     }
 
     fn current(&self) -> Arc<Loaded> {
         Arc::clone(&self.current.read())
     }
+}
+
+/// The [`Credentials::expiries`] of a process, the earliest first. Of those with the same role, file and subject, only the earliest.
+pub fn expiries<'c>(all: impl IntoIterator<Item = &'c Arc<Credentials>>) -> Vec<Expiry> {
+    let mut expiries: Vec<Expiry> = all.into_iter().flat_map(|one| one.expiries()).collect();
+    expiries.sort();
+    expiries.dedup_by(|later, one| {
+        (later.role, &later.file, &later.subject) == (one.role, &one.file, &one.subject)
+    });
+    expiries.sort_by_key(|expiry| expiry.at);
+    expiries
 }
 
 impl fmt::Debug for Credentials {
@@ -148,22 +176,22 @@ impl Texts {
 }
 
 impl Loaded {
-    fn new(files: &Files, texts: Texts) -> io::Result<Loaded> {
-        let chain = certificates(&files.certificate, &texts.certificate)?;
-        let expires = expiry(&files.certificate, &chain[0])?;
+    fn new(files: &Files, texts: Texts, for_peers: bool) -> io::Result<Loaded> {
+        let chain = pem::certificates(&files.certificate, &texts.certificate)?;
+        let mut expiries = Expiry::in_file(Role::Own, &files.certificate, &chain)?;
         let is_for_servers = Certificate::parse(&chain[0]).is_some_and(|own| own.is_for_servers);
-        let key = PrivateKeyDer::from_pem_slice(&texts.key).map_err(|_| {
-            about(&files.key, "there is no private key in it, or one that needs a password".to_owned())
-        })?;
-        let roots = match (&files.authority, &texts.authority) {
-            (Some(path), Some(text)) => Some(Arc::new(authorities(path, text)?)),
-            _ => None,
-        };
         let provider = Arc::new(provider());
-        let mut server = server(&provider, roots.as_ref(), (chain.clone(), key.clone_key()))
-            .map_err(|error| about(&files.certificate, what_is_wrong(&error, &files.key)))?;
-        let client = roots.map(|roots| client(&provider, roots, (chain, key))).transpose();
-        let client = client.map_err(|error| about(&files.certificate, what_is_wrong(&error, &files.key)))?;
+        let own: Own = Arc::new(pem::certified(files, (chain, &texts.key), &provider, for_peers)?.into());
+        let mut roots = None;
+        if let (Some(path), Some(text)) = (&files.authority, &texts.authority) {
+            let (certificates, mut store) = (pem::certificates(path, text)?, RootCertStore::empty());
+            expiries.extend(Expiry::in_file(Role::Authority, path, &certificates)?);
+            certificates.into_iter().try_for_each(|one| store.add(one)).map_err(|_| pem::damaged(path))?;
+            roots = Some(Arc::new(store));
+        }
+        let failed = |error| about(&files.certificate, error);
+        let mut server = server(&provider, roots.as_ref(), Arc::clone(&own)).map_err(failed)?;
+        let client = roots.map(|roots| client(&provider, roots, own)).transpose().map_err(failed)?;
         let plain = Arc::new(server.clone());
         server.alpn_protocols = HTTP.map(<[u8]>::to_vec).to_vec();
         Ok(Loaded {
@@ -171,7 +199,7 @@ impl Loaded {
             server: plain,
             http_server: Arc::new(server),
             client: client.map(Arc::new),
-            expires,
+            expiries,
             is_for_servers,
         })
     }
@@ -187,12 +215,12 @@ fn provider() -> CryptoProvider {
 }
 
 /// A certificate with its chain, and its key.
-type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type Own = Arc<SingleCertAndKey>;
 
 fn server(
     provider: &Arc<CryptoProvider>,
     clients: Option<&Arc<RootCertStore>>,
-    (chain, key): Own,
+    own: Own,
 ) -> Result<ServerConfig, rustls::Error> {
     let builder =
         ServerConfig::builder_with_provider(Arc::clone(provider)).with_safe_default_protocol_versions()?;
@@ -205,55 +233,20 @@ fn server(
             builder.with_client_cert_verifier(verifier)
         }
     };
-    builder.with_single_cert(chain, key)
+    Ok(builder.with_cert_resolver(own))
 }
 
 /// For gRPC, which is HTTP/2.
 fn client(
     provider: &Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
-    (chain, key): Own,
+    own: Own,
 ) -> Result<ClientConfig, rustls::Error> {
     let builder =
         ClientConfig::builder_with_provider(Arc::clone(provider)).with_safe_default_protocol_versions()?;
-    let mut config = builder.with_root_certificates(roots).with_client_auth_cert(chain, key)?;
+    let mut config = builder.with_root_certificates(roots).with_client_cert_resolver(own);
     config.alpn_protocols = vec![HTTP[0].to_vec()];
     Ok(config)
-}
-
-/// The certificates in a file, of which there is at least one.
-fn certificates(path: &Path, text: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
-    let found = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
-    match found {
-        Ok(found) if found.is_empty() => {
-            Err(about(path, "there is no certificate in PEM format in it".to_owned()))
-        }
-        Ok(found) => Ok(found),
-        Err(error) => Err(about(path, error)),
-    }
-}
-
-fn authorities(path: &Path, text: &[u8]) -> io::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path, text)? {
-        roots.add(certificate).map_err(|error| about(path, error))?;
-    }
-    Ok(roots)
-}
-
-/// When the certificate expires, in seconds since 1970.
-fn expiry(path: &Path, certificate: &CertificateDer<'_>) -> io::Result<i64> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|error| about(path, error))?;
-    Ok(parsed.validity().not_after.timestamp())
-}
-
-fn what_is_wrong(error: &rustls::Error, key: &Path) -> String {
-    match error {
-        rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-            format!("the key in {} belongs to another certificate", key.display())
-        }
-        error => error.to_string(),
-    }
 }
 
 /// An error that says which file it is about.

@@ -4,9 +4,11 @@
 //! while no other test does.
 
 mod access;
+mod alerts;
 mod audit;
 mod backups;
 mod cases;
+mod certificates;
 mod clients;
 mod clocks;
 mod consistency;

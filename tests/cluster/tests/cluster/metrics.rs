@@ -24,7 +24,7 @@ fn wait_for(cluster: &Cluster, node: usize, status: u16, part: &str) -> Result<(
 }
 
 /// The values of all series of that name that have these labels.
-fn values(text: &str, name: &str, labels: &[&str]) -> Vec<f64> {
+pub(crate) fn values(text: &str, name: &str, labels: &[&str]) -> Vec<f64> {
     let series = text.lines().filter_map(|line| {
         let (series, value) = line.rsplit_once(' ')?;
         let (found, own) = series.split_once('{').unwrap_or((series, ""));
@@ -118,6 +118,8 @@ fn queries() -> Result<Vec<String>> {
         }
     }
     let alerts = fs::read_to_string(deploy.join("alerts.yml"))?;
+    let alerts =
+        alerts.lines().filter(|line| !line.trim_start().starts_with('#')).collect::<Vec<_>>().join("\n");
     queries.extend(alerts.split("- alert:").skip(1).map(str::to_owned));
     Ok(queries)
 }
@@ -139,12 +141,18 @@ fn labels_in(query: &str) -> Vec<&str> {
 fn check_query(query: &str, page: &str) -> Result<()> {
     /// They have series only while slots move, while the cluster is blocked, or with TLS.
     const RARE: [&str; 3] =
-        ["meridian_moving_slots", "meridian_blocked", "meridian_node_certificate_expiry_timestamp_seconds"];
+        ["meridian_moving_slots", "meridian_blocked", "meridian_certificate_expiry_timestamp_seconds"];
     let is_ours = |word: &&str| word.starts_with("meridian_") || word.starts_with("process_");
-    for name in query.split(|c| !is_of_a_name(c)).filter(is_ours).filter(|name| !RARE.contains(name)) {
+    // The start of a process is only joined to other series, by the labels that Prometheus adds.
+    let is_checked = |name: &&str| !RARE.contains(name) && *name != "process_start_time_seconds";
+    for name in query.split(|c| !is_of_a_name(c)).filter(is_ours).filter(is_checked) {
         let is_it = |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));
         let series = page.lines().find(is_it).with_context(|| format!("no series of {name} for {query}"))?;
-        for label in labels_in(query) {
+        // What one metric is selected by, another need not have.
+        let is_foreign = |label: &&str| {
+            query.contains(&format!("{{{label}!~")) && !query.contains(&format!("{name}{{{label}!~"))
+        };
+        for label in labels_in(query).into_iter().filter(|label| !is_foreign(label)) {
             let has = ['{', ','].iter().any(|before| series.contains(&format!("{before}{label}=")));
             ensure!(has, "{series} has no label {label} for {query}");
         }
@@ -160,6 +168,20 @@ fn boards_and_alerts_ask_for_series_that_a_cluster_has() {
         write(&mut client, "a", 10)?;
         ensure!(client.call(&["LPOP", "a:1"]).is_err(), "a string is no list");
         ensure!(client.call(&["GET"]).is_err(), "the key is missing");
+        ensure!(
+            cluster
+                .command(&[
+                    "db",
+                    "create",
+                    "shop",
+                    "--memory",
+                    "1mb",
+                    "--address",
+                    &cluster.nodes()[0].listen().to_string()
+                ])?
+                .status
+                .success()
+        );
         client.call(&["CLIENT", "CONSISTENCY", "EVENTUAL"])?;
         client.call(&["GET", "a:1"])?;
         let queries = queries()?;

@@ -26,7 +26,13 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let resources = request.into_inner().resource_spans.into_iter();
+        // Spans that do not say where they were are left out, and the test misses them.
+        let resources = request.into_inner().resource_spans.into_iter().filter(|one| {
+            one.resource
+                .iter()
+                .flat_map(|resource| &resource.attributes)
+                .any(|pair| pair.key == "meridian.node")
+        });
         let spans = resources.flat_map(|one| one.scope_spans).flat_map(|one| one.spans);
         self.0.lock().extend(spans);
         Ok(Response::new(ExportTraceServiceResponse::default()))
@@ -74,6 +80,10 @@ fn a_write_is_traced_from_the_proxy_to_the_majority() {
             let took = |span: &Span| span.end_time_unix_nano - span.start_time_unix_nano;
             ensure!(took(&part) <= took(&whole), "{name}: {part:?} is longer than {whole:?}");
         }
+        client.call(&["INCR", "last"])?;
+        drop(client);
+        cluster.node(other).stop(WITHIN)?;
+        ensure!(collector.0.lock().iter().any(|span| span.name == "INCR"), "the last span was not flushed");
         Ok(())
     });
 }

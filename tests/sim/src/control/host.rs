@@ -74,6 +74,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         join: known.filter(|other| *other != host).map(address).collect(),
         timing: Timing::default(),
         dialer: Dialer::direct(),
+        client_tls: None,
         secrets: Secrets::default(),
         limits: LogLimits { segment_bytes: 64 << 10, cache_bytes: 64 << 10, snapshot_log_bytes: 8 << 10 },
         skipped: Default::default(),

@@ -59,6 +59,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         },
         timing: Timing::default(),
         dialer: Dialer::direct(),
+        client_tls: None,
         secrets: Secrets::default(),
         limits: LogLimits {
             segment_bytes: world.scenario.segment_bytes,

@@ -123,7 +123,10 @@ impl Accepted {
         let peer = self.stream.peer_addr().ok();
         let opened = timeout(HANDSHAKE_WITHIN, Box::pin(begin(self.stream, config, advice))).await;
         let why = match opened {
-            Ok(Ok(stream)) => return Some(stream),
+            Ok(Ok(stream)) => {
+                stream.peer_der().into_iter().for_each(|der| credentials.clients.note(der));
+                return Some(stream);
+            }
             Ok(Err(error)) if peers::has_left(&error) => {
                 tracing::debug!(?peer, "a client has left before TLS was there");
                 return None;

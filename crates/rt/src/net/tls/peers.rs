@@ -10,6 +10,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::{
     Credentials, MaybeTls,
     accept::{begins_with_tls, tell},
+    pem::{MAKE_VERSION_3, USUAL_KEYS},
 };
 use crate::{
     clock::Instant,
@@ -93,7 +94,12 @@ impl PeerTls {
             return Ok(MaybeTls::Plain(stream));
         }
         let acceptor = TlsAcceptor::from(Arc::clone(&self.credentials.current().http_server));
-        Ok(MaybeTls::Tls(Box::new(acceptor.accept(stream).await?.into())))
+        let stream = MaybeTls::Tls(Box::new(acceptor.accept(stream).await?.into()));
+        // Nodes warn of their certificates themselves.
+        if stream.certificate().is_some_and(|shown| !shown.is_for_servers) {
+            stream.peer_der().into_iter().for_each(|der| self.credentials.clients.note(der));
+        }
+        Ok(stream)
     }
 
     /// Makes a connection to the process at `host:port` usable, on which that speaks first, as HTTP/2 does.
@@ -172,17 +178,44 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
+/// Why a certificate is refused, with the remedy where OpenSSL would have accepted it.
+fn refusal(error: &CertificateError) -> String {
+    match error {
+        CertificateError::Other(other) => match other.0.downcast_ref() {
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                format!("it is of X.509 version 1: {MAKE_VERSION_3}")
+            }
+            Some(webpki::Error::CaUsedAsEndEntity) => {
+                "it is that of an authority (CA:TRUE): use one that the authority has signed".to_owned()
+            }
+            _ => error.to_string(),
+        },
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            format!("its signature is not supported: sign it with SHA-256, by an authority with {USUAL_KEYS}")
+        }
+        CertificateError::NotValidForNameContext { .. } => {
+            format!("{error}: the host must be in its subjectAltName, as `meridian cert node HOST` puts it")
+        }
+        error => error.to_string(),
+    }
+}
+
 /// Why there is no TLS, in words for whoever runs the process.
 pub(super) fn what_is_wrong(error: &io::Error) -> String {
     use rustls::Error as Tls;
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>());
     match inner {
         Some(Tls::InvalidMessage(_)) => "it speaks no TLS".to_owned(),
-        Some(Tls::NoCertificatesPresented) => "it shows no certificate".to_owned(),
+        Some(Tls::NoCertificatesPresented) => {
+            format!("it shows no certificate, or has none with {USUAL_KEYS}")
+        }
         Some(Tls::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
             "its certificate is of another authority (CA)".to_owned()
         }
-        Some(Tls::InvalidCertificate(error)) => format!("its certificate is not accepted: {error}"),
+        Some(Tls::InvalidCertificate(error)) => {
+            format!("its certificate is not accepted: {}", refusal(error))
+        }
         Some(Tls::AlertReceived(AlertDescription::CertificateRequired)) => {
             "it asks for a certificate".to_owned()
         }

@@ -69,11 +69,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTls<S> {
     }
 }
 
+impl<S> MaybeTls<S> {
+    /// The certificate of the other side, in DER.
+    pub(super) fn peer_der(&self) -> Option<&[u8]> {
+        let MaybeTls::Tls(stream) = self else { return None };
+        Some(stream.get_ref().1.peer_certificates()?.first()?)
+    }
+}
+
 impl MaybeTls<Watched> {
     /// The certificate of the other side.
     pub(super) fn certificate(&self) -> Option<Certificate> {
-        let MaybeTls::Tls(stream) = self else { return None };
-        let der = stream.get_ref().1.peer_certificates()?.first()?;
+        let der = self.peer_der()?;
         // It was verified, so it is one; but nobody gets the rights of a node by a certificate that cannot be read.
         let unknown = || Certificate { name: String::new(), key: String::new(), is_for_servers: false };
         Some(Certificate::parse(der).unwrap_or_else(unknown))

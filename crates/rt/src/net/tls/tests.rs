@@ -1,6 +1,7 @@
 use std::{
     net::SocketAddr,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use rcgen::{
@@ -12,7 +13,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::net::{TcpListener, TcpStream, Watched};
+use crate::{
+    clock,
+    net::{TcpListener, TcpStream, Watched},
+};
 
 /// Somebody who signs certificates.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -128,7 +132,9 @@ async fn a_changed_certificate_is_used_and_a_broken_one_is_not() {
 
     fs::write(folder.path().join("a.key"), new_key).unwrap();
     assert!(credentials.reload().unwrap());
-    assert!((1900..=2000).contains(&credentials.left().unwrap().as_secs()));
+    assert!(
+        (1900..=2000).contains(&(credentials.expires() - i64::try_from(clock::wall_ms() / 1000).unwrap()))
+    );
     let why = meet(&server, &client).await.1.unwrap_err().to_string();
     assert!(why.contains("127.0.0.2"), "the new certificate is for another host: {why}");
 
