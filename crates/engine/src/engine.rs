@@ -218,6 +218,12 @@ impl Engine {
         self.observer = observer;
     }
 
+    /// Makes this an engine that replays an append-only file of Redis at the real time `now_ms`, with entries of an early time so
+    /// that no key expires. Consumers of streams get the real time, and `XADD IDMP` has the id that Redis has logged.
+    pub fn load_foreign_log(&mut self, now_ms: u64) {
+        self.store.shared.loading_at_ms = Some(now_ms);
+    }
+
     /// Has `on_long` called when an entry turns out to take milliseconds, on the thread that applies it.
     pub fn on_long(&mut self, on_long: fn()) {
         self.on_long = Some(on_long);

@@ -101,6 +101,8 @@ pub(crate) struct Shared {
     pub(crate) verdict: Verdict,
     /// The consistency check that the entry under way begins.
     pub(crate) check: Option<u64>,
+    /// See [`Engine::load_foreign_log`](crate::Engine::load_foreign_log). No replica has it.
+    pub(crate) loading_at_ms: Option<u64>,
     /// Memory is full for the rest of the entry, as its leader says: what needs more is refused.
     pub(crate) full: bool,
     /// The same for some databases only.
@@ -164,6 +166,7 @@ impl Shared {
 impl Store {
     pub(crate) fn new(seed: u128) -> Store {
         let shared = Shared {
+            loading_at_ms: None,
             placing: Placing::new(seed),
             expiries: ExpiryIndex::of_each_kind(),
             walks: Walks::default(),

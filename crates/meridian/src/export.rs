@@ -101,8 +101,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ));
     }
     let failed = |error: io::Error| Failure::running(format!("{to}: {error}"));
-    let folder =
-        Path::new(to).parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // A link stays, and the file that it names is replaced.
+    let path = std::fs::canonicalize(to).unwrap_or_else(|_| to.into());
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // A device or pipe is written in place. A file appears only when it is whole, and only its owner reads it.
     let in_place = to == "-" || Path::new(to).metadata().is_ok_and(|there| !there.is_file());
     let partial = (!in_place).then(|| tempfile::NamedTempFile::new_in(folder)).transpose().map_err(failed)?;
@@ -126,7 +127,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     out.flush().map_err(failed)?;
     if let Some(partial) = partial {
         partial.as_file().sync_all().map_err(failed)?;
-        partial.persist(to).map_err(|error| failed(error.error))?;
+        partial.persist(&path).map_err(|error| failed(error.error))?;
         File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
     }
     let summary = format!("{} keys of {} exported", export.keys, arguments.database);

@@ -5,6 +5,7 @@
 
 mod compare;
 mod connection;
+mod guard;
 mod pieces;
 mod request;
 mod scan;
@@ -16,7 +17,6 @@ mod write;
 
 use bytes::Bytes;
 use meridian_resp::Value;
-use meridian_rt::{clock::wall_ms, random};
 
 use crate::{
     failure::Failure,
@@ -25,6 +25,7 @@ use crate::{
     transfer::{Key, Omissions, open::open, snapshot::Contents},
 };
 use compare::{Clock, Difference};
+use guard::SourceState;
 use request::Request;
 use server::Server;
 use source::Source;
@@ -66,7 +67,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         (None, None) => ("the default of --to", DEFAULT_TARGET),
     };
     let to = parse(origin, to)?;
-    let (only, into) = (arguments.source_db.or(from.as_ref().and_then(|from| from.db)), to.db);
+    let numbered = from.as_ref().and_then(|from| from.db);
+    if numbered.zip(arguments.source_db).is_some_and(|(one, other)| one != other) {
+        return Err(Failure::usage("--source-db and the URL of the source name different databases"));
+    }
+    let (only, into) = (arguments.source_db.or(numbered), to.db);
     let mut source = match from {
         Some(url) => {
             let server = Server::connect(url, &arguments.tls)?;
@@ -92,8 +97,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut omissions = Omissions::default();
     let contents = source.contents(&mut omissions)?;
     check_databases(&mut target, &contents, only, into)?;
+    let mut before = None;
     if let Source::Server(server) = &mut source {
-        check_distinct(server, &mut target, only.unwrap_or(0), into.or(only).unwrap_or(0))?;
+        let databases = (only.unwrap_or(0), into.or(only).unwrap_or(0));
+        guard::check_distinct(server, &mut target, databases, arguments.replace)?;
+        before = Some(SourceState::read(server, only)?);
     }
     let server_ms = target
         .field("server_time_usec")
@@ -117,10 +125,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         total,
         counts: Counts::default(),
     };
-    let result = import.all(&mut source, &contents, &mut omissions);
+    let result =
+        import.all(&mut source, &contents, &mut omissions).and_then(|()| match (&mut source, before) {
+            (Source::Server(server), Some(before)) => before.check_kept(server, only),
+            _ => Ok(()),
+        });
     output::print(&import.counts.summary())?;
     result
-        .map_err(|failure| failure.with_advice("the import is incomplete, and a second run continues it"))?;
+        .map_err(|failure| failure.with_advice("the import is incomplete, though more keys than counted may have arrived, and a second run continues it"))?;
     output::note(&format!("compared: {} keys of the source are equal in the target", import.counts.equal));
     omissions.into_result()
 }
@@ -150,27 +162,6 @@ fn check_databases(
         selected.map_err(|failure| failure.with_advice("nothing was written. Choose a database with --source-db, and its place with a number in --to"))?;
     }
     Ok(())
-}
-
-/// Refuses a target that is the source, under whichever address.
-fn check_distinct(source: &mut Server, target: &mut Server, from: u64, into: u64) -> Result<(), Failure> {
-    let is_same = if !source.is_meridian()
-        && source.field("run_id").is_some_and(|id| Some(id) == target.field("run_id"))
-    {
-        from == into
-    } else {
-        // The nodes of a cluster have different ids, and the databases of a meridian share one. Only a key tells.
-        let probe = format!("meridian-import:{:016x}:{}", random::next_u64(), wall_ms()).into_bytes();
-        target.call(into, Request::keyed(&[b"SET", &probe, b"", b"PX", b"60000"]))?;
-        let seen = source.call(from, Request::keyed(&[b"PTTL", &probe]));
-        target.call(into, Request::keyed(&[b"DEL", &probe]))?;
-        seen?.as_integer().is_some_and(|left| left >= 0)
-    };
-    if is_same {
-        Err(Failure::usage("the source and the target are the same database: name the target with --to"))
-    } else {
-        Ok(())
-    }
 }
 
 #[derive(Debug, Default)]
@@ -222,11 +213,19 @@ impl Import {
             omissions.other(format!("the data that the module {module} keeps besides keys, such as indexes"));
         }
         self.libraries(&contents.libraries, omissions)?;
+        // With --replace, the keys of the target may go.
+        let evicted = if self.replace { None } else { guard::evicted(&mut self.target)? };
         let (mut progress, mut done) = (Progress::new(), 0);
         source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
             done += keys.len();
             progress.show(|| format!("{done} of {} keys", self.total));
-            self.write(keys, omissions)
+            self.write(keys, omissions)?;
+            if evicted.is_some() && guard::evicted(&mut self.target)? > evicted {
+                return Err(self.target.failed(
+                    "the target is full, and has begun to evict its keys: raise its limit of memory",
+                ));
+            }
+            Ok(())
         })?;
         let mut slots = server::SlotMap::new();
         if let Source::Server(server) = source
@@ -234,14 +233,14 @@ impl Import {
         {
             slots = server.read_slots()?;
             server.slots.clone_from(&slots);
-            scan::check_slots_at_rest(server, &slots)?;
+            guard::check_slots_at_rest(server, &slots)?;
         }
         let is_live = matches!(source, Source::Server(_));
         source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
             progress.show(|| format!("{} of {} keys compared", self.counts.equal, self.total));
             self.compare(keys, is_live, omissions)
         })?;
-        if let Source::Server(server) = source { scan::check_slots_at_rest(server, &slots) } else { Ok(()) }
+        if let Source::Server(server) = source { guard::check_slots_at_rest(server, &slots) } else { Ok(()) }
     }
 
     fn libraries(&mut self, libraries: &[Bytes], omissions: &mut Omissions) -> Result<(), Failure> {

@@ -95,6 +95,10 @@ fn take(rest: &mut Bytes, depth: usize) -> Result<Value, Malformed> {
             return Err(Malformed);
         }
         let leaf = rest.split_to(header.length());
+        // An error may quote binary arguments, which the library refuses.
+        if let [b'-', text @ .., b'\r', b'\n'] = &leaf[..] {
+            return Ok(Value::Error(String::from_utf8_lossy(text).into_owned()));
+        }
         return from_leaf(decode_bytes(&leaf).map_err(|_| Malformed)?.ok_or(Malformed)?.0);
     }
     if depth == DEPTH_MAX {
@@ -124,7 +128,6 @@ fn from_leaf(frame: BytesFrame) -> Result<Value, Malformed> {
         BytesFrame::BlobString { data, .. } => Value::Bulk(data),
         BytesFrame::BlobError { data, .. } => Value::Error(String::from_utf8_lossy(&data).into_owned()),
         BytesFrame::SimpleString { data, .. } => Value::Simple(data),
-        BytesFrame::SimpleError { data, .. } => Value::Error(data.to_string()),
         BytesFrame::Boolean { data, .. } => Value::Boolean(data),
         BytesFrame::Null => Value::Null,
         BytesFrame::Number { data, .. } => Value::Integer(data),
@@ -156,6 +159,7 @@ mod tests {
             Value::Array(vec![Value::Integer(1), bulk("x"), Value::Null, Value::Error("ERR no".into())]),
         );
         assert_eq!(decoded(b"*-1\r\n"), Value::Null);
+        assert_eq!(decoded(b"-ERR \xff\r\n"), Value::Error("ERR \u{fffd}".into()));
         assert_eq!(
             decoded(b"%2\r\n$1\r\nb\r\n#t\r\n$1\r\na\r\n~2\r\n,1.5\r\n_\r\n"),
             Value::Map(vec![

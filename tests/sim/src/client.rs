@@ -58,6 +58,9 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     tokio::spawn(workload::queues::idempotent(client()));
     tokio::spawn(workload::queues::blocking(client()));
     tokio::spawn(workload::queues::groups(client()));
+    if world.scenario.seed.is_multiple_of(4) {
+        tokio::spawn(workload::queues::producer(client()));
+    }
 }
 
 impl Client {

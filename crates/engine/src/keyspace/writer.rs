@@ -136,6 +136,16 @@ impl<'a> Writer<'a> {
         self.time_ms
     }
 
+    /// The real time, if the command is from the append-only file of a Redis.
+    pub(crate) fn loading_at_ms(&self) -> Option<u64> {
+        self.shared.loading_at_ms
+    }
+
+    /// The time for consumers and their pending entries.
+    pub(crate) fn consumer_time_ms(&self) -> u64 {
+        self.loading_at_ms().unwrap_or(self.time_ms)
+    }
+
     /// What is drawn at random: the same on all replicas.
     pub(crate) fn random(&self) -> &'a Random {
         self.random

@@ -34,8 +34,14 @@ pub(crate) fn read(payload: &[u8], format: u8, meter: &Meter) -> Result<Plain, C
         kind::HASH_VALKEY if is_valkey => valkey_table(&mut input)?,
         kind::HASH_METADATA_EARLY if format >= FORMAT_OF_REDIS_8 => expiring_table(&mut input, 1)?,
         kind::HASH_LISTPACK_EX_EARLY if format >= FORMAT_OF_REDIS_8 => expiring_listpack(&mut input)?,
-        kind::STREAM_LISTPACKS_4 | kind::STREAM_LISTPACKS_5 if format >= FORMAT_OF_REDIS_8 => {
-            Plain::Stream(stream::read(kind, &mut input)?)
+        kind::STREAM_LISTPACKS
+        | kind::STREAM_LISTPACKS_2
+        | kind::STREAM_LISTPACKS_3
+        | kind::STREAM_LISTPACKS_4
+        | kind::STREAM_LISTPACKS_5
+            if format >= FORMAT_OF_REDIS_8 =>
+        {
+            Plain::Stream(stream::read(kind, &mut input, true)?)
         }
         kind => value_of(kind, &mut input)?,
     };
@@ -61,7 +67,7 @@ fn value_of(kind: u8, input: &mut Input<'_>) -> Result<Plain, Corrupt> {
         kind::HASH_METADATA => input.time_ms().and_then(|earliest| expiring_table(input, earliest))?,
         kind::HASH_LISTPACK_EX => input.time_ms().and_then(|_| expiring_listpack(input))?,
         kind::STREAM_LISTPACKS | kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_3 => {
-            Plain::Stream(stream::read(kind, input)?)
+            Plain::Stream(stream::read(kind, input, false)?)
         }
         kind::MODULE_2 => json_value(input)?,
         _ => return Err(Corrupt::Value),

@@ -130,7 +130,8 @@ pub(super) fn kind_of(needs_redis_8: bool) -> u8 {
     if needs_redis_8 { kind::STREAM_LISTPACKS_5 } else { kind::STREAM_LISTPACKS_2 }
 }
 
-pub(super) fn read(kind: u8, input: &mut Input<'_>) -> Result<PlainStream, Corrupt> {
+/// With `may_overcount` the stream's length may exceed its entries: XTRIM of Redis 5 left such streams, and later versions keep them.
+pub(super) fn read(kind: u8, input: &mut Input<'_>, may_overcount: bool) -> Result<PlainStream, Corrupt> {
     let mut stream = PlainStream::default();
     let shared_max =
         input.left().saturating_mul(SHARED_TIMES).saturating_add(SHARED_BYTES).min(input.memory());
@@ -145,7 +146,8 @@ pub(super) fn read(kind: u8, input: &mut Input<'_>) -> Result<PlainStream, Corru
     stream.last_id = (input.length()?, input.length()?);
     let in_order = stream.entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
     let last = stream.entries.last().map_or((0, 0), |(id, _)| *id);
-    if !in_order || length != stream.entries.len() as u64 || last > stream.last_id {
+    let count = stream.entries.len() as u64;
+    if !in_order || length < count || length > count && !may_overcount || last > stream.last_id {
         return Err(Corrupt::Value);
     }
     if kind == kind::STREAM_LISTPACKS {

@@ -21,6 +21,25 @@ const RESTARTS_MAX: u32 = 10;
 /// A key, or its name and the reason why the server does not give it.
 pub(super) type Scanned = Result<Key, (u64, Vec<u8>, String)>;
 
+/// A line of INFO about a numbered database.
+pub(super) struct KeyCount {
+    pub(super) db: u64,
+    pub(super) keys: u64,
+    pub(super) expiring: u64,
+}
+
+pub(super) fn key_counts(info: &str) -> impl Iterator<Item = KeyCount> {
+    info.lines().filter_map(|line| {
+        let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
+        let count = |name| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok());
+        Some(KeyCount {
+            db: db.parse().ok()?,
+            keys: count("keys=")?,
+            expiring: count("expires=").unwrap_or(0),
+        })
+    })
+}
+
 /// The numbered databases and modules of a server.
 ///
 /// # Errors
@@ -37,12 +56,8 @@ pub(super) fn contents(server: &mut Server) -> Result<Contents, Failure> {
         if let Value::Error(refusal) = info {
             return Err(server.failed(format!("INFO: {refusal}")));
         }
-        let counts = info.as_str().unwrap_or_default().lines().filter_map(|line| {
-            let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-            Some((number.parse::<u64>().ok()?, rest.split(',').next()?.parse::<u64>().ok()?))
-        });
-        for (db, keys) in counts {
-            *contents.databases.entry(db).or_default() += keys;
+        for count in key_counts(info.as_str().unwrap_or_default()) {
+            *contents.databases.entry(count.db).or_default() += count.keys;
         }
     }
     if server.info.as_ref().is_ok_and(|info| info.contains("module:name=search")) {
@@ -133,8 +148,15 @@ pub(super) fn fetch(
     names: &[&[u8]],
     clock_offset_ms: i64,
 ) -> Result<Vec<Fetched>, Failure> {
+    // PEXPIRETIME is exact; PTTL is older, and is off by the time that its reply takes.
+    if let (None, Some(name)) = (server.tells_expiry_times, names.first()) {
+        server.tells_expiry_times =
+            Some(server.call(db, Request::keyed(&[b"PEXPIRETIME", name]))?.as_integer().is_some());
+    }
+    let is_absolute = server.tells_expiry_times == Some(true);
+    let expiry: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
     // The times come first: behind large values they would be read late.
-    let requests = [&b"PTTL"[..], b"DUMP"]
+    let requests = [expiry, b"DUMP"]
         .into_iter()
         .flat_map(|command| names.iter().map(move |name| Request::keyed(&[command, name])));
     let replies = server.run(db, &requests.collect::<Vec<_>>())?;
@@ -144,42 +166,12 @@ pub(super) fn fetch(
             (Value::Error(refusal), _) | (_, Value::Error(refusal)) => Err(refusal.clone()),
             (Value::Integer(-2), _) | (_, Value::Null) => Ok(None),
             (Value::Integer(left), Value::Bulk(payload)) => {
-                let expires_at = u64::try_from(*left)
-                    .ok()
-                    .map(|left| time.at_ms.saturating_add_signed(clock_offset_ms).saturating_add(left));
+                let base = if is_absolute { 0 } else { time.at_ms.saturating_add_signed(clock_offset_ms) };
+                let expires_at = u64::try_from(*left).ok().map(|left| base.saturating_add(left));
                 Ok(Some(Key { db, name: name.to_vec(), payload: payload.to_vec(), expires_at }))
             }
             _ => Err("the reply to PTTL or DUMP is not understood".to_owned()),
         }
     });
     Ok(keys.collect())
-}
-
-/// Checks that no key can have escaped a scan by moving between the masters that the scan began with.
-///
-/// # Errors
-/// If a slot of a cluster has moved since `before`, or is moving.
-pub(super) fn check_slots_at_rest(
-    server: &mut Server,
-    before: &super::server::SlotMap,
-) -> Result<(), Failure> {
-    if before.is_empty() {
-        return Ok(());
-    }
-    let mut is_moving = server.read_slots()? != *before;
-    for node in server.masters() {
-        match server.call(0, Request::at(&node, &[b"CLUSTER", b"NODES"]))? {
-            Value::Error(refusal) => return Err(server.failed(format!("CLUSTER NODES: {refusal}"))),
-            nodes => {
-                is_moving |=
-                    nodes.as_str().is_some_and(|nodes| nodes.contains("->-") || nodes.contains("-<-"))
-            }
-        }
-    }
-    if is_moving {
-        Err(server
-            .failed("slots of the source have moved during the comparison: import again when they rest"))
-    } else {
-        Ok(())
-    }
 }

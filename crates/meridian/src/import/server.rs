@@ -18,10 +18,12 @@ use super::{
     tls::{TlsOptions, explained},
     url::{Address, Login, Url},
 };
-use crate::failure::Failure;
+use crate::{failure::Failure, output};
 
 /// How long requests are retried while none succeeds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+/// After so long without progress the user is told, and a sentinel is asked for the master again.
+const NOTE_AFTER: Duration = Duration::from_secs(3);
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Requests in one pipeline.
@@ -47,6 +49,8 @@ pub(super) struct Server {
     connections: BTreeMap<Address, Connection>,
     /// How often a connection has broken.
     pub(super) breaks: u64,
+    /// Whether it answers PEXPIRETIME, once that was tried.
+    pub(super) tells_expiry_times: Option<bool>,
     /// It shrinks while the server refuses requests.
     window: usize,
 }
@@ -74,6 +78,7 @@ impl Server {
             slots,
             connections,
             breaks: 0,
+            tells_expiry_times: None,
             window: WINDOW_MAX,
         };
         let mut entered = Ok(());
@@ -136,6 +141,14 @@ impl Server {
         self.enter(Address { host: text(master, "ip").to_owned(), port }, false)
     }
 
+    /// Takes the master that a sentinel names now. If none answers, the caller's retries go on with the last one.
+    fn follow_sentinel(&mut self) {
+        if !self.url.addresses.contains(&self.entry) {
+            let _entered =
+                self.url.addresses.clone().into_iter().any(|address| self.enter(address, true).is_ok());
+        }
+    }
+
     /// A field of INFO.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         self.info.as_ref().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
@@ -183,7 +196,7 @@ impl Server {
         let mut replies: BTreeMap<usize, Reply> = BTreeMap::new();
         let mut pending: VecDeque<Pending> =
             (0..requests.len()).map(|index| Pending { index, ask: None, breaks: 0 }).collect();
-        let (mut backoff, mut progressed) = (BACKOFF_MIN, Instant::now());
+        let (mut backoff, mut progressed, mut is_noted) = (BACKOFF_MIN, Instant::now(), false);
         while !pending.is_empty() {
             let mut by_node: BTreeMap<Address, Vec<Pending>> = BTreeMap::new();
             for one in pending.drain(..pending.len().min(self.window)) {
@@ -244,6 +257,12 @@ impl Server {
                 if progressed.elapsed() > RETRY_TIMEOUT {
                     return Err(Failure::running(trouble));
                 }
+                if progressed.elapsed() > NOTE_AFTER {
+                    if !std::mem::replace(&mut is_noted, true) {
+                        output::note(&format!("{trouble}; retrying"));
+                    }
+                    self.follow_sentinel();
+                }
                 std::thread::sleep(backoff);
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             }
@@ -253,7 +272,9 @@ impl Server {
 
     fn node(&self, route: &Route) -> Address {
         match route {
-            Route::Node(node) => node,
+            Route::Node(node) if !self.slots.is_empty() => node,
+            // The entry changes at a failover that a sentinel tells of.
+            Route::Node(_) => &self.entry,
             Route::Slot(slot) => self
                 .slots
                 .range(..=(slot.index(), usize::MAX))

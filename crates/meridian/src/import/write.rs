@@ -1,10 +1,14 @@
 //! Writes keys to the target: with RESTORE where that works, otherwise in pieces under another name that is renamed at the end.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
 
 use meridian_engine::{Dialect, Plain};
 use meridian_resp::Value;
-use meridian_topology::slot_of;
+use meridian_topology::{Slot, hash_tag, slot_of};
 
 use super::{
     pieces::{self, words},
@@ -70,7 +74,9 @@ impl Writer {
             let reply = if is_sent { replies.next().map(|reply| reply.value) } else { None };
             match (reply, value) {
                 (Some(Value::Error(error)), _) if error.starts_with("BUSYKEY") => Ok(Outcome::Exists),
-                (Some(Value::Error(error)), None) => Ok(Outcome::Refused(error)),
+                (Some(Value::Error(error)), None) => {
+                    Ok(Outcome::Refused(format!("{error} (a vector set, the value of a module, or damaged)")))
+                }
                 (Some(Value::Error(_)) | None, Some(value)) => self.write_in_pieces(target, db, key, &value),
                 _ => Ok(Outcome::Written),
             }
@@ -183,9 +189,32 @@ impl Writer {
 /// A name in the slot of `key` that begins like it, so that ACL patterns allow it. Every run takes the same one, and so clears
 /// the pieces of an interrupted run.
 fn staging_name(key: &[u8]) -> Vec<u8> {
-    let slot = slot_of(key);
-    let prefix = if meridian_topology::hash_tag(key).is_some() { key } else { &key[..key.len().min(256)] };
-    let mut names =
-        (0_u64..).map(|number| [prefix, format!(":meridian-import:{number}").as_bytes()].concat());
-    names.find(|name| slot_of(name) == slot).expect("every slot has names")
+    /// For each slot, a hash tag in it.
+    static TAGS: LazyLock<BTreeMap<Slot, u32>> = LazyLock::new(|| {
+        let (mut tags, slots) = (BTreeMap::new(), Slot::all().count());
+        for number in 0_u32.. {
+            tags.entry(slot_of(number.to_string().as_bytes())).or_insert(number);
+            if tags.len() == slots {
+                break;
+            }
+        }
+        tags
+    });
+    if hash_tag(key).is_some() {
+        return [key, b":meridian-import:"].concat();
+    }
+    let prefix = key.split(|byte| *byte == b'{').next().unwrap_or_default();
+    [prefix, format!(":meridian-import:{{{}}}", TAGS[&slot_of(key)]).as_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_staging_key_is_in_the_slot_of_its_key() {
+        for key in ["", "app:1", "{user}:1", "a{}b", "a{b", "a}b", "{}{c}"].map(str::as_bytes) {
+            assert_eq!(slot_of(&staging_name(key)), slot_of(key), "{}", key.escape_ascii());
+        }
+    }
 }

@@ -113,6 +113,8 @@ fn listed(manifest: &Path) -> Result<Vec<PathBuf>, Failure> {
 /// If a file is damaged or cut short, or one of its commands fails here.
 pub(super) fn replay(name: &str, parts: &[Input]) -> Result<Verified, Failure> {
     let mut replay = Replay { engine: Engine::new(0), db: 0, is_in_transaction: false };
+    let now = wall_ms();
+    replay.engine.load_foreign_log(now);
     for setting in ["batch-max-work", "command-max-work", "command-max-memory"] {
         let unlimited = i64::MAX.to_string();
         replay
@@ -145,7 +147,7 @@ pub(super) fn replay(name: &str, parts: &[Input]) -> Result<Verified, Failure> {
         replay.db = 0;
         replay.commands(reader).map_err(|error| part.failed(error))?;
     }
-    let mut state = replay.into_snapshot(name)?;
+    let mut state = replay.into_snapshot(name)?.with_relative_times(RELATIVE_BELOW_MS, now);
     state.contents.modules = modules;
     Ok(state)
 }
@@ -230,15 +232,13 @@ impl Replay {
         let copying = self.engine.begin_copy(DatabaseId::DEFAULT, 0, &slots, 1);
         let copying = copying.ok_or_else(|| Failure::running("the replayed data cannot be copied"))?;
         let libraries: Vec<Bytes> = copying.libraries.iter().cloned().map(Bytes::from).collect();
-        let state = spool(name, &libraries, |add| {
+        spool(name, &libraries, |add| {
             while let Some(mut copied) = self.engine.copied(&copying, CHUNK).map_err(Failure::running)? {
                 while let Some(items) = copied.next_items(&slots) {
                     add(&items.map_err(Failure::running)?.0)?;
                 }
             }
             Ok(())
-        })?;
-        let now = wall_ms();
-        Ok(state.with_relative_times(RELATIVE_BELOW_MS, now))
+        })
     }
 }

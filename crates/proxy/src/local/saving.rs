@@ -123,7 +123,9 @@ pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
     }
     let (shared, output) = (Arc::clone(context.shared), Arc::clone(context.output));
     let client = Arc::clone(context.session.client());
-    let only = Told::of_cluster(&shared, context.session).filter(|_| wish.is_cluster_tool).map(|told| told.own_shards());
+    let only = Told::of_cluster(&shared, context.session)
+        .filter(|_| wish.is_cluster_tool)
+        .map(|told| told.own_shards());
     // What is sent comes behind the reply.
     output.hold();
     Ok(Outcome::Push(Box::pin(async move {

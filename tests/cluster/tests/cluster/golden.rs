@@ -41,6 +41,22 @@ fn fill_other(dev: &Dev) -> Result<()> {
     }
     client.call(&["SELECT", "3"])?;
     client.call(&["RPUSH", "list", "a", "b"])?;
+    client.call(&["SELECT", "5"])?;
+    client.call(&["XADD", "produced", "9000000000000-0", "f", "v"])?;
+    client.call(&["XADD", "produced", "IDMP", "p", "m", "*", "f", "v"])?;
+    client.call(&["XGROUP", "CREATE", "produced", "g", "0"])?;
+    client.call(&[
+        "XNACK",
+        "produced",
+        "g",
+        "FAIL",
+        "IDS",
+        "1",
+        "9000000000000-0",
+        "RETRYCOUNT",
+        "3",
+        "FORCE",
+    ])?;
     // It moves to a shard of its own.
     dev.ask(&["db", "alter", "other", "--home", "us-east", "--reads", "session"])?;
     Ok(())
@@ -60,6 +76,12 @@ fn everything(dev: &Dev) -> Result<String> {
     client.call(&["SELECT", "3"])?;
     writeln!(text, "{:?} {:?}", client.call(&["DBSIZE"])?, client.call(&["LRANGE", "list", "0", "-1"])?)?;
     writeln!(text, "{:?}", client.call(&["CONFIG", "GET", "maxmemory"])?)?;
+    // Since format 5.
+    client.call(&["SELECT", "5"])?;
+    if client.call(&["EXISTS", "produced"])?.as_integer() == Some(1) {
+        writeln!(text, "{:?}", client.call(&["XADD", "produced", "IDMP", "p", "m", "*", "f", "v"])?)?;
+        writeln!(text, "{:?}", client.call(&["XPENDING", "produced", "g", "-", "+", "9"])?)?;
+    }
     Ok(text)
 }
 

@@ -119,6 +119,44 @@ pub(crate) async fn groups(mut client: Client) {
     }
 }
 
+/// Adds to a stream as a producer with ids, and repeats messages: each has one entry for ever, whatever became of its first attempt.
+/// New entries are released, so that snapshots and moves carry that state too.
+pub(crate) async fn producer(mut client: Client) {
+    let name = format!("produced-{}", client.number);
+    for (step, command) in [
+        call(["XGROUP", "CREATE", &name, "g", "0", "MKSTREAM"]),
+        call(["XCFGSET", &name, "IDMP-DURATION", "86400", "IDMP-MAXSIZE", "10000"]),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        if exactly_once(&mut client, &format!("{name}-{step}"), command).await.is_none() {
+            return;
+        }
+    }
+    let mut entries: Vec<Value> = Vec::new();
+    while !client.world.finishing() {
+        client.think().await;
+        let next = entries.len() as u64;
+        let message = if client.draw.percent(40) { client.draw.between(0, next) } else { next };
+        let add = call(["XADD", &name, "IDMP", "p", &message.to_string(), "*", "f", "v"]);
+        let Some(Ok(entry)) = client.pipeline(&[add]).await.pop() else { continue };
+        match entries.get(message as usize) {
+            Some(first) => client.world.demand(same(&name, &entry, first)),
+            None => entries.push(entry.clone()),
+        }
+        let release =
+            call(["XNACK", &name, "g", "FAIL", "IDS", "1", entry.as_str().unwrap_or_default(), "FORCE"]);
+        if let [_, Ok(length)] = &client.pipeline(&[release, call(["XLEN", &name])]).await[..] {
+            // The next message may have been added by an attempt without an answer.
+            let known = entries.len() as i64;
+            let expected =
+                if *length == Value::Integer(known + 1) && message < next { known + 1 } else { known };
+            client.world.demand(same(&name, length, &Value::Integer(expected)));
+        }
+    }
+}
+
 pub(super) fn same(what: &str, value: &Value, expected: &Value) -> Result<(), Violation> {
     if value == expected {
         return Ok(());

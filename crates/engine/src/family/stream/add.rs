@@ -37,6 +37,7 @@ impl<'a> Options<'a> {
         args: Args<'a>,
         adding: bool,
         is_legacy: bool,
+        is_loading: bool,
     ) -> Result<(Options<'a>, Option<(NewId, usize)>), ReplyError> {
         let mut options = Options::default();
         let (mut at, mut id) = (1, None);
@@ -69,7 +70,7 @@ impl<'a> Options<'a> {
                 at += values;
             } else if adding {
                 id = Some((NewId::parse(option, 0).ok_or(ReplyError::STREAM_ID)?, at));
-                if options.sender.is_some() {
+                if options.sender.is_some() && !is_loading {
                     return Err(ReplyError::IDMP_EXPLICIT_ID);
                 }
                 break;
@@ -138,7 +139,7 @@ impl From<NotAdded> for ReplyError {
 }
 
 pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, id) = Options::read(args, true, reply.is_legacy())?;
+    let (options, id) = Options::read(args, true, reply.is_legacy(), writer.loading_at_ms().is_some())?;
     let arity = || ReplyError::wrong_arity(EngineCommand::Xadd.spec());
     let (id, at) = id.ok_or_else(arity)?;
     let (pairs, odd) = args.as_slice().get(at + 1..).unwrap_or_default().as_chunks::<2>();
@@ -160,6 +161,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     }
     let sent = options.sender.map(|sender| (sender.producer, sender.message(pairs)));
     if let Some((producer, message)) = &sent
+        && writer.loading_at_ms().is_none()
         && let Some(entry) = duplicate(writer, key, producer, message)?
     {
         reply_id(entry, reply);
@@ -186,7 +188,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, _) = Options::read(args, false, reply.is_legacy())?;
+    let (options, _) = Options::read(args, false, reply.is_legacy(), false)?;
     let key = writer.key(&args[0]);
     let removed = writer.change_if(key, |stream: &mut Box<Stream>, settings| {
         let removed = options.trim(settings).map_or(0, |trim| stream.trim(trim));

@@ -145,7 +145,7 @@ fn claim_one(
 }
 
 pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, group, now_ms) = (writer.key(&args[0]), &args[1], writer.time_ms());
+    let (key, group, now_ms) = (writer.key(&args[0]), &args[1], writer.consumer_time_ms());
     need_group(writer, key, group)?;
     let min_idle_ms = min_idle(&args[3], ReplyError::XCLAIM_MIN_IDLE)?;
     let ids: Vec<StreamId> = args.from(4).iter().map_while(|text| StreamId::parse(text, 0)).collect();
@@ -177,7 +177,7 @@ pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, group, now_ms) = (writer.key(&args[0]), &args[1], writer.time_ms());
+    let (key, group, now_ms) = (writer.key(&args[0]), &args[1], writer.consumer_time_ms());
     let min_idle_ms = min_idle(&args[3], ReplyError::XAUTOCLAIM_MIN_IDLE)?;
     let start = syntax::start(&args[4])?;
     let (mut count, mut ids_only) = (AUTOCLAIM_COUNT, false);

@@ -135,7 +135,7 @@ pub(crate) fn create_consumer(
 ) -> Outcome {
     let (key, name) = (writer.key(&args[0]), &args[1]);
     need_group(writer, key, name)?;
-    let now_ms = writer.time_ms();
+    let now_ms = writer.consumer_time_ms();
     let made = change_group(writer, key, name, |group| {
         let (_, made) = group.find_or_make(&args[2], now_ms);
         (made, made)

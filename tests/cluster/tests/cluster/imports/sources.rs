@@ -27,6 +27,8 @@ fn append_only_files_and_compressed_files_are_read_to_their_end() -> Result<()> 
         let later = "redis.call('DEL', 'text:1') redis.call('SPOP', 'set:3') redis.call('PERSIST', 'soon') \
             redis.call('XREADGROUP', 'GROUP', 'group', 'you', 'STREAMS', 'stream:3', '>') return redis.call('INCR', 'number')";
         source.call(&["EVAL", later, "0"])?;
+        // Only Redis 8.6 and later know this option.
+        source.call(&["EVAL", "redis.pcall('XADD', 'produced', 'IDMP', 'p', 'm', '*', 'f', 'v')", "0"])?;
         source.call(&["SAVE"])?;
         let (wanted, folder) = (contents(&mut source)?, folder_of(&mut source)?);
         ensure!(Command::new("gzip").args(["--keep", &format!("{folder}/dump.rdb")]).status()?.success());
@@ -35,6 +37,8 @@ fn append_only_files_and_compressed_files_are_read_to_their_end() -> Result<()> 
             let compressed = fs::File::open(format!("{folder}/dump.rdb.gz"))?;
             let (code, said) = run(&["import", &from, "--to", &to], |command| command.stdin(compressed))?;
             ensure!(code == 0 && contents(&mut client)? == wanted, "{program}, {from}: {said}");
+            let stale = client.call(&["XPENDING", "stream:3", "group", "IDLE", "3600000", "-", "+", "9"])?;
+            ensure!(stale == Value::Array(Vec::new()), "times of delivery are lost: {stale:?}");
         }
         client.call(&["FLUSHALL"])?;
         let (snapshot, file) = (fs::read(format!("{folder}/dump.rdb"))?, format!("{folder}/other"));
@@ -102,7 +106,17 @@ fn no_refusal_is_taken_for_none_and_only_the_named_target_is_written() -> Result
         "0",
     ])?;
     for command in ["pttl", "dump", "scan", "info", "select", "function"] {
-        source.call(&["ACL", "SETUSER", command, "on", ">p", "~*", "+@all", &format!("-{command}")])?;
+        source.call(&[
+            "ACL",
+            "SETUSER",
+            command,
+            "on",
+            ">p",
+            "~*",
+            "+@all",
+            &format!("-{command}"),
+            "-pexpiretime",
+        ])?;
         expect(&["import", &format!("redis://{command}:p@{}", server.address()), "--to", &to], 1, "NOPERM")?;
     }
     client.call(&["FLUSHALL"])?;
@@ -126,6 +140,14 @@ fn no_refusal_is_taken_for_none_and_only_the_named_target_is_written() -> Result
         ensure!(came == code && said.contains(text), "{said}");
     }
     ensure!(source.call(&["DBSIZE"])? == Value::Integer(1));
+    client.call(&["ACL", "SETUSER", "app", "on", ">p", "~a*", "+@all"])?;
+    let limited = to.replace("://", "://app:p@");
+    expect(&["import", &limited, "--to", &limited, "--replace"], 2, "the same database")?;
+
+    // Its master is the listener here, which never answers.
+    let master = std::net::TcpListener::bind("127.0.0.1:0")?;
+    source.call(&["REPLICAOF", "127.0.0.1", &master.local_addr()?.port().to_string()])?;
+    expect(&["import", &old, "--to", &to], 1, "a replica without a link")?;
     Ok(())
 }
 
@@ -153,4 +175,25 @@ fn tls_works_with_a_self_signed_and_a_client_certificate() -> Result<()> {
         expect(&[&["import", &from, "--to", &to], more].concat(), code, text)?;
     }
     Ok(())
+}
+
+#[test]
+fn a_source_that_loses_its_keys_meanwhile_fails_the_import() -> Result<()> {
+    let Some((_server, mut source, old)) = real("redis-server", &[])? else { return Ok(()) };
+    let Some((_other, mut target, to)) = real("redis-server", &[])? else { return Ok(()) };
+    source.call(&["EVAL", "for i = 1, 3000 do redis.call('SET', 'k' .. i, i) end", "0"])?;
+    // The target refuses the probe, and then holds the first RESTORE until the source is empty.
+    target.call(&["ACL", "SETUSER", "default", "-set"])?;
+    target.call(&["CLIENT", "PAUSE", "60000", "WRITE"])?;
+    std::thread::scope(|scope| {
+        let import = scope.spawn(|| expect(&["import", &old, "--to", &to], 1, "3000 keys fewer"));
+        until(WITHIN, "the first RESTORE", || {
+            target
+                .call(&["INFO", "clients"])
+                .is_ok_and(|info| info.as_str().is_some_and(|info| info.contains("blocked_clients:1")))
+        })?;
+        source.call(&["FLUSHALL"])?;
+        target.call(&["CLIENT", "UNPAUSE"])?;
+        import.join().map_err(|_| anyhow::anyhow!("the import panicked"))?
+    })
 }

@@ -1,0 +1,163 @@
+//! Checks around the copy, for the faults that a comparison of keys cannot show: a source that has lost keys, a target that is the
+//! source, and a target that evicts its own keys.
+
+use std::collections::BTreeMap;
+
+use meridian_resp::Value;
+use meridian_rt::random;
+
+use super::{
+    request::Request,
+    server::{Server, SlotMap, bytes_of},
+    url::Address,
+};
+use crate::failure::Failure;
+
+/// The text of a section of INFO at a node, or the refusal.
+fn info(server: &mut Server, node: &Address, section: &str) -> Result<Result<String, String>, Failure> {
+    Ok(match server.call(0, Request::at(node, &[b"INFO", section.as_bytes()]))? {
+        Value::Error(refusal) => Err(refusal),
+        text => Ok(String::from_utf8_lossy(bytes_of(&text).unwrap_or_default()).into_owned()),
+    })
+}
+
+fn field<'t>(info: &'t str, name: &str) -> Option<&'t str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// The state of a source, to be compared with a later one.
+#[derive(Debug)]
+pub(super) struct SourceState {
+    /// Of its masters. A meridian keeps its data through restarts, so it has none here.
+    run_ids: BTreeMap<Address, String>,
+    /// Keys without an expiry, in the numbered databases that are imported.
+    lasting_keys: u64,
+}
+
+impl SourceState {
+    /// # Errors
+    /// If the source is a replica without its master's data.
+    pub(super) fn read(source: &mut Server, only: Option<u64>) -> Result<SourceState, Failure> {
+        let mut state = SourceState { run_ids: BTreeMap::new(), lasting_keys: 0 };
+        for node in source.masters() {
+            let text = info(source, &node, "default")?
+                .map_err(|refusal| source.failed(format!("INFO: {refusal}")))?;
+            if field(&text, "master_link_status") == Some("down") {
+                return Err(source.failed(
+                    "it is a replica without a link to its master, so its data may be old or absent: import from the master, or send it REPLICAOF NO ONE",
+                ));
+            }
+            state.run_ids.extend(
+                field(&text, "run_id").filter(|_| !source.is_meridian()).map(|id| (node, id.to_owned())),
+            );
+            let counts =
+                super::scan::key_counts(&text).filter(|count| only.is_none_or(|only| only == count.db));
+            state.lasting_keys += counts.map(|count| count.keys.saturating_sub(count.expiring)).sum::<u64>();
+        }
+        Ok(state)
+    }
+
+    /// # Errors
+    /// If keys that the source had in this state may have vanished before they were read.
+    pub(super) fn check_kept(&self, source: &mut Server, only: Option<u64>) -> Result<(), Failure> {
+        let now = SourceState::read(source, only)?;
+        if now.run_ids != self.run_ids {
+            return Err(source.failed("the source has restarted or failed over, and may have lost keys"));
+        }
+        match self.lasting_keys.saturating_sub(now.lasting_keys) {
+            0 => Ok(()),
+            fewer => Err(source.failed(format!(
+                "the source has {fewer} keys fewer than at the beginning, which may or may not have arrived"
+            ))),
+        }
+    }
+}
+
+/// Checks that no key of a cluster can escape a scan by moving between its masters.
+///
+/// # Errors
+/// If a slot has moved since `before`, or is moving.
+pub(super) fn check_slots_at_rest(source: &mut Server, before: &SlotMap) -> Result<(), Failure> {
+    if before.is_empty() {
+        return Ok(());
+    }
+    if source.read_slots()? != *before {
+        return Err(source.failed("slots of the source have moved during the comparison"));
+    }
+    for node in source.masters() {
+        let nodes = source.call(0, Request::at(&node, &[b"CLUSTER", b"NODES"]))?;
+        if let Value::Error(refusal) = nodes {
+            return Err(source.failed(format!("CLUSTER NODES: {refusal}")));
+        }
+        let mut words = nodes.as_str().unwrap_or_default().split_whitespace();
+        if let Some((slot, _)) = words.find_map(|word| word.strip_prefix('[')?.split_once('-')) {
+            return Err(Failure::running(format!(
+                "{node}: slot {slot} is being migrated: wait for the end, or run redis-cli --cluster fix"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a target that is the source, under whichever address. `from` and `into` are numbered databases.
+pub(super) fn check_distinct(
+    source: &mut Server,
+    target: &mut Server,
+    (from, into): (u64, u64),
+    replace: bool,
+) -> Result<(), Failure> {
+    let run_id = source.field("run_id").filter(|_| !source.is_meridian());
+    let is_same = if run_id.is_some()
+        && (run_id == target.field("run_id") || !source.slots.is_empty() && source.slots == target.slots)
+    {
+        Some(from == into)
+    } else {
+        // The nodes of a meridian have different ids, and its databases share one. Only a key tells.
+        let are_told_apart = run_id.is_some() || source.is_meridian() != target.is_meridian();
+        probe(source, target, from, into)?.or(are_told_apart.then_some(false))
+    };
+    match is_same {
+        Some(true) => {
+            Err(Failure::usage("the source and the target are the same database: name the target with --to"))
+        }
+        None if replace => Err(Failure::usage(
+            "the target may be the source, and --replace would undo writes there: let the target's user SET, and the source's user read, the keys meridian-import:*",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a key that is set in the target appears in the source; `None` if either refuses.
+fn probe(source: &mut Server, target: &mut Server, from: u64, into: u64) -> Result<Option<bool>, Failure> {
+    let name = format!("meridian-import:{:032x}", random::next_u128()).into_bytes();
+    // A user may be limited to some keys, and then probably has those that begin like a key of the source.
+    let page = source.call(from, Request::at(&source.entry, &[b"SCAN", b"0", b"COUNT", b"1000"]))?;
+    let known = page.as_array().and_then(|page| bytes_of(page.get(1)?.as_array()?.first()?));
+    let beside = known.map(|known| [known, b":", &name].concat());
+    for key in std::iter::once(name).chain(beside) {
+        if let Value::Error(_) = target.call(into, Request::keyed(&[b"SET", &key, b"", b"PX", b"60000"]))? {
+            continue;
+        }
+        let seen = source.call(from, Request::keyed(&[b"PTTL", &key]));
+        target.call(into, Request::keyed(&[b"DEL", &key]))?;
+        if let Some(left) = seen?.as_integer() {
+            return Ok(Some(left >= 0));
+        }
+    }
+    Ok(None)
+}
+
+/// How many keys the target has evicted; `None` if it never evicts, or does not tell.
+pub(super) fn evicted(target: &mut Server) -> Result<Option<u64>, Failure> {
+    if target.field("maxmemory_policy").is_none_or(|policy| policy == "noeviction") {
+        return Ok(None);
+    }
+    let mut sum = Some(0);
+    for node in target.masters() {
+        let count = info(target, &node, "stats")?
+            .ok()
+            .and_then(|text| field(&text, "evicted_keys")?.parse::<u64>().ok());
+        sum = sum.zip(count).map(|(sum, count)| sum + count);
+    }
+    Ok(sum)
+}
