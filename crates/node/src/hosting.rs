@@ -58,6 +58,8 @@ pub(crate) struct Hosting {
     pub(crate) revivals: Arc<Revivals>,
     /// Replicas that have to be built anew from the others, as one with a damaged snapshot. They are reported as forgetful.
     pub(crate) unfit: Mutex<BTreeSet<ShardId>>,
+    /// Replicas that the last attempt could not open, and that are tried again.
+    pub(crate) unopened: Mutex<BTreeSet<ShardId>>,
     /// Moves to shards that are led here whose steps keep failing, with the last error.
     pub(crate) stalled_moves: Mutex<BTreeMap<DatabaseId, String>>,
     /// The leader of the meta group says that it cannot call this node.
@@ -150,6 +152,7 @@ impl Hosting {
             *epoch = map.epoch;
             !opened.is_empty()
         });
+        let mut unopened = BTreeSet::new();
         for (shard, error) in opened.into_iter().filter_map(Result::err) {
             if matches!(error, OpenError::Damaged(_)) && has_other_voters(map, shard, self.node) {
                 tracing::error!(%shard, %error, "a replica cannot be opened: it is built anew from the others");
@@ -159,8 +162,10 @@ impl Hosting {
             done = false;
             if !matches!(error, OpenError::ShuttingDown) {
                 tracing::error!(%shard, %error, "a replica cannot be opened");
+                unopened.insert(shard);
             }
         }
+        *self.unopened.lock() = unopened;
         self.tell_homes(map);
         self.close_unplaced(map).await;
         done

@@ -87,6 +87,11 @@ pub struct Member {
 }
 
 impl Member {
+    /// The shards whose replicas belong here and cannot be opened. The log says why.
+    pub fn unopened(&self) -> Vec<ShardId> {
+        self.hosting.unopened.lock().iter().copied().collect()
+    }
+
     /// How long the parts of writes have taken on this node since it was started.
     pub fn write_parts(&self) -> Vec<WritePart> {
         let in_log = ["log", "sync"].into_iter().zip(self.log.times());
@@ -127,6 +132,7 @@ impl Member {
             opened: watch::Sender::new(Epoch(0)),
             revivals: Arc::default(),
             unfit: Mutex::default(),
+            unopened: Mutex::default(),
             stalled_moves: Mutex::default(),
             unreachable: watch::Sender::new(false),
             replace_after: options.replace_after,

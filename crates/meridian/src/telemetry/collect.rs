@@ -141,6 +141,10 @@ pub(super) fn node(samples: &mut Samples, observer: &Observer) {
         samples.add(Metric::CertificateExpiry, &[&node], expires as f64);
     }
     status.replicas.iter().for_each(|one| replica(samples, &status, one));
+    let is_open = |shard: &ShardId| status.replicas.iter().any(|one| one.shard == shard.0);
+    for shard in member.unopened().iter().filter(|shard| !is_open(shard)) {
+        samples.add(Metric::Stopped, &[&node, &shard_label(shard.0)], true);
+    }
     for shard in member.shards.all() {
         let labels: [&dyn std::fmt::Display; 2] = [&node, &shard.id()];
         samples.add(Metric::SnapshotBytes, &labels, shard.snapshot_bytes());

@@ -126,7 +126,7 @@ metrics! {
     Leads: Gauge "meridian_replica_leads" ["node", "shard"];
     /// 1 if the replica knows who leads the shard.
     KnowsLeader: Gauge "meridian_replica_knows_leader" ["node", "shard"];
-    /// 1 if the replica has stopped because of an error, which the log of the node names.
+    /// 1 if the replica has stopped or cannot be opened because of an error, which the log of the node names.
     Stopped: Gauge "meridian_replica_stopped" ["node", "shard"];
     /// Raft term of the replica. It grows with every election.
     Term: Gauge "meridian_replica_term" ["node", "shard"];
