@@ -22,7 +22,7 @@ use crate::{
     failure::Failure,
     output,
     progress::Progress,
-    transfer::{Key, Omissions, open::open, snapshot::Contents},
+    transfer::{Key, Omissions, snapshot::Contents},
 };
 use compare::{Clock, Difference};
 use guard::SourceState;
@@ -72,20 +72,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         return Err(Failure::usage("--source-db and the URL of the source name different databases"));
     }
     let (only, into) = (arguments.source_db.or(numbered), to.db);
-    let mut source = match from {
-        Some(url) => {
-            let server = Server::connect(url, &arguments.tls)?;
-            output::note(&format!("source: {server}"));
-            Source::Server(Box::new(server))
-        }
-        None => {
-            output::note(&format!(
-                "source: {}",
-                if arguments.from == "-" { "standard input" } else { &arguments.from }
-            ));
-            Source::File(open(&arguments.from)?)
-        }
-    };
+    let mut source = Source::open(from, &arguments.from, &arguments.tls)?;
     let mut target = Server::connect(to, &arguments.tls)?;
     output::note(&format!("target: {target}"));
     if arguments.to.is_none() && !target.is_meridian() {
@@ -103,11 +90,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         guard::check_distinct(server, &mut target, databases, arguments.replace)?;
         before = Some(SourceState::read(server, only)?);
     }
-    let server_ms = target
-        .field("server_time_usec")
-        .and_then(|micros| micros.parse::<i64>().ok())
-        .map(|micros| micros / 1000);
-    let clock = Clock(server_ms.map_or(0, |ms| ms - target.info_at_ms.cast_signed()));
+    let clock = Clock::of(&target);
     let total = contents
         .databases
         .iter()
@@ -131,8 +114,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             _ => Ok(()),
         });
     output::print(&import.counts.summary())?;
-    result
-        .map_err(|failure| failure.with_advice("the import is incomplete, though more keys than counted may have arrived, and a second run continues it"))?;
+    let advice =
+        "the import is incomplete; more keys than counted may have arrived, and a second run continues it";
+    result.map_err(|failure| failure.with_advice(advice))?;
     output::note(&format!("compared: {} keys of the source are equal in the target", import.counts.equal));
     omissions.into_result()
 }

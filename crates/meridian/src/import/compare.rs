@@ -27,6 +27,12 @@ pub(super) enum Difference {
 pub(super) struct Clock(pub(super) i64);
 
 impl Clock {
+    /// That of this machine, if the server does not tell its time.
+    pub(super) fn of(server: &Server) -> Clock {
+        let micros = server.field("server_time_usec").and_then(|micros| micros.parse::<i64>().ok());
+        Clock(micros.map_or(0, |micros| micros / 1000 - server.info_at_ms.cast_signed()))
+    }
+
     pub(super) fn now_ms(self) -> u64 {
         meridian_rt::clock::wall_ms().saturating_add_signed(self.0)
     }

@@ -58,8 +58,29 @@ pub(super) struct Server {
 /// A request that has no final reply yet.
 struct Pending {
     index: usize,
+    /// The node of its last redirect, which gets ASKING first.
     ask: Option<Address>,
     breaks: u32,
+}
+
+impl Pending {
+    /// Whether its request is sent again after this refusal by `node`. Notes the node of a redirect.
+    fn is_retried(&mut self, request: &Request, refusal: Refusal, node: &Address) -> bool {
+        match refusal {
+            Refusal::Redirect { mut to, .. } => {
+                if to.host.is_empty() {
+                    to.host.clone_from(&node.host);
+                }
+                self.ask = Some(to);
+                true
+            }
+            // A transaction may be longer than a rate limit ever allows.
+            Refusal::Throttled => request.replies == 1,
+            Refusal::Unavailable => true,
+            Refusal::Unknown => request.is_idempotent && self.breaks < BREAKS_MAX,
+            Refusal::Fatal | Refusal::TooLarge | Refusal::Final => false,
+        }
+    }
 }
 
 impl Server {
@@ -218,26 +239,13 @@ impl Server {
                     };
                     one.ask = None;
                     one.breaks += u32::from(error == BROKEN && std::mem::take(&mut is_first_lost));
-                    let is_retried = match Refusal::of(error) {
-                        Refusal::Redirect { mut to, is_ask } => {
-                            if to.host.is_empty() {
-                                to.host.clone_from(&node.host);
-                            }
-                            has_moved |= !is_ask;
-                            one.ask = Some(to);
-                            true
-                        }
-                        // A transaction may be longer than a rate limit ever allows.
-                        Refusal::Throttled => request.replies == 1,
-                        Refusal::Unavailable => {
-                            has_moved |= !self.slots.is_empty();
-                            true
-                        }
-                        Refusal::Unknown => request.is_idempotent && one.breaks < BREAKS_MAX,
-                        Refusal::Fatal => return Err(Failure::running(format!("{node}: {error}"))),
-                        Refusal::TooLarge | Refusal::Final => false,
-                    };
-                    if is_retried {
+                    let refusal = Refusal::of(error);
+                    if refusal == Refusal::Fatal {
+                        return Err(Failure::running(format!("{node}: {error}")));
+                    }
+                    has_moved |= matches!(refusal, Refusal::Redirect { is_ask: false, .. })
+                        || refusal == Refusal::Unavailable && !self.slots.is_empty();
+                    if one.is_retried(request, refusal, &node) {
                         trouble = Some(format!("{node}: {error}"));
                         pending.push_back(one);
                     } else {

@@ -4,11 +4,15 @@ use super::{
     compare::Clock,
     scan::{self, Scanned},
     server::Server,
+    tls::TlsOptions,
+    url::Url,
 };
 use crate::{
     failure::Failure,
+    output,
     transfer::{
         Key, Omissions,
+        open::open,
         snapshot::{Contents, Verified},
     },
 };
@@ -23,6 +27,17 @@ pub(super) enum Source {
 }
 
 impl Source {
+    /// Connects to the server of `url`, or else reads and checks the file `name`. Prints which.
+    pub(super) fn open(url: Option<Url>, name: &str, tls: &TlsOptions) -> Result<Source, Failure> {
+        let Some(url) = url else {
+            output::note(&format!("source: {}", if name == "-" { "standard input" } else { name }));
+            return open(name).map(Source::File);
+        };
+        let server = Server::connect(url, tls)?;
+        output::note(&format!("source: {server}"));
+        Ok(Source::Server(Box::new(server)))
+    }
+
     /// The databases and functions of the source. Functions that it refuses to show are noted as left out.
     pub(super) fn contents(&mut self, omissions: &mut Omissions) -> Result<Contents, Failure> {
         match self {

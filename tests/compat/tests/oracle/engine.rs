@@ -206,10 +206,7 @@ impl Pair {
             }
             let ours = walk(&args, ours, |call| self.bare.call(call));
             let theirs = walk(&args, theirs, |call| self.redis.call(call));
-            let shortest = |found: &BTreeSet<String>| -> BTreeSet<String> {
-                found.iter().map(|text| with_shortest_doubles(spec, text)).collect()
-            };
-            if shortest(&ours) != shortest(&theirs) {
+            if shortest_of(spec, &ours) != shortest_of(spec, &theirs) {
                 self.fail(&format!("{ours:?}"), &format!("{theirs:?}"));
             }
             return;
@@ -387,6 +384,10 @@ fn is_near(ours: &Value, theirs: &Value) -> bool {
         }
         (ours, theirs) => ours == theirs,
     }
+}
+
+fn shortest_of(spec: &CommandSpec, texts: &BTreeSet<String>) -> BTreeSet<String> {
+    texts.iter().map(|text| with_shortest_doubles(spec, text)).collect()
 }
 
 /// The elements of an array as text, sorted.

@@ -83,7 +83,7 @@ fn real_servers_take_what_they_can_and_the_other_keys_are_named() -> Result<()> 
     client.call(&["EVAL", NEWER, "0"])?;
     let folder = tempfile::tempdir()?;
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let export = |words: &[&str], code, text| {
+    let export = |words: &[&str], code, text: &str| {
         expect(&[&["export", "--address", dev.node_address()?], words].concat(), code, text)
     };
     for program in RedisServer::programs() {
