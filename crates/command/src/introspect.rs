@@ -2,6 +2,8 @@
 //!
 //! All functions take the arguments after the subcommand's name and write one reply. The shapes are Redis' in
 //! either protocol; only the sentences are ours.
+//!
+//! Scripts in log entries before format 5 may call them, and then see the table of that format's release.
 
 mod docs;
 mod help;
@@ -22,12 +24,7 @@ use crate::{
 
 /// `COMMAND COUNT`.
 pub fn count(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    count_in(u8::MAX, reply)
-}
-
-/// `COMMAND COUNT` as the release of a format answered it.
-pub fn count_in(format: u8, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    reply.integer(top_level().filter(|spec| is_in(format, spec)).count() as i64);
+    reply.integer(top_level(reply.format()).count() as i64);
     Ok(())
 }
 
@@ -39,19 +36,17 @@ fn is_in(format: u8, spec: &CommandSpec) -> bool {
     spec.format <= format && (format >= 4 || !SINCE_4.iter().any(|name| spec.name.starts_with(name)))
 }
 
+/// Whether the release of a format had the options that Redis has `since` this version.
+fn has_options(format: u8, since: &str) -> bool {
+    format >= 5 || history::numbers(since) < [8, 6, 0]
+}
+
 /// `COMMAND LIST`, all or filtered.
 ///
 /// # Errors
 /// If the filter is none.
 pub fn list(args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    list_in(u8::MAX, args, reply)
-}
-
-/// `COMMAND LIST` as the release of a format answered it.
-///
-/// # Errors
-/// If the filter is none.
-pub fn list_in(format: u8, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
+    let format = reply.format();
     let filter = Filter::parse(args)?;
     let chosen = || rows().filter(|spec| is_in(format, spec) && filter.admits(spec));
     reply.array(chosen().count());
@@ -98,19 +93,19 @@ impl<'a> Filter<'a> {
 }
 
 /// Rows that are no subcommands.
-fn top_level() -> impl Iterator<Item = &'static CommandSpec> + Clone {
-    rows().filter(|spec| spec.parent().is_none())
+fn top_level(format: u8) -> impl Iterator<Item = &'static CommandSpec> + Clone {
+    rows().filter(move |spec| spec.parent().is_none() && is_in(format, spec))
 }
 
 /// The subcommands of a row; none unless it is a container.
-fn subcommands(spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> + Clone {
+fn subcommands(format: u8, spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> + Clone {
     let name = spec.name;
-    rows().filter(move |sub| sub.parent() == Some(name))
+    rows().filter(move |sub| sub.parent() == Some(name) && is_in(format, sub))
 }
 
 /// The row of a name in any case, containers included.
-fn row(name: &[u8]) -> Option<&'static CommandSpec> {
-    find(name).map(|entry| entry.spec())
+fn row(format: u8, name: &[u8]) -> Option<&'static CommandSpec> {
+    find(name).map(|entry| entry.spec()).filter(|spec| is_in(format, spec))
 }
 
 /// Lower case, as Redis prints names.

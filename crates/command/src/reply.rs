@@ -29,7 +29,8 @@ pub struct ReplyWriter<'a> {
     long: usize,
     on_long: fn(),
     lenient: bool,
-    legacy: bool,
+    /// Of the log entry, if the command is in one.
+    format: u8,
 }
 
 impl<'a> ReplyWriter<'a> {
@@ -42,7 +43,7 @@ impl<'a> ReplyWriter<'a> {
     /// then on: what was written is no reply.
     pub fn bounded(buffer: &'a mut Vec<u8>, protocol: Protocol, bytes: usize) -> ReplyWriter<'a> {
         let end = buffer.len().saturating_add(bytes);
-        ReplyWriter { buffer, protocol, end, long: end, on_long: || {}, lenient: false, legacy: false }
+        ReplyWriter { buffer, protocol, end, long: end, on_long: || {}, lenient: false, format: u8::MAX }
     }
 
     /// Has `on_long` called once, before the reply grows by `bytes` or more.
@@ -59,7 +60,7 @@ impl<'a> ReplyWriter<'a> {
     pub fn beside<'b>(&self, buffer: &'b mut Vec<u8>) -> ReplyWriter<'b> {
         let mut beside = ReplyWriter {
             lenient: self.lenient,
-            legacy: self.legacy,
+            format: self.format,
             ..ReplyWriter::bounded(buffer, self.protocol, self.room())
         };
         beside.warn_after(self.long.saturating_sub(self.buffer.len()), self.on_long);
@@ -116,12 +117,17 @@ impl<'a> ReplyWriter<'a> {
     /// Whether the command belongs to a log entry before format 5. It then has the options and the replies of that time, as
     /// on replicas of earlier versions: doubles of 17 digits, and nothing that Redis 8.6 and 8.8 have added.
     pub fn is_legacy(&self) -> bool {
-        self.legacy
+        self.format < 5
     }
 
-    /// See [`ReplyWriter::is_legacy`]; not at first.
-    pub fn set_legacy(&mut self, legacy: bool) {
-        self.legacy = legacy;
+    /// The format of the command's log entry; `u8::MAX` outside the log.
+    pub fn format(&self) -> u8 {
+        self.format
+    }
+
+    /// See [`ReplyWriter::format`].
+    pub fn set_format(&mut self, format: u8) {
+        self.format = format;
     }
 
     /// How many bytes the buffer holds; with [`ReplyWriter::rewind`] a half-written reply is taken back.

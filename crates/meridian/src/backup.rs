@@ -46,6 +46,7 @@ enum Verb {
 struct Place {
     /// Folder, or s3://BUCKET/PREFIX with the credentials of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the region of
     /// AWS_REGION and, for other services than Amazon's, the URL of AWS_ENDPOINT_URL
+    #[arg(value_parser = crate::config::expanded)]
     destination: String,
     /// How long a request to S3 is retried while it fails or hangs, up to 14min [default: 10min, and 20s for `list`]
     #[arg(long, value_name = "DURATION", value_parser = retry_timeout)]

@@ -27,7 +27,7 @@ use address::{
 };
 pub(crate) use listener::{CLUSTER, ListenerKind, NamedListener};
 pub(crate) use log_filter::log_filter;
-pub(crate) use paths::{directory, path};
+pub(crate) use paths::{directory, expanded, path};
 pub(crate) use secret::{cluster_secrets, discreetly, read_cluster_secret};
 pub(crate) use units::{EntryName, Size, Span, count};
 

@@ -8,9 +8,9 @@ use std::{
 
 use bytes::Bytes;
 use meridian_command::REDIS_VERSION;
-use meridian_router::{CopyError, DatabaseCopy, RdbWriter, Router};
+use meridian_router::{CopyError, DatabaseCopy, DatabasePart, RdbWriter, Router};
 use meridian_rt::clock::{Instant, wall_micros};
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
 /// The name of the file, as in Redis.
@@ -113,7 +113,7 @@ impl Snapshot {
     pub(crate) async fn of_shards(
         router: &Router,
         database: DatabaseId,
-        only: Option<&[ShardId]>,
+        only: Option<&DatabasePart>,
     ) -> Result<Snapshot, CopyError> {
         let copy = router.copy_database(database, only).await?;
         let writer = Some(RdbWriter::new(copy.rdb_version));

@@ -72,15 +72,24 @@ struct Begun {
     rest: Streaming<CopyResponse>,
 }
 
+/// The slots that some shards had in one version of a database's slots.
+#[derive(Clone, Debug)]
+pub struct DatabasePart {
+    /// The shards.
+    pub shards: Vec<ShardId>,
+    /// The version.
+    pub slot_version: u64,
+}
+
 impl Router {
-    /// Begins to copy a database, or `only` its part on these shards. Its writes wait for a moment.
+    /// Begins to copy a database, or `only` a part of it. Its writes wait for a moment.
     ///
     /// # Errors
-    /// If that is impossible for some seconds, because a shard has no leader.
+    /// If that is impossible for some seconds, because a shard has no leader; or if slots have moved since `only` was chosen.
     pub async fn copy_database(
         &self,
         database: DatabaseId,
-        only: Option<&[ShardId]>,
+        only: Option<&DatabasePart>,
     ) -> Result<DatabaseCopy, CopyError> {
         let give_up_at = Instant::now() + PATIENCE;
         loop {
@@ -102,7 +111,7 @@ impl Router {
     async fn try_to_copy(
         &self,
         database: DatabaseId,
-        only: Option<&[ShardId]>,
+        only: Option<&DatabasePart>,
     ) -> Result<DatabaseCopy, Status> {
         let map = self.map();
         let known = map.databases.get(&database);
@@ -118,7 +127,12 @@ impl Router {
             });
             request.runs.push(run_of(run, *shard));
         }
-        requests.retain(|shard, _| only.is_none_or(|only| only.contains(shard)));
+        if only.is_some_and(|only| only.slot_version != known.version) {
+            return Err(Status::failed_precondition(
+                "slots have moved since the backup began: begin it again",
+            ));
+        }
+        requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
         let begun = requests.into_iter().map(|(shard, request)| self.begin_copy(shard, request));
         let mut begun = try_join_all(begun).await?;
         for one in &begun {

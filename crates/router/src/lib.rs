@@ -44,7 +44,7 @@ pub use rates::{Limited, Rates, Share};
 pub use users::unconfirmed;
 
 pub use all_shards::ForAll;
-pub use copies::{CopyError, DatabaseCopy};
+pub use copies::{CopyError, DatabaseCopy, DatabasePart};
 pub use cross_slot::CrossSlot;
 pub use databases::{ManageError, TOO_EARLY};
 pub use link::{Awaited, Caches, Late, Link, Part, WaitFor, Waiter};

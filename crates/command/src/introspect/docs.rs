@@ -1,7 +1,8 @@
 //! `COMMAND DOCS`.
 
 use super::{
-    history::history, integer_pair, key, row, shown_name, simple_set, subcommands, text_pair, top_level,
+    has_options, history::history, integer_pair, key, row, shown_name, simple_set, subcommands, text_pair,
+    top_level,
 };
 use crate::{
     Args, CommandSpec, ReplyError, ReplyWriter,
@@ -10,10 +11,11 @@ use crate::{
 
 /// `COMMAND DOCS`: of the rows that are named, or of all. Unknown names are left out.
 pub fn docs(names: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
+    let format = reply.format();
     if names.is_empty() {
-        write_rows(reply, top_level());
+        write_rows(reply, top_level(format));
     } else {
-        write_rows(reply, names.iter().filter_map(row));
+        write_rows(reply, names.iter().filter_map(|name| row(format, name)));
     }
     Ok(())
 }
@@ -28,11 +30,12 @@ fn write_rows(reply: &mut ReplyWriter<'_>, rows: impl Iterator<Item = &'static C
 
 fn write_row(reply: &mut ReplyWriter<'_>, spec: &'static CommandSpec) {
     let docs = &spec.docs;
-    let subcommands = subcommands(spec);
+    let subcommands = subcommands(reply.format(), spec);
     let has_subcommands = subcommands.clone().next().is_some();
     let doc_flags = docs.system.then_some("syscmd").into_iter().chain(docs.deprecated.map(|_| "deprecated"));
     let has_flags = doc_flags.clone().next().is_some();
-    let history = history(docs);
+    let mut history = history(docs);
+    history.retain(|(since, _)| has_options(reply.format(), since));
     let optional = [has_flags, !history.is_empty(), !docs.args.is_empty(), has_subcommands];
     let deprecation = if docs.deprecated.is_some() { 2 } else { 0 };
     reply.map(4 + deprecation + optional.into_iter().filter(|present| *present).count());
@@ -68,7 +71,9 @@ fn write_row(reply: &mut ReplyWriter<'_>, spec: &'static CommandSpec) {
 }
 
 fn write_args(reply: &mut ReplyWriter<'_>, args: &[Arg]) {
-    reply.array(args.len());
+    let format = reply.format();
+    let args = args.iter().filter(|arg| arg.since.is_none_or(|since| has_options(format, since)));
+    reply.array(args.clone().count());
     for arg in args {
         write_arg(reply, arg);
     }

@@ -14,7 +14,9 @@ pub fn help(help: &CommandSpec, reply: &mut ReplyWriter<'_>) {
     let container = help.parent().expect("HELP is a subcommand");
     let header = format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let mut lines = vec![header];
-    let subcommands = super::row(container.as_bytes()).into_iter().flat_map(subcommands);
+    let format = reply.format();
+    let subcommands =
+        super::row(format, container.as_bytes()).into_iter().flat_map(|row| subcommands(format, row));
     for sub in subcommands.filter(|sub| sub.name != help.name) {
         let name = &sub.name[container.len() + 1..];
         lines.push(syntax(name, sub.docs.args));

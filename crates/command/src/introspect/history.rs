@@ -29,7 +29,7 @@ fn gather(args: &[Arg], came: &'static str, with: &'static str, added: &mut Adde
     }
 }
 
-fn numbers(version: &str) -> [u32; 3] {
+pub(super) fn numbers(version: &str) -> [u32; 3] {
     let mut parts = version.split('.').map(|part| part.parse().unwrap_or(0));
     std::array::from_fn(|_| parts.next().unwrap_or(0))
 }

@@ -5,8 +5,8 @@ use crate::{Access, Args, Begin, CommandSpec, Find, Flags, KeySpec, ReplyError, 
 
 /// `COMMAND`: all rows.
 pub fn all(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    reply.array(top_level().count());
-    for spec in top_level() {
+    reply.array(top_level(reply.format()).count());
+    for spec in top_level(reply.format()) {
         write_row(reply, spec);
     }
     Ok(())
@@ -19,7 +19,7 @@ pub fn info(names: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyErr
     }
     reply.array(names.len());
     for name in names.iter() {
-        match row(name) {
+        match row(reply.format(), name) {
             Some(spec) => write_row(reply, spec),
             None => reply.null(),
         }
@@ -45,7 +45,7 @@ fn write_row(reply: &mut ReplyWriter<'_>, spec: &CommandSpec) {
     for keys in spec.keys {
         write_keys(reply, keys);
     }
-    let subcommands = subcommands(spec);
+    let subcommands = subcommands(reply.format(), spec);
     match subcommands.clone().count() {
         0 => reply.set(0),
         count => reply.array(count),

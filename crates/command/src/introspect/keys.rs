@@ -1,6 +1,6 @@
 //! `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`: the arguments are a whole call.
 
-use super::simple_set;
+use super::{is_in, simple_set};
 use crate::{Args, Flags, KeyPositions, KeySpec, ReplyError, ReplyWriter, table::named};
 
 /// `COMMAND GETKEYS`.
@@ -8,7 +8,7 @@ use crate::{Args, Flags, KeyPositions, KeySpec, ReplyError, ReplyWriter, table::
 /// # Errors
 /// If the call is none, or has no keys.
 pub fn keys(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    let found = keys_of(call.as_slice())?;
+    let found = keys_of(reply.format(), call.as_slice())?;
     reply.array(found.len());
     for (position, _) in found {
         reply.bulk(&call[position]);
@@ -21,7 +21,7 @@ pub fn keys(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyErro
 /// # Errors
 /// If the call is none, or has no keys.
 pub fn keys_and_flags(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
-    let found = keys_of(call.as_slice())?;
+    let found = keys_of(reply.format(), call.as_slice())?;
     reply.array(found.len());
     for (position, keys) in found {
         reply.array(2);
@@ -31,9 +31,12 @@ pub fn keys_and_flags(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(),
     Ok(())
 }
 
-fn keys_of(call: &[&[u8]]) -> Result<Vec<(usize, &'static KeySpec)>, ReplyError> {
+fn keys_of(format: u8, call: &[&[u8]]) -> Result<Vec<(usize, &'static KeySpec)>, ReplyError> {
     let (entry, _) = named(call).map_err(|_| ReplyError::INVALID_COMMAND)?;
     let spec = entry.spec();
+    if !is_in(format, spec) {
+        return Err(ReplyError::INVALID_COMMAND);
+    }
     if spec.keys.is_empty() {
         return Err(ReplyError::NO_KEY_ARGUMENTS);
     }

@@ -119,6 +119,7 @@ pub(super) const CLUSTER_GETKEYSINSLOT: Row =
 
 pub(super) const CLUSTER_SLOT_STATS: Row = Row::local("CLUSTER|SLOT-STATS", Cluster, AtLeast(4))
     .flags(SHOWS)
+    .since_format(5)
     .tips(&["nondeterministic_output", "request_policy:all_shards"])
     .args(&[Arg::one_of(
         "filter",

@@ -10,7 +10,6 @@ use crate::{
     attention::{Origin, Rank},
     budget::{BATCH_REPLY_BYTES, Meter, cost},
     dispatch::{Handler, answer_locally, handler},
-    entry::FORMAT_OF_REDIS_8,
     keyspace::{NUMBERED_COUNT, Reader, Writer},
 };
 
@@ -85,7 +84,7 @@ fn handle(
     writer.leave_untouched(untouched(call));
     // Earlier versions do not know of it, and apply the same entries.
     reply.set_lenient(call.manner.lenient && u32::from(writer.format()) >= Format::LENIENCE.0);
-    reply.set_legacy(writer.format() < FORMAT_OF_REDIS_8);
+    reply.set_format(writer.format());
     // A client that waits is served in any case.
     if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)
         && exceeds_quota(writer, command, args.as_slice())

@@ -27,7 +27,7 @@ pub enum RdbError {
     #[error("this is no snapshot file of Redis or Valkey")]
     NotRdb,
     /// It has changed since it was written.
-    #[error("its checksum is wrong: the file is damaged")]
+    #[error("its checksum is wrong, so it has changed since it was written")]
     Checksum,
     /// Some part of it does not add up, or is of a later version.
     #[error("{0}")]

@@ -106,7 +106,10 @@ impl Manifest {
         let damaged = |error: serde_json::Error| format!("{MANIFEST} is damaged: {error}");
         let value: Value = serde_json::from_slice(text).map_err(damaged)?;
         if value["format"].as_u64().is_some_and(|format| format > u64::from(FORMAT)) {
-            return Err(format!("it is of a later version of meridian, {}", value["meridian"]));
+            return Err(format!(
+                "it is of a later version of meridian: {}",
+                value["meridian"].as_str().unwrap_or("unknown")
+            ));
         }
         serde_json::from_value(value).map_err(damaged)
     }

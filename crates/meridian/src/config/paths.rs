@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// If it begins with `~user/`, or the home directory is not known.
-pub(super) fn expanded(text: &str) -> Result<String, String> {
+pub(crate) fn expanded(text: &str) -> Result<String, String> {
     // A node that has its data in a folder named `~` must not start again without it.
     if text.starts_with('~') && Path::new(text).exists() {
         return Ok(text.to_owned());

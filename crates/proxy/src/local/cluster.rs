@@ -1,6 +1,7 @@
 //! CLUSTER, as the listener of the client answers it: see [`crate::told`].
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_router::DatabasePart;
 use meridian_topology::{SLOT_COUNT, slot_of};
 
 use super::{Answer, Context};
@@ -82,10 +83,12 @@ impl Told {
 }
 
 pub(super) fn nodes(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    if context.session.entrance().is_cluster() {
-        context.session.wish().note_cluster_tool();
-    }
+    // Read first: if slots move in between, a snapshot is refused rather than incomplete.
+    let slot_version = context.shared.router.table().slot_version(context.shared.database);
     let (told, epoch) = (told(context), context.shared.cluster.summary().epoch);
+    if context.session.entrance().is_cluster() {
+        context.session.wish().note_cluster_tool(DatabasePart { shards: told.own_shards(), slot_version });
+    }
     let lines: String = told.reachable().map(|place| told.line(place, epoch) + "\n").collect();
     reply.verbatim("txt", lines.as_bytes());
     Ok(())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter};
+use meridian_router::DatabasePart;
 use meridian_rt::random;
 
 use super::{Answer, Context, Outcome, administration};
@@ -10,7 +11,6 @@ use crate::{
     Shared,
     connection::Output,
     saving::{FILE, Snapshot},
-    told::Told,
 };
 
 /// So much may wait for the client to read it.
@@ -19,7 +19,7 @@ const WAITING_BYTES: usize = 4 << 20;
 const UNDER_WAY: ReplyError = ReplyError::new("ERR Background save already in progress");
 
 /// What a program has said with REPLCONF that wants a snapshot file.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Wish {
     /// It understands a file whose length is not known before.
     until_mark: bool,
@@ -27,16 +27,16 @@ pub(crate) struct Wish {
     functions_only: bool,
     /// It is a server that would follow this one.
     replicates: bool,
-    /// It fetches one file from each master.
-    is_cluster_tool: bool,
+    /// It fetches one file from each master, and was told that this one has these slots. Leaders may have changed since.
+    part: Option<Box<DatabasePart>>,
 }
 
 impl Wish {
     /// The client has asked a cluster listener for CLUSTER NODES. `redis-cli --cluster backup` does that before SYNC, and
     /// understands the end mark without saying so.
-    pub(super) fn note_cluster_tool(&mut self) {
+    pub(super) fn note_cluster_tool(&mut self, part: DatabasePart) {
         self.until_mark = true;
-        self.is_cluster_tool = true;
+        self.part = Some(Box::new(part));
     }
 }
 
@@ -112,7 +112,7 @@ pub(super) fn configure(context: &mut Context<'_>, args: &Args<'_>, reply: &mut 
 /// Sends a snapshot file, and closes the connection. A tool for clusters gets the slots of this member alone; any other
 /// client gets the whole database, since it would take a part for all of it.
 pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
-    let wish = *context.session.wish();
+    let wish = context.session.wish().clone();
     if wish.replicates {
         return Err(administration::elsewhere(ProxyCommand::Sync));
     }
@@ -123,13 +123,10 @@ pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
     }
     let (shared, output) = (Arc::clone(context.shared), Arc::clone(context.output));
     let client = Arc::clone(context.session.client());
-    let only = Told::of_cluster(&shared, context.session)
-        .filter(|_| wish.is_cluster_tool)
-        .map(|told| told.own_shards());
     // What is sent comes behind the reply.
     output.hold();
     Ok(Outcome::Push(Box::pin(async move {
-        match Snapshot::of_shards(&shared.router, shared.database, only.as_deref()).await {
+        match Snapshot::of_shards(&shared.router, shared.database, wish.part.as_deref()).await {
             Err(error) => format!("-ERR {error}\r\n").into_bytes(),
             Ok(snapshot) => {
                 let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);

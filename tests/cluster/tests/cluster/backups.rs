@@ -175,7 +175,7 @@ fn what_is_damaged_or_unfinished_is_no_backup() -> Result<()> {
     let (mut changed, middle) = (whole.clone(), whole.len() / 2);
     changed[middle] ^= 1;
     for (damaged, complaint) in [
-        (Some(&changed[..]), "its SHA-256 is another"),
+        (Some(&changed[..]), "checksum is wrong"),
         (Some(&whole[..middle]), "bytes instead of"),
         (None, "the file is missing"),
     ] {

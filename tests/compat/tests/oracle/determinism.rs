@@ -139,3 +139,19 @@ fn entries_of_releases_see_the_command_table_of_their_release() {
         assert!(reply(format).contains(wanted), "format {format}: {}", reply(format));
     }
 }
+
+/// The hash is the one that the release of format 4 gives.
+#[test]
+fn entries_of_format_4_see_the_descriptions_of_that_release() {
+    let script = "local all = {redis.call('command'), redis.call('command', 'docs'), \
+        redis.call('command', 'info', 'increx'), redis.pcall('command', 'getkeys', 'increx', 'a'), \
+        redis.call('cluster', 'help'), redis.call('xinfo', 'help'), redis.pcall('cluster', 'slot-stats')} \
+        return redis.sha1hex(cmsgpack.pack(all))";
+    let record = log::record(0, Protocol::Resp2, &log::texts(&["EVAL", script, "0"]))
+        .expect("a command of the engine");
+    let mut log = Log::new(0, Format(4));
+    log.propose(&[log::make(EngineCommand::Setting, &[b"script-max-instructions", b"100000000"])]);
+    let reply = log.propose(&[record]);
+    let reply = String::from_utf8_lossy(&reply);
+    assert!(reply.contains("b43f0cbdd1b16332cb5d55893528df503c35a47e"), "{reply}");
+}

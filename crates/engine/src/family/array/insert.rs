@@ -91,7 +91,7 @@ pub(crate) fn arlastitems(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
     reply.array(usize::try_from(count).unwrap_or(usize::MAX));
     for step in 0..count {
         let back = if newest_first { step } else { count - 1 - step };
-        reply_item(array.get(array.index_before_newest(back)), reply);
+        reply_item(array.get(array.index_before_newest(back, reply.is_legacy())), reply);
     }
     Ok(())
 }

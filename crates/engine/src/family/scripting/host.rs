@@ -219,7 +219,7 @@ impl<'k> ShardHost<'_, 'k> {
     ) -> Result<(), ReplyError> {
         let spec = command.spec();
         let format = self.format();
-        reply.set_legacy(format < entry::FORMAT_OF_REDIS_8);
+        reply.set_format(format);
         // In the log even a script that only reads decides how much budget the commands behind it have.
         let is_replicated =
             self.may_write || matches!(self.place, Place::Log(_)) && format >= FORMAT_OF_BUDGETS;
@@ -362,6 +362,7 @@ impl<'k> ShardHost<'_, 'k> {
     ) -> Option<Result<(), ReplyError>> {
         use ProxyCommand as C;
         let format = self.format();
+        reply.set_format(format);
         Some(match command {
             _ if is_introspection(command)
                 && format >= FORMAT_OF_CONSISTENCY
@@ -400,8 +401,8 @@ impl<'k> ShardHost<'_, 'k> {
                 Ok(())
             }
             C::Command => introspect::all(args, reply),
-            C::CommandCount => introspect::count_in(format, reply),
-            C::CommandList => introspect::list_in(format, args, reply),
+            C::CommandCount => introspect::count(args, reply),
+            C::CommandList => introspect::list(args, reply),
             C::CommandInfo => introspect::info(args, reply),
             C::CommandDocs => introspect::docs(args, reply),
             C::CommandGetkeys => introspect::keys(args, reply),

@@ -22,7 +22,7 @@ impl Writer<'_> {
     pub(crate) fn tell_replaced(&mut self, key: Key<'_>, replaced: Replaced) {
         let Replaced(Some(before)) = replaced else { return };
         self.event(EventClass::Overwritten, "overwritten", key);
-        if self.type_of(key) != Some(before) {
+        if self.type_of(key).is_some_and(|now| now != before) {
             self.event(EventClass::TypeChanged, "type_changed", key);
         }
     }

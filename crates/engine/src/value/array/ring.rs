@@ -37,10 +37,14 @@ impl Array {
     }
 
     /// The index so many before the one that was written last without being named, where the last index that is taken stands
-    /// before the first. If nothing was written so, or only behind the end, this counts from the end.
-    pub(crate) fn index_before_newest(&self, back: u64) -> u64 {
+    /// before the first. If nothing was written so, this counts from the end; with `is_legacy` also if that index is behind it.
+    pub(crate) fn index_before_newest(&self, back: u64, is_legacy: bool) -> u64 {
         let len = self.len();
-        let newest = self.next.checked_sub(1).filter(|index| *index < len).unwrap_or(len.saturating_sub(1));
+        let newest = self
+            .next
+            .checked_sub(1)
+            .filter(|index| *index < len || !is_legacy)
+            .unwrap_or(len.saturating_sub(1));
         if back <= newest { newest - back } else { len - (back - newest) }
     }
 

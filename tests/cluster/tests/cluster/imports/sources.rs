@@ -27,6 +27,8 @@ fn append_only_files_and_compressed_files_are_read_to_their_end() -> Result<()> 
         let later = "redis.call('DEL', 'text:1') redis.call('SPOP', 'set:3') redis.call('PERSIST', 'soon') \
             redis.call('XREADGROUP', 'GROUP', 'group', 'you', 'STREAMS', 'stream:3', '>') return redis.call('INCR', 'number')";
         source.call(&["EVAL", later, "0"])?;
+        // Redis 7.0 does not log how many entries a group has read.
+        source.call(&["XGROUP", "SETID", "stream:3", "group", "3-1", "ENTRIESREAD", "3"])?;
         // Only Redis 8.6 and later know this option.
         source.call(&["EVAL", "redis.pcall('XADD', 'produced', 'IDMP', 'p', 'm', '*', 'f', 'v')", "0"])?;
         source.call(&["SAVE"])?;

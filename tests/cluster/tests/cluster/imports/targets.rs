@@ -31,7 +31,7 @@ fn limits_of_the_target_only_slow_an_import_down() -> Result<()> {
     client.call(&["XREADGROUP", "GROUP", "group", "me", "STREAMS", "stream:3", ">"])?;
     client.call(&["EVAL", "redis.call('XGROUP', 'CREATE', KEYS[1], 'g', 0) redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 5, 'STREAMS', KEYS[1], '>') redis.call('XDEL', KEYS[1], '2-1')", "1", "stream:3000"])?;
     client.call(&["SET", "long", &"0123456789".repeat(10_000), "EX", "5000"])?;
-    let made = dev.ask(&[
+    dev.ask(&[
         "db",
         "create",
         "small",
@@ -42,6 +42,7 @@ fn limits_of_the_target_only_slow_an_import_down() -> Result<()> {
         "--commands-per-second",
         "1000",
     ])?;
+    let made = dev.ask(&["db", "env", "small"])?;
     let to =
         made.lines().find_map(|line| line.strip_prefix("REDIS_URL=")).context("REDIS_URL")?.trim_matches('"');
     let keys = client.call(&["DBSIZE"])?.as_integer().context("a count")? + 1;
