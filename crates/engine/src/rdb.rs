@@ -40,7 +40,7 @@ pub(crate) const VERSION: u16 = 10;
 /// What is written where fields of a hash have expiries, which no earlier Redis than 7.4 knows.
 pub(crate) const VERSION_FIELD_EXPIRY: u16 = 12;
 
-/// What is written for arrays and for streams with producers or released entries, which no earlier Redis than 8.8 knows.
+/// The version for arrays and for streams with producers or released entries, which no earlier Redis than 8.8 knows.
 pub(crate) const VERSION_ARRAY: u16 = 14;
 
 /// The version of Valkey 9.

@@ -95,7 +95,7 @@ pub struct NodeOptions {
     pub timing: Timing,
     /// How it reaches others.
     pub dialer: Dialer,
-    /// What the process shows to clients with TLS. The node only reports when it expires.
+    /// The TLS configuration for clients. The node only reports when it expires.
     pub client_tls: Option<Arc<tls::Credentials>>,
     /// The cluster secrets that it accepts; `dialer` sends the first of them.
     pub secrets: Secrets,

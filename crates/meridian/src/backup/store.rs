@@ -29,7 +29,7 @@ const S3: &str = "s3://";
 const PREFIX_BYTES_MAX: usize = 900;
 /// An empty object that is written first in S3, where unfinished uploads are not listed.
 const MARKER: &str = "begun";
-/// What is fetched with one request, and how many of these are in flight.
+/// The bytes of one request, and how many of these are in flight.
 const READ_BYTES: u64 = 8 << 20;
 const READS_AT_ONCE: usize = 2;
 /// How many backups are examined at the same time.
@@ -56,7 +56,7 @@ pub(super) struct Found {
     pub(super) state: State,
 }
 
-/// What the manifest and the listing say of a backup. The contents of its files are not read.
+/// The state of a backup by its manifest and listing. The contents of its files are not read.
 #[derive(Debug)]
 pub(super) enum State {
     /// All of its files are there, with their sizes.

@@ -56,7 +56,7 @@ pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
     Ok(settings)
 }
 
-/// What takes the place of a key of `redis.conf`, as the end of a complaint.
+/// The setting that replaces a key of `redis.conf`, as the end of a complaint.
 fn instead_of_redis(key: &str) -> Option<String> {
     let key = key.replace('_', "-");
     let setting = match key.as_str() {

@@ -1,4 +1,4 @@
-//! What `meridian status` shows of certificates that expire.
+//! The warnings of `meridian status` about certificates that expire.
 
 use meridian_proto::admin::StatusResponse;
 use meridian_rt::{clock, net::tls::WARNING_DAYS};
@@ -35,7 +35,7 @@ pub(super) fn days_until(seconds: i64) -> i64 {
     seconds.saturating_sub(now).div_euclid(24 * 3600)
 }
 
-/// What is appended to the state of a node. One of an earlier version reports only `own_days`, of its `node_cert`.
+/// The suffix of a node's state. One of an earlier version reports only `own_days`, of its `node_cert`.
 pub(super) fn warning(expiring: &[CertificateView], own_days: Option<i64>) -> Option<String> {
     let days = expiring.first().map(|first| first.days).or(own_days.filter(|days| *days < WARNING_DAYS))?;
     let when = match days {

@@ -31,7 +31,7 @@ pub(super) fn certificates(samples: &mut Samples, expiries: &[Expiry]) {
     }
 }
 
-/// What the cluster map says, which every process knows.
+/// Metrics from the cluster map, which every process knows.
 pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
     let others = map.shards.keys().filter(|shard| **shard != ShardId::META);
     for shard in others.chain([&ShardId::META]) {

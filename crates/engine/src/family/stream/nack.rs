@@ -9,7 +9,7 @@ use crate::{
     value::stream::{Pending, StreamId},
 };
 
-/// What becomes of the count of an entry's deliveries.
+/// The change of an entry's count of deliveries.
 #[derive(Clone, Copy, Debug)]
 enum Count {
     /// The last delivery does not count.

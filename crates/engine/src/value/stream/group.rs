@@ -58,7 +58,7 @@ pub(crate) struct Pending {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Consumer(ConsumerId),
-    /// Nobody, since XNACK; with its place among such entries. Only the order of places is state.
+    /// No consumer, since XNACK; with its place among such entries. Only the order of places is state.
     Released(u64),
 }
 

@@ -17,7 +17,7 @@ const CLIENTS_MAX: usize = 100;
 /// For how long after its last connection: a job that runs each night stays known.
 const CLIENT_RETENTION: Duration = Duration::from_secs(25 * 3600);
 
-/// What a certificate is to a process.
+/// The role of a certificate in a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// The process shows it.
@@ -45,7 +45,7 @@ impl Role {
 /// The end of a certificate's validity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
-    /// What it is to the process.
+    /// Its role in the process.
     pub role: Role,
     /// Where it is; empty for that of a client.
     pub file: String,

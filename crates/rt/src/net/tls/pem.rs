@@ -13,7 +13,7 @@ use super::{Files, about};
 
 /// The keys that `ring` signs and verifies with.
 pub(super) const USUAL_KEYS: &str = "RSA of 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519";
-/// What to do about a certificate of X.509 version 1.
+/// The remedy for a certificate of X.509 version 1.
 pub(super) const MAKE_VERSION_3: &str =
     "make it with `meridian cert`, or give `openssl x509 -req` an -extfile with a subjectAltName";
 
