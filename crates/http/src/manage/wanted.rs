@@ -62,7 +62,7 @@ impl WantedLimits {
     }
 }
 
-/// See the module.
+/// The settings of a database that a request asks for.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub(super) name: Option<String>,

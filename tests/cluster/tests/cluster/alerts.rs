@@ -34,7 +34,7 @@ fn series_are_there_before_their_faults_and_waiting_is_no_latency() -> Result<()
     let scrape = |name: &str, labels: &[&str]| -> Result<Vec<f64>> {
         Ok(values(&HttpClient::connect(address, "", WITHIN)?.get("/metrics")?.body, name, labels))
     };
-    // Nobody logs in to this database.
+    // No client logs in to this database.
     dev.ask(&["db", "create", "shop", "--memory", "1mb"])?;
     let shop = ["database=\"shop\""];
     until(WITHIN, "four counters at 0", || {

@@ -148,7 +148,7 @@ fn check_query(query: &str, page: &str) -> Result<()> {
     for name in query.split(|c| !is_of_a_name(c)).filter(is_ours).filter(is_checked) {
         let is_it = |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));
         let series = page.lines().find(is_it).with_context(|| format!("no series of {name} for {query}"))?;
-        // What one metric is selected by, another need not have.
+        // A label that selects one metric may be absent from another.
         let is_foreign = |label: &&str| {
             query.contains(&format!("{{{label}!~")) && !query.contains(&format!("{name}{{{label}!~"))
         };

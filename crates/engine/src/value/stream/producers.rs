@@ -18,7 +18,7 @@ const FREED_AT_ONCE: usize = 4;
 
 type Name = Arc<[u8]>;
 
-/// See the module.
+/// The message ids that the producers of a stream have sent lately.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
     pub(crate) duration_s: u64,

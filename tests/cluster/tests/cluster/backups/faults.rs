@@ -90,7 +90,7 @@ fn the_cron_job_of_the_manual_runs_with_nothing_but_its_own_variables() -> Resul
     let mut cron = Command::new("/bin/sh");
     cron.env_clear().env("PATH", "/usr/bin:/bin").env("MERIDIAN_ADDRESS", dev.node_address()?);
     for (name, value) in variables.iter().filter_map(|line| line.split_once('=')) {
-        // What the reader fills in.
+        // A placeholder for a value of the operator.
         if value != "…" {
             cron.env(name, value.replace("/usr/local/bin", &installed));
         }
