@@ -7,6 +7,7 @@ use tonic::service::interceptor::InterceptedService;
 mod bearer;
 mod cuts;
 mod dialer;
+mod pool;
 pub mod tls;
 mod unconfirmed;
 mod watched;
@@ -14,6 +15,7 @@ mod watched;
 pub use bearer::{AUTHORIZATION, Bearer, sha256};
 pub use cuts::Cuts;
 pub use dialer::{Dialer, RoundTrip};
+pub use pool::Pool;
 use tls::{MaybeTls, PeerTls};
 pub use watched::Watched;
 
