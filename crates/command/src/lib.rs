@@ -14,11 +14,13 @@ mod keys;
 mod modules;
 pub mod number;
 pub mod quotes;
+pub mod rdb;
 mod reply;
 pub mod settings;
 pub mod shebang;
 mod spec;
 pub mod table;
+pub mod token;
 mod wait;
 pub mod wire;
 

@@ -14,12 +14,12 @@ const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIEN
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
 /// The token of a user, for one of its passwords. It needs no escaping in a URL.
-pub fn token(user: impl AsRef<[u8]>, password: impl AsRef<[u8]>) -> String {
+pub fn encode(user: impl AsRef<[u8]>, password: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode([user.as_ref(), b":", password.as_ref()].concat())
 }
 
 /// The ways to read a token as a name and a password. There are several if either has a colon.
-pub(crate) fn read(token: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+pub fn read(token: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     /// A name with more colons has no token.
     const COLONS_MAX: usize = 16;
     let text = URL_SAFE.decode(token).or_else(|_| STANDARD.decode(token)).unwrap_or_default();
@@ -36,7 +36,7 @@ mod tests {
         let (user, password) = ("bob", "a:b?>~\u{ff}");
         let expected = [(user, password), ("bob:a", &password[2..])]
             .map(|(user, password)| (user.into(), password.into()));
-        let own = token(user, password);
+        let own = encode(user, password);
         assert!(own.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{own}");
         assert_eq!(read(own.as_bytes()), expected);
         let standard = STANDARD.encode(format!("{user}:{password}"));

@@ -7,12 +7,14 @@
 mod call;
 pub mod deferred;
 mod once;
+mod replies;
 
 use std::fmt;
 
 use bytes::Bytes;
 pub use call::Call;
 pub use once::{Once, fingerprint};
+pub use replies::Replies;
 use smallvec::SmallVec;
 
 use crate::{Args, EngineCommand, Protocol, Route};

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use meridian_command::token;
 use meridian_command::{
     acl::{RuleError, User, password_hash},
     resolve,
 };
-use meridian_proxy::token;
 use meridian_rt::{
     clock::{rfc3339, wall_ms},
     random,
@@ -109,7 +109,7 @@ impl Credential {
 
     /// The token for HTTP.
     pub fn token(&self) -> String {
-        token(&self.name, &self.password)
+        token::encode(&self.name, &self.password)
     }
 
     /// What stands before the host in a URL for Redis clients: `name:password@`.

@@ -8,7 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use meridian_command::REDIS_VERSION;
-use meridian_router::{CopyError, DatabaseCopy, DatabasePart, RdbWriter, Router};
+use meridian_command::rdb::RdbWriter;
+use meridian_router::{CopyError, DatabaseCopy, DatabasePart, Router};
 use meridian_rt::clock::{Instant, wall_micros};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;

@@ -6,8 +6,9 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use meridian_command::token;
 use meridian_http::credentials::{Access, environment as variables};
-use meridian_proxy::{Shared, token};
+use meridian_proxy::Shared;
 use sha2::{Digest, Sha256};
 
 use crate::failure::Failure;
@@ -24,7 +25,7 @@ pub(super) fn let_in(shared: &Shared, secret: &str) -> Result<[Option<String>; 2
         let secret_rule = format!(">{password}");
         let rules = [&["on", &secret_rule], access.rules()].concat();
         let is_known = shared.add_own_user(user, &rules).map_err(|error| Failure::running(error.text()))?;
-        *shown = is_known.then(|| token(user, &password));
+        *shown = is_known.then(|| token::encode(user, &password));
     }
     Ok(tokens)
 }

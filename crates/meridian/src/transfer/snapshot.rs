@@ -9,8 +9,8 @@ use std::{
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use meridian_command::REDIS_VERSION;
+use meridian_command::rdb::RdbWriter;
 use meridian_engine::{RdbError, RdbFile, RdbItem};
-use meridian_router::RdbWriter;
 use meridian_rt::clock::wall_ms;
 
 use super::Key;

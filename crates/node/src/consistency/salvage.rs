@@ -8,8 +8,8 @@ use std::{
 };
 
 use meridian_command::REDIS_VERSION;
+use meridian_command::rdb::RdbWriter;
 use meridian_engine::{MoveOrder, RUN_SLOTS};
-use meridian_router::RdbWriter;
 use meridian_rt::{blocking, disk::Disk};
 use meridian_topology::{DatabaseId, Slot, have_slot};
 use tonic::Status;

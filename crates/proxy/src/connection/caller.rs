@@ -7,6 +7,7 @@ use std::{
 };
 
 use meridian_audit::Event;
+use meridian_command::token;
 use meridian_command::{ReplyError, resolve};
 use meridian_resp::Limits;
 use meridian_topology::ReadLevel;
@@ -20,7 +21,6 @@ use crate::{
     logins,
     positions::Scope,
     session::Session,
-    token,
     users::DEFAULT_USER,
 };
 

@@ -4,6 +4,7 @@ mod users;
 
 use std::sync::Arc;
 
+use meridian_command::token;
 use meridian_command::{
     Args, Categories, CommandSpec, ReplyError, ReplyWriter, acl::Selector, number::parse_i64, resolve, rows,
 };
@@ -11,7 +12,7 @@ use meridian_rt::{clock::wall_micros, random};
 use sha2::{Digest as _, Sha256};
 
 use super::{Answer, Context};
-use crate::{gate, logins, token, users::Account};
+use crate::{gate, logins, users::Account};
 
 pub(super) use users::{delete_users, set_user};
 
@@ -155,7 +156,7 @@ pub(super) fn rest_token(context: &mut Context<'_>, args: &Args<'_>, reply: &mut
         let name = String::from_utf8_lossy(user);
         return Err(ReplyError::from_text(format!("ERR Wrong password or user \"{name}\" does not exist")));
     }
-    reply.bulk(token(user, password).as_bytes());
+    reply.bulk(token::encode(user, password).as_bytes());
     Ok(())
 }
 
@@ -167,7 +168,7 @@ pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer
         [_, password] => *password,
         _ => return Err(ReplyError::subcommand_syntax(b"GENTOKEN", "ACL")),
     };
-    reply.bulk(token(&args[0], password).as_bytes());
+    reply.bulk(token::encode(&args[0], password).as_bytes());
     Ok(())
 }
 

@@ -13,8 +13,8 @@ use super::Finding;
 const LAYERS: &[&[&str]] = &[
     &["meridian-topology", "meridian-command", "meridian-resp", "meridian-rt"],
     &["meridian-script", "meridian-engine", "meridian-storage", "meridian-proto", "meridian-audit"],
-    &["meridian-raft", "meridian-meta", "meridian-router"],
-    &["meridian-node", "meridian-proxy"],
+    &["meridian-raft", "meridian-meta", "meridian-admin", "meridian-router"],
+    &["meridian-node", "meridian-proxy", "meridian-backup"],
     &["meridian-http"],
     &["meridian"],
     &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "xtask"],
@@ -42,6 +42,8 @@ const FENCES: &[Fence] = &[
             "meridian-node",
             "meridian-router",
             "meridian-meta",
+            "meridian-admin",
+            "meridian-backup",
             "meridian",
             // It plays a collector of traces.
             "meridian-tests-cluster",
@@ -69,6 +71,9 @@ const APART: &[(&str, &str, &str)] = &[
     ("meridian-engine", "meridian-rt", "apply has no clock, no sockets, no disk"),
     ("meridian-engine", "meridian-resp", "the engine knows no wire protocol"),
     ("meridian-raft", "meridian-engine", "raft carries bytes"),
+    ("meridian-admin", "meridian-meta", "the proxy would wait for raft to compile"),
+    ("meridian-backup", "meridian-proxy", "a node makes backups without a proxy"),
+    ("meridian-backup", "meridian-node", "a node calls backup, not the reverse"),
 ];
 
 /// Crates without a runtime.

@@ -1,0 +1,1 @@
+//! Administration of a cluster, for the command line, the HTTP API and the proxy.

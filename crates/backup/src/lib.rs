@@ -1,0 +1,1 @@
+//! Backups, import and export.

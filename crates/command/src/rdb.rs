@@ -1,0 +1,5 @@
+//! The framing of Redis' RDB format.
+
+mod file;
+
+pub use file::RdbWriter;
