@@ -5,13 +5,11 @@
 //! allocated from a length that a payload declares, and what does not add up is [`Corrupt`].
 
 mod array;
-mod checksum;
 mod export;
 mod file;
 mod input;
 mod large;
 mod listpack;
-mod lzf;
 mod old;
 mod portable;
 mod read;
@@ -48,25 +46,6 @@ const VERSION_VALKEY: u16 = 80;
 
 /// Bytes behind the value.
 const FOOTER: usize = 10;
-
-/// What a file holds besides keys, by the byte in front of it.
-mod mark {
-    /// Of Redis Enterprise: when a key in its flash storage was used.
-    pub(super) const FLASH_USE: u8 = 107;
-    /// In Valkey a slot import, in Redis what a module keeps beside a key.
-    pub(super) const SLOT_IMPORT: u8 = 243;
-    pub(super) const SLOT_INFO: u8 = 244;
-    pub(super) const FUNCTION: u8 = 245;
-    pub(super) const MODULE: u8 = 247;
-    pub(super) const IDLE: u8 = 248;
-    pub(super) const FREQUENCY: u8 = 249;
-    pub(super) const NOTE: u8 = 250;
-    pub(super) const SIZE: u8 = 251;
-    pub(super) const EXPIRY_MS: u8 = 252;
-    pub(super) const EXPIRY: u8 = 253;
-    pub(super) const DATABASE: u8 = 254;
-    pub(super) const END: u8 = 255;
-}
 
 /// A payload that cannot be a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

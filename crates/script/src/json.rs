@@ -3,7 +3,7 @@
 mod decode;
 mod encode;
 
-use std::{cell::Cell, rc::Rc};
+use std::{cell::Cell, ops::RangeInclusive, rc::Rc};
 
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -92,28 +92,28 @@ pub(crate) fn library(lua: &Lua, config: &Shared) -> mlua::Result<Table> {
 }
 
 fn settings(lua: &Lua, table: &Table, config: &Shared) -> mlua::Result<()> {
-    let number = |name: &'static str, range: (i64, i64), field: fn(&mut Config) -> &mut i64| {
+    let number = |name: &'static str, range: RangeInclusive<i64>, field: fn(&mut Config) -> &mut i64| {
         let own = Rc::clone(config);
         let set = move |lua: &Lua, args: MultiValue| {
             at_most(lua, &args, 1, name)?;
             let mut config = own.get();
-            integer_option(lua, &args, 0, name, range, field(&mut config))?;
+            integer_option(lua, &args, 0, name, range.clone(), field(&mut config))?;
             own.set(config);
             Ok(*field(&mut config) as f64)
         };
         table.raw_set(name, lua.create_function(set)?)
     };
-    number("encode_max_depth", (1, i64::from(i32::MAX)), |config| &mut config.encode_depth)?;
-    number("decode_max_depth", (1, i64::from(i32::MAX)), |config| &mut config.decode_depth)?;
-    number("encode_number_precision", (1, 14), |config| &mut config.precision)?;
+    number("encode_max_depth", 1..=i64::from(i32::MAX), |config| &mut config.encode_depth)?;
+    number("decode_max_depth", 1..=i64::from(i32::MAX), |config| &mut config.decode_depth)?;
+    number("encode_number_precision", 1..=14, |config| &mut config.precision)?;
     let own = Rc::clone(config);
     let sparse = move |lua: &Lua, args: MultiValue| {
         at_most(lua, &args, 3, "encode_sparse_array")?;
         let mut config = own.get();
         let name = "encode_sparse_array";
         bool_option(lua, &args, name, &mut config.convert_sparse)?;
-        integer_option(lua, &args, 1, name, (0, i64::from(i32::MAX)), &mut config.sparse_ratio)?;
-        integer_option(lua, &args, 2, name, (0, i64::from(i32::MAX)), &mut config.sparse_safe)?;
+        integer_option(lua, &args, 1, name, 0..=i64::from(i32::MAX), &mut config.sparse_ratio)?;
+        integer_option(lua, &args, 2, name, 0..=i64::from(i32::MAX), &mut config.sparse_safe)?;
         own.set(config);
         Ok((config.convert_sparse, config.sparse_ratio as f64, config.sparse_safe as f64))
     };
@@ -171,7 +171,7 @@ fn integer_option(
     args: &MultiValue,
     index: usize,
     name: &str,
-    (least, most): (i64, i64),
+    range: RangeInclusive<i64>,
     field: &mut i64,
 ) -> mlua::Result<()> {
     let Some(value) = args.get(index).filter(|value| !value.is_nil()) else { return Ok(()) };
@@ -179,7 +179,8 @@ fn integer_option(
         return Err(bad(lua, index, name, &format!("number expected, got {}", value.type_name())));
     };
     let number = float::truncated(number);
-    if !(least..=most).contains(&number) {
+    if !range.contains(&number) {
+        let (least, most) = range.into_inner();
         return Err(bad(lua, index, name, &format!("expected integer between {least} and {most}")));
     }
     *field = number;

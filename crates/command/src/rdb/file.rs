@@ -1,20 +1,16 @@
-//! What stands around the keys in a snapshot file of Redis.
+//! The header and the trailer of an RDB file.
 
 use bytes::Bytes;
-use crc::{CRC_64_REDIS, Crc, Digest};
+use crc::Digest;
+
+use super::{checksum::REDIS, opcode};
 
 /// The version of files that Redis 7.0 reads.
 const VERSION_MIN: u32 = 10;
 /// From this version on, files are those of Valkey.
 const VALKEY: u32 = 80;
-/// What follows, by the byte in front of it.
-const FUNCTION: u8 = 245;
-const NOTE: u8 = 250;
-const END: u8 = 255;
 
-static SUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
-
-/// Makes the beginning and the end of a file, and sums up what comes in between.
+/// Writes the header and the trailer of a file, and keeps the checksum of the bytes between them.
 pub struct RdbWriter {
     version: u32,
     sum: Digest<'static, u64>,
@@ -23,7 +19,7 @@ pub struct RdbWriter {
 impl RdbWriter {
     /// For a file whose keys need this version.
     pub fn new(version: u32) -> RdbWriter {
-        RdbWriter { version: version.max(VERSION_MIN), sum: SUM.digest() }
+        RdbWriter { version: version.max(VERSION_MIN), sum: REDIS.digest() }
     }
 
     /// The beginning of a file that is made at a time, in seconds since 1970: with the version of Redis, and libraries of functions.
@@ -33,26 +29,26 @@ impl RdbWriter {
             if number < VALKEY { format!("REDIS{number:04}") } else { format!("VALKEY{number:03}") }
                 .into_bytes();
         for (name, value) in [("redis-ver", version), ("redis-bits", "64"), ("ctime", &now_s.to_string())] {
-            out.push(NOTE);
-            put_text(&mut out, name.as_bytes());
-            put_text(&mut out, value.as_bytes());
+            out.push(opcode::NOTE);
+            put_wide_text(&mut out, name.as_bytes());
+            put_wide_text(&mut out, value.as_bytes());
         }
         for library in libraries {
-            out.push(FUNCTION);
-            put_text(&mut out, library);
+            out.push(opcode::FUNCTION);
+            put_wide_text(&mut out, library);
         }
         self.add(&out);
         out
     }
 
-    /// Counts what was written behind the rest.
+    /// Adds written bytes to the checksum.
     pub fn add(&mut self, bytes: &[u8]) {
         self.sum.update(bytes);
     }
 
     /// The end of the file.
     pub fn end(mut self) -> Vec<u8> {
-        let mut out = vec![END];
+        let mut out = vec![opcode::END];
         self.add(&out);
         out.extend(self.sum.finalize().to_le_bytes());
         out
@@ -60,7 +56,7 @@ impl RdbWriter {
 }
 
 /// A text behind its length, in the longest of Redis' forms.
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+fn put_wide_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(0x81);
     out.extend((text.len() as u64).to_be_bytes());
     out.extend_from_slice(text);

@@ -31,7 +31,7 @@ pub fn find(replies: &[u8]) -> Option<Executed> {
         if rest.starts_with(&DEFERRED) {
             return Some(executed);
         }
-        executed.bytes += 4 + u32::from_le_bytes(*rest.first_chunk()?) as usize;
+        executed.bytes += 4 + super::Replies::new(rest).next()?.len();
         executed.count += 1;
     }
 }

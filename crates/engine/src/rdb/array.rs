@@ -1,9 +1,10 @@
 //! Arrays in a payload: how many there are, where the last one was inserted, then each with its index and its kind.
 
+use meridian_command::rdb::{put_length, put_text};
+
 use super::{
     Corrupt, PlainArray,
     input::{Input, decimal},
-    write::{put_length, put_text},
 };
 use crate::value::{
     Item,

@@ -1,12 +1,9 @@
 //! Writes keys as snapshot files of Redis have them.
 
+use meridian_command::rdb::{opcode, put_length};
 use meridian_topology::Slot;
 
-use super::{
-    Plain, mark, plain,
-    portable::put_item,
-    write::{put_length, write},
-};
+use super::{Plain, plain, portable::put_item, write::write};
 use crate::snapshot::{CorruptSnapshot, Input, RunHead, decode_record};
 
 /// The keys in a chunk of a snapshot whose slots are wanted, without those that had expired, and how many they are.
@@ -32,7 +29,7 @@ pub(crate) fn items(
             }
             // Items of several chunks may stand in any order, so each chunk says where its first key belongs.
             if selected != Some(run.numbered) {
-                out.push(mark::DATABASE);
+                out.push(opcode::DATABASE);
                 put_length(&mut out, run.numbered.into());
                 selected = Some(run.numbered);
             }

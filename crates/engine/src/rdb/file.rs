@@ -8,9 +8,9 @@ mod stream;
 
 use std::io::{self, Read};
 
-use super::{
-    VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, checksum::Summed, kind, lzf, mark, module, write,
-};
+use meridian_command::rdb::{self, ChecksumReader, lzf, opcode};
+
+use super::{VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, module};
 
 /// Files have a checksum from this version on.
 const CHECKSUM: u16 = 5;
@@ -67,7 +67,7 @@ pub enum RdbItem {
 /// A snapshot file that is being read.
 #[derive(Debug)]
 pub struct RdbFile<R> {
-    from: Summed<R>,
+    from: ChecksumReader<R>,
     version: u16,
     /// Modules whose own data was passed over.
     modules: Vec<String>,
@@ -92,7 +92,7 @@ impl<R: Read> RdbFile<R> {
     /// # Errors
     /// If it is no snapshot file.
     pub fn open(from: R) -> Result<RdbFile<R>, RdbError> {
-        let mut from = Summed::new(from);
+        let mut from = ChecksumReader::new(from);
         let mut head = [0; 9];
         from.read_exact(&mut head).map_err(|_| RdbError::NotRdb)?;
         let version = head.strip_prefix(b"REDIS").or_else(|| head.strip_prefix(b"VALKEY"));
@@ -136,30 +136,30 @@ impl<R: Read> RdbFile<R> {
         loop {
             self.value.clear();
             match self.byte()? {
-                mark::END => return self.check_sum().map(|()| None),
-                mark::DATABASE => return Ok(Some(RdbItem::Database(self.count()?))),
-                mark::FUNCTION => return Ok(Some(RdbItem::Library(self.text()?))),
-                mark::EXPIRY => expires_at = Some(u64::from(u32::from_le_bytes(self.array()?)) * 1000),
-                mark::EXPIRY_MS => expires_at = Some(u64::from_le_bytes(self.array()?)),
-                mark::SIZE => self.counts(2)?,
-                mark::SLOT_INFO => self.counts(3)?,
-                mark::IDLE | mark::FLASH_USE => self.counts(1)?,
-                mark::FREQUENCY => drop(self.byte()?),
-                mark::NOTE => {
+                opcode::END => return self.check_sum().map(|()| None),
+                opcode::DATABASE => return Ok(Some(RdbItem::Database(self.count()?))),
+                opcode::FUNCTION => return Ok(Some(RdbItem::Library(self.text()?))),
+                opcode::EXPIRY => expires_at = Some(u64::from(u32::from_le_bytes(self.array()?)) * 1000),
+                opcode::EXPIRY_MS => expires_at = Some(u64::from_le_bytes(self.array()?)),
+                opcode::SIZE => self.counts(2)?,
+                opcode::SLOT_INFO => self.counts(3)?,
+                opcode::IDLE | opcode::FLASH_USE => self.counts(1)?,
+                opcode::FREQUENCY => drop(self.byte()?),
+                opcode::NOTE => {
                     self.skip_text()?;
                     self.skip_text()?;
                 }
-                mark::MODULE => {
+                opcode::MODULE => {
                     let id = self.count()?;
                     self.counts(2)?;
                     if self.module_parts()? {
                         self.modules.push(module::name(id));
                     }
                 }
-                mark::SLOT_IMPORT if self.version >= VERSION_VALKEY => {
+                opcode::SLOT_IMPORT if self.version >= VERSION_VALKEY => {
                     return Err(self.unknown("it was written while slots were imported: write it again"));
                 }
-                mark::SLOT_IMPORT => {
+                opcode::SLOT_IMPORT => {
                     return Err(self.unknown("a key has metadata of a module, which cannot be imported"));
                 }
                 kind => {
@@ -193,7 +193,7 @@ impl<R: Read> RdbFile<R> {
         self.measure(kind)?;
         let value = std::mem::take(&mut self.value);
         Ok(if self.version >= VERSION_VALKEY && kind == kind::HASH_VALKEY {
-            write::sealed(value, VERSION_VALKEY)
+            rdb::sealed(value, VERSION_VALKEY)
         } else {
             sealed(value)
         })
@@ -360,7 +360,7 @@ impl<R: Read> RdbFile<R> {
             }
             Length::Packed => {
                 let size = usize::try_from(sizes.1).unwrap_or(usize::MAX);
-                lzf::unpack(&bytes, size).map_err(|_| self.unknown("a compressed text is damaged"))
+                lzf::unpack(&bytes, size).ok_or_else(|| self.unknown("a compressed text is damaged"))
             }
         }
     }
@@ -394,7 +394,7 @@ impl<R: Read> RdbFile<R> {
 /// Puts the footer of a version of Redis behind a value.
 fn sealed(value: Vec<u8>) -> Vec<u8> {
     let is_newest = value.first().is_some_and(|kind| *kind >= kind::STREAM_LISTPACKS_4);
-    write::sealed(value, if is_newest { VERSION_ARRAY } else { VERSION_FIELD_EXPIRY })
+    rdb::sealed(value, if is_newest { VERSION_ARRAY } else { VERSION_FIELD_EXPIRY })
 }
 
 fn put_count(buffer: &mut Vec<u8>, count: u64) {
@@ -408,11 +408,11 @@ mod tests {
     use crate::{
         budget::Meter,
         entry::FORMAT_OF_ARRAYS,
-        rdb::{Dialect, FOOTER, Plain, PlainArray, checksum::crc64, read, write::write},
+        rdb::{Dialect, FOOTER, Plain, PlainArray, read, write::write},
     };
 
     fn file(magic: &[u8], parts: &[&[u8]]) -> Vec<u8> {
-        [magic, &parts.concat(), &[mark::END], &[0; 8]].concat()
+        [magic, &parts.concat(), &[opcode::END], &[0; 8]].concat()
     }
 
     fn items(bytes: &[u8]) -> Vec<RdbItem> {
@@ -424,11 +424,11 @@ mod tests {
     fn keys_leave_as_payloads_with_their_time() {
         let number = [0xc0, 7];
         let parts: [&[u8]; 5] = [
-            &[mark::NOTE, 1, b'a', 1, b'b', mark::DATABASE, 2, mark::SIZE, 1, 0],
-            &[mark::EXPIRY, 5, 0, 0, 0, kind::STRING, 1, b'k'],
+            &[opcode::NOTE, 1, b'a', 1, b'b', opcode::DATABASE, 2, opcode::SIZE, 1, 0],
+            &[opcode::EXPIRY, 5, 0, 0, 0, kind::STRING, 1, b'k'],
             &number,
             &[kind::SET, 0xc1, 0xff, 0xff, 2, 1, b'x', 1, b'y'],
-            &[mark::FUNCTION, 3, b'f', b'n', b'c'],
+            &[opcode::FUNCTION, 3, b'f', b'n', b'c'],
         ];
         let items = items(&file(b"REDIS0011", &parts));
         let [RdbItem::Database(2), RdbItem::Key { key, payload, expires_at }, second, library] = &items[..]
@@ -457,7 +457,7 @@ mod tests {
 
     #[test]
     fn records_of_release_candidates_and_of_redis_enterprise_are_read() {
-        let hash = [mark::FLASH_USE, 5, kind::HASH_METADATA_EARLY, 1, b'h', 1, 9, 1, b'f', 1, b'v'];
+        let hash = [opcode::FLASH_USE, 5, kind::HASH_METADATA_EARLY, 1, b'h', 1, 9, 1, b'f', 1, b'v'];
         let items = items(&file(b"REDIS0012", &[&hash]));
         let [RdbItem::Key { payload, .. }] = &items[..] else { panic!("{items:?}") };
         assert_eq!(
@@ -468,8 +468,8 @@ mod tests {
 
     #[test]
     fn a_changed_byte_fails_the_checksum() {
-        let mut bytes = [&b"REDIS0011"[..], &[kind::STRING, 1, b'k', 1, b'1', mark::END]].concat();
-        bytes.extend(crc64(&bytes).to_le_bytes());
+        let mut bytes = [&b"REDIS0011"[..], &[kind::STRING, 1, b'k', 1, b'1', opcode::END]].concat();
+        bytes.extend(rdb::crc64(&bytes).to_le_bytes());
         assert_eq!(items(&bytes).len(), 1);
         bytes[13] = b'9';
         let mut file = RdbFile::open(&bytes[..]).unwrap();

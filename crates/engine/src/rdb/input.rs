@@ -1,6 +1,8 @@
 //! Reads lengths, texts and numbers from the front of a payload.
 
-use super::{Corrupt, lzf};
+use meridian_command::rdb::lzf;
+
+use super::Corrupt;
 use crate::budget::{
     Meter,
     cost::{ELEMENT, ELEMENT_BYTES},
@@ -131,7 +133,7 @@ impl<'p> Input<'p> {
                 let (packed, length) = (size(self.length()?)?, size(self.length()?)?);
                 self.unpacked_left = self.unpacked_left.checked_sub(length).ok_or(Corrupt::Value)?;
                 self.charge(0, length)?;
-                lzf::unpack(self.take(packed)?, length)
+                lzf::unpack(self.take(packed)?, length).ok_or(Corrupt::Value)
             }
             Length::Encoded(_) => Err(Corrupt::Value),
         }

@@ -1,9 +1,10 @@
 //! Writes a large key as snapshot files of Redis have it, piece by piece.
 
+use meridian_command::rdb::{opcode, put_length, put_text};
+
 use super::{
-    array, kind, mark, stream,
+    array, kind, stream,
     value::{plain_entries, plain_stream_without_entries},
-    write::{put_length, put_text},
 };
 use crate::{
     snapshot::LargeRecord,
@@ -35,10 +36,10 @@ impl Export {
         if record.expiry.is_some_and(|at_ms| at_ms <= time_ms) {
             return None;
         }
-        let mut head = vec![mark::DATABASE];
+        let mut head = vec![opcode::DATABASE];
         put_length(&mut head, record.numbered().into());
         if let Some(at_ms) = record.expiry {
-            head.push(mark::EXPIRY_MS);
+            head.push(opcode::EXPIRY_MS);
             head.extend(at_ms.to_le_bytes());
         }
         let mut export = Export { value: record.value, time_ms, earliest: None, next: None };

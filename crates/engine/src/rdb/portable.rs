@@ -1,8 +1,9 @@
 //! Values for programs that carry them between servers.
 
+use meridian_command::rdb::{opcode, put_length, put_text, sealed};
+
 use super::{
-    FOOTER, Plain, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, mark, read,
-    write::{put_length, put_text, sealed, write},
+    FOOTER, Plain, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, read, write::write,
 };
 use crate::{
     budget::Meter,
@@ -85,7 +86,7 @@ impl Plain {
 
     /// The bytes of a snapshot file for a key with this value in a numbered database.
     pub fn item(&self, dialect: Dialect, numbered: u64, key: &[u8], expires_at: Option<u64>) -> Vec<u8> {
-        let mut out = vec![mark::DATABASE];
+        let mut out = vec![opcode::DATABASE];
         put_length(&mut out, numbered);
         put_item(&mut out, key, &self.payload(dialect), expires_at);
         out
@@ -95,7 +96,7 @@ impl Plain {
 /// Appends a key as snapshot files have it.
 pub(super) fn put_item(out: &mut Vec<u8>, key: &[u8], payload: &[u8], expires_at: Option<u64>) {
     if let Some(at_ms) = expires_at {
-        out.push(mark::EXPIRY_MS);
+        out.push(opcode::EXPIRY_MS);
         out.extend(at_ms.to_le_bytes());
     }
     let (kind, value) = payload[..payload.len() - FOOTER].split_at(1);

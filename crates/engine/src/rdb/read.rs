@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use meridian_command::rdb::crc64;
+
 use super::{
     Corrupt, FOOTER, Plain, PlainField, PlainJson, VERSION_MAX, VERSION_MAX_BEFORE_ARRAYS, VERSION_VALKEY,
-    array, checksum::crc64, input::Input, kind, listpack, module, old, stream,
+    array, input::Input, kind, listpack, module, old, stream,
 };
 use crate::{
     budget::Meter,

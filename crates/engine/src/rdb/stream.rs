@@ -6,14 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_command::settings::{IDMP_DURATION_MAX, IDMP_SIZE_MAX};
-
-use super::{
-    Corrupt,
-    input::Input,
-    kind, listpack,
-    write::{put_length, put_text},
+use meridian_command::{
+    rdb::{put_length, put_text},
+    settings::{IDMP_DURATION_MAX, IDMP_SIZE_MAX},
 };
+
+use super::{Corrupt, input::Input, kind, listpack};
 
 /// An entry was deleted, but its bytes are still there.
 const DELETED: i64 = 1;

@@ -84,7 +84,7 @@ fn plain() -> impl Strategy<Value = Plain> {
 /// With the footer that belongs to it.
 fn sealed(mut value: Vec<u8>) -> Vec<u8> {
     value.extend(VERSION_MAX.to_le_bytes());
-    let crc = checksum::crc64(&value);
+    let crc = meridian_command::rdb::crc64(&value);
     value.extend(crc.to_le_bytes());
     value
 }
@@ -147,7 +147,7 @@ fn arrays_are_those_of_redis() {
     payload.extend(20.5_f64.to_le_bytes());
     payload.extend(*b"\x02\x03\x05short\x41\x2c\x00\x0da longer text\x41\x2d\x00\x139223372036854775807");
     payload.extend([14, 0]);
-    payload.extend(checksum::crc64(&payload).to_le_bytes());
+    payload.extend(meridian_command::rdb::crc64(&payload).to_le_bytes());
     assert_eq!(write(&array), payload);
     assert_eq!(read(&payload), Ok(array));
     // Replicas of earlier versions say so.

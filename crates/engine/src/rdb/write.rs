@@ -1,6 +1,8 @@
 //! Writes plain values, in the plainest encoding that Redis 7.0 reads: it packs what is small by itself.
 
-use super::{Dialect, Plain, PlainField, array, checksum::crc64, kind, module, stream};
+use meridian_command::rdb::{put_length, put_text, sealed};
+
+use super::{Dialect, Plain, PlainField, array, kind, module, stream};
 
 /// The payload of a value.
 pub(crate) fn write(value: &Plain) -> Vec<u8> {
@@ -61,14 +63,6 @@ pub(crate) fn write(value: &Plain) -> Vec<u8> {
     sealed(out, value.version(Dialect::Redis))
 }
 
-/// Puts the footer behind a value.
-pub(super) fn sealed(mut out: Vec<u8>, version: u16) -> Vec<u8> {
-    out.extend(version.to_le_bytes());
-    let crc = crc64(&out);
-    out.extend(crc.to_le_bytes());
-    out
-}
-
 fn put_fields(out: &mut Vec<u8>, fields: &[PlainField], mut before: impl FnMut(&mut Vec<u8>, Option<u64>)) {
     for (name, value, expiry) in fields {
         before(out, *expiry);
@@ -82,24 +76,4 @@ fn put_texts(out: &mut Vec<u8>, texts: &[Vec<u8>]) {
     for text in texts {
         put_text(out, text);
     }
-}
-
-pub(super) fn put_length(out: &mut Vec<u8>, length: u64) {
-    match length {
-        0..0x40 => out.push(length as u8),
-        0x40..0x4000 => out.extend([0x40 | (length >> 8) as u8, length as u8]),
-        0x4000..=0xffff_ffff => {
-            out.push(0x80);
-            out.extend((length as u32).to_be_bytes());
-        }
-        _ => {
-            out.push(0x81);
-            out.extend(length.to_be_bytes());
-        }
-    }
-}
-
-pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    put_length(out, text.len() as u64);
-    out.extend_from_slice(text);
 }

@@ -181,7 +181,7 @@ impl Loaded {
         let mut expiries = Expiry::in_file(Role::Own, &files.certificate, &chain)?;
         let is_for_servers = Certificate::parse(&chain[0]).is_some_and(|own| own.is_for_servers);
         let provider = Arc::new(provider());
-        let own: Own = Arc::new(pem::certified(files, (chain, &texts.key), &provider, for_peers)?.into());
+        let own: Own = Arc::new(pem::certified(files, chain, &texts.key, &provider, for_peers)?.into());
         let mut roots = None;
         if let (Some(path), Some(text)) = (&files.authority, &texts.authority) {
             let (certificates, mut store) = (pem::certificates(path, text)?, RootCertStore::empty());

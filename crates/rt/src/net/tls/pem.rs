@@ -52,7 +52,8 @@ pub(super) fn damaged(path: &Path) -> io::Error {
 /// than clients with OpenSSL do.
 pub(super) fn certified(
     files: &Files,
-    (chain, key): (Vec<CertificateDer<'static>>, &[u8]),
+    chain: Vec<CertificateDer<'static>>,
+    key: &[u8],
     provider: &CryptoProvider,
     for_peers: bool,
 ) -> io::Result<CertifiedKey> {

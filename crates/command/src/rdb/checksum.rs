@@ -7,33 +7,34 @@ use std::{
 
 use crc::{CRC_64_REDIS, Crc, Digest};
 
-static REDIS: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+pub(super) static REDIS: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 
-pub(super) fn crc64(bytes: &[u8]) -> u64 {
+/// CRC-64 (Jones), as Redis computes it.
+pub fn crc64(bytes: &[u8]) -> u64 {
     REDIS.checksum(bytes)
 }
 
 /// An input with the checksum of all that was read from it.
-pub(super) struct Summed<R> {
+pub struct ChecksumReader<R> {
     from: R,
     sum: Digest<'static, u64>,
 }
 
-impl<R> Summed<R> {
-    pub(super) fn new(from: R) -> Summed<R> {
-        Summed { from, sum: REDIS.digest() }
+impl<R> ChecksumReader<R> {
+    pub fn new(from: R) -> ChecksumReader<R> {
+        ChecksumReader { from, sum: REDIS.digest() }
     }
 
-    pub(super) fn sum(&self) -> u64 {
+    pub fn sum(&self) -> u64 {
         self.sum.clone().finalize()
     }
 
-    pub(super) fn into_inner(self) -> R {
+    pub fn into_inner(self) -> R {
         self.from
     }
 }
 
-impl<R: Read> Read for Summed<R> {
+impl<R: Read> Read for ChecksumReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(into)?;
         self.sum.update(&into[..count]);
@@ -41,7 +42,7 @@ impl<R: Read> Read for Summed<R> {
     }
 }
 
-impl<R> fmt::Debug for Summed<R> {
+impl<R> fmt::Debug for ChecksumReader<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "checksum {:016x}", self.sum())
     }
