@@ -13,7 +13,9 @@ use meridian_rt::{clock::Instant, random};
 use meridian_topology::{DatabaseId, Format};
 use tokio::sync::oneshot;
 
-use crate::{Link, Part, Router, Table, limits::PART_BYTES, merge::failure, peer::PeerEvents, router::Call};
+use crate::{
+    Link, Part, Router, ShardCall, Table, call::Call, limits::PART_BYTES, merge::failure, peer::PeerEvents,
+};
 
 /// Pause before a shard gets its part again that has refused it, as one whose disk is full.
 const AGAIN: Duration = Duration::from_millis(250);
@@ -61,11 +63,12 @@ impl Router {
     pub async fn call_all(self: Arc<Router>, call: ForAll) -> Result<Vec<Bytes>, ReplyError> {
         let (table, links, _) = self.links_for(&call);
         if let [link] = &links[..] {
-            let commands = call.commands.clone();
             // Whichever shard has all slots: if it has not by now, it says so.
-            let link = (&**link, table.version_on(call.database, link.shard()));
-            let answer = self.call_for(call.client, link, call.database, true, call.count, commands);
-            return Ok(vec![answer.await?]);
+            let version = table.version_on(call.database, link.shard());
+            let commands = ShardCall::encoded(call.database, true, call.count, call.commands.to_vec());
+            return Ok(vec![
+                self.execute(link, commands.for_client(call.client).planned_at(version)).await?.0,
+            ]);
         }
         if call.commands.len() > PART_BYTES {
             return Err(ReplyError::TOO_LARGE);

@@ -11,7 +11,7 @@ use meridian_proto::{
     convert::{bytes_of_u128, run_of},
     copies::{CopyRequest, CopyResponse, copies_client::CopiesClient},
 };
-use meridian_rt::{clock::Instant, random};
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{DatabaseId, ShardId};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
@@ -22,9 +22,8 @@ use crate::Router;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long one try may take, with shards that are far away.
 const BEGIN: Duration = Duration::from_secs(3);
-/// Pause between tries, in milliseconds: at least, and so much more at most. Two who try at once hinder each other.
-const PAUSE_MS: u64 = 20;
-const PAUSE_MORE_MS: u64 = 100;
+/// Backoff between attempts. Its jitter separates two exports that start at once and abort each other.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(120));
 
 /// Why a database was not copied, or not wholly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,6 +91,7 @@ impl Router {
         only: Option<&DatabasePart>,
     ) -> Result<DatabaseCopy, CopyError> {
         let give_up_at = Instant::now() + PATIENCE;
+        let mut backoff = BACKOFF;
         loop {
             let tried = tokio::time::timeout(BEGIN, self.try_to_copy(database, only)).await;
             let failed = match tried {
@@ -103,8 +103,7 @@ impl Router {
             if is_over || !matches!(failed.code(), Code::Unavailable | Code::Aborted | Code::Cancelled) {
                 return Err(reason(&failed));
             }
-            let pause = PAUSE_MS + random::next_u64() % PAUSE_MORE_MS;
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            backoff.wait().await;
         }
     }
 

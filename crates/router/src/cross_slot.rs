@@ -4,43 +4,42 @@
 //! what all processes have refused: each node tells of its own process, and of processes without a node, which tell it.
 //! In the same way administrators hear of processes that let in clients of other machines without a password.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use meridian_proto::exec::{RefusedCommand, RefusedCommands};
 use meridian_rt::{clock::Instant, random};
 use parking_lot::Mutex;
 
+use crate::process_reports::ProcessReports;
+
 /// The log has no more than one line in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// A process without a node that was not heard for so long has ended.
-const ENDED_AFTER: Duration = Duration::from_secs(60);
-/// So many processes without a node are remembered.
-const PROCESSES_MAX: usize = 1024;
 
 /// What was refused.
 #[derive(Debug)]
-pub struct CrossSlot(Mutex<Refused>);
+pub struct CrossSlot {
+    refused: Mutex<Refused>,
+    others: ProcessReports<RefusedCommands>,
+}
 
 #[derive(Debug)]
 struct Refused {
     own: RefusedCommands,
     /// When it was last in the log, and how many there were then.
     logged: Option<(Instant, u64)>,
-    /// What other processes have told, by their numbers.
-    others: BTreeMap<u64, (Instant, RefusedCommands)>,
 }
 
 impl Default for CrossSlot {
     fn default() -> CrossSlot {
         let own = RefusedCommands { process: random::next_u64(), ..RefusedCommands::default() };
-        CrossSlot(Mutex::new(Refused { own, logged: None, others: BTreeMap::new() }))
+        CrossSlot { refused: Mutex::new(Refused { own, logged: None }), others: ProcessReports::default() }
     }
 }
 
 impl CrossSlot {
     /// Counts a refused command of this process, by its name in the table.
     pub fn note(&self, name: &str) {
-        if let Some(refused) = self.0.lock().note(name, Instant::now()) {
+        if let Some(refused) = self.refused.lock().note(name, Instant::now()) {
             tracing::warn!(
                 command = name,
                 refused,
@@ -52,38 +51,31 @@ impl CrossSlot {
 
     /// What this process has refused. The command that was refused first comes first.
     pub fn own(&self) -> RefusedCommands {
-        self.0.lock().own.clone()
+        self.refused.lock().own.clone()
     }
 
     /// Takes whether clients of other machines need no password here, which administrators are told too; whether that is new.
     pub fn set_open(&self, open: bool) -> bool {
-        let own = &mut self.0.lock().own;
+        let own = &mut self.refused.lock().own;
         std::mem::replace(&mut own.open, open) != open
     }
 
     /// Forgets what this process has refused.
     pub fn reset(&self) {
-        let mut refused = self.0.lock();
+        let mut refused = self.refused.lock();
         refused.own.commands.clear();
         refused.logged = None;
     }
 
     /// Takes what another process has refused since it started.
     pub fn hear(&self, told: RefusedCommands) {
-        let mut refused = self.0.lock();
-        if refused.others.len() < PROCESSES_MAX || refused.others.contains_key(&told.process) {
-            refused.others.insert(told.process, (Instant::now(), told));
-        }
+        self.others.insert(told.process, told);
     }
 
     /// What this process has refused, and those that have told it.
     pub fn all(&self) -> Vec<RefusedCommands> {
-        let mut refused = self.0.lock();
-        let now = Instant::now();
-        refused.others.retain(|_, (heard, _)| now < *heard + ENDED_AFTER);
-        let others = refused.others.values().map(|(_, told)| told);
-        let all = std::iter::once(&refused.own).chain(others);
-        all.filter(|refused| !refused.commands.is_empty() || refused.open).cloned().collect()
+        let all = std::iter::once(self.own()).chain(self.others.live());
+        all.filter(|refused| !refused.commands.is_empty() || refused.open).collect()
     }
 }
 
@@ -114,7 +106,8 @@ mod tests {
     fn the_log_has_one_line_a_minute_with_all_that_came_since_the_last() {
         let refused = CrossSlot::default();
         let start = Instant::now();
-        let note = |name: &str, seconds| refused.0.lock().note(name, start + Duration::from_secs(seconds));
+        let note =
+            |name: &str, seconds| refused.refused.lock().note(name, start + Duration::from_secs(seconds));
         assert_eq!(note("SUNION", 0), Some(1));
         assert_eq!((note("EVAL", 1), note("SUNION", 59)), (None, None));
         assert_eq!(note("SUNION", 60), Some(3));
@@ -139,9 +132,5 @@ mod tests {
         refused.hear(told(2, 1));
         refused.hear(told(1, 5));
         assert_eq!(refused.all(), [told(1, 5), told(2, 1)]);
-        tokio::time::advance(ENDED_AFTER / 2).await;
-        refused.hear(told(2, 2));
-        tokio::time::advance(ENDED_AFTER / 2).await;
-        assert_eq!(refused.all(), [told(2, 2)]);
     }
 }

@@ -274,8 +274,8 @@ impl Router {
             let (count, commands) = (piece.count, piece.commands.into());
             self.send_part(table, piece.link, Part { count, commands, waiter, ..part.clone() });
         }
-        for (command, waiter) in for_all.into_iter().zip(waiters) {
-            tokio::spawn(again::call_all(Arc::clone(self), part.clone(), command, waiter));
+        for ((head, record), waiter) in for_all.into_iter().zip(waiters) {
+            tokio::spawn(again::call_all(Arc::clone(self), part.clone(), head, record, waiter));
         }
         if count == 0 {
             gather.finish();

@@ -8,6 +8,7 @@
 //! sequences are contiguous, and the shard answers a repeated one from memory. So resending is always safe.
 
 mod all_shards;
+mod call;
 mod contact;
 mod copies;
 mod cross_slot;
@@ -20,6 +21,7 @@ pub mod merge;
 mod near;
 mod peer;
 pub mod plan;
+mod process_reports;
 pub mod pubsub;
 mod rates;
 mod replan;
@@ -43,6 +45,7 @@ pub use rates::{Limited, Rates, Share};
 pub use users::unconfirmed;
 
 pub use all_shards::ForAll;
+pub use call::{ShardCall, ShardReplies};
 pub use copies::{CopyError, DatabaseCopy, DatabasePart};
 pub use cross_slot::CrossSlot;
 pub use databases::{ManageError, TOO_EARLY};

@@ -1,7 +1,7 @@
 //! Makes one reply of the replies of several shards. Pure.
 
 use bytes::Bytes;
-use meridian_command::{Merge, Protocol, ReplyError, ReplyWriter};
+use meridian_command::{Merge, Protocol, ReplyError, ReplyWriter, wire::Replies};
 use meridian_resp::elements;
 use smallvec::SmallVec;
 
@@ -24,24 +24,11 @@ pub fn without_mark(reply: &[u8]) -> &[u8] {
 
 /// The same for replies with their lengths.
 pub(crate) fn without_marks(replies: Bytes) -> Bytes {
-    let (mut rest, mut is_marked) = (&replies[..], false);
-    while let Some((length, behind)) = rest.split_first_chunk::<4>() {
-        is_marked |= behind.first() == Some(&WHOLE);
-        rest = behind.get(u32::from_le_bytes(*length) as usize..).unwrap_or_default();
-    }
-    if !is_marked {
+    if !Replies::new(&replies).any(|reply| reply.first() == Some(&WHOLE)) {
         return replies;
     }
-    let (mut rest, mut out) = (&replies[..], Vec::with_capacity(replies.len()));
-    while let Some((length, behind)) = rest.split_first_chunk::<4>() {
-        let Some((reply, behind)) = behind.split_at_checked(u32::from_le_bytes(*length) as usize) else {
-            break;
-        };
-        let reply = without_mark(reply);
-        out.extend_from_slice(&(reply.len() as u32).to_le_bytes());
-        out.extend_from_slice(reply);
-        rest = behind;
-    }
+    let mut out = Vec::with_capacity(replies.len());
+    Replies::new(&replies).for_each(|reply| Replies::put(&mut out, without_mark(reply)));
     out.into()
 }
 

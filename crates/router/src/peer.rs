@@ -24,8 +24,12 @@ use meridian_proto::{
         exec_service_client::ExecServiceClient,
     },
 };
-use meridian_rt::net::{Channel, Dialer};
+use meridian_rt::{
+    Backoff,
+    net::{Channel, Dialer},
+};
 use meridian_topology::{ClusterId, DatabaseId, Format, NodeId, ShardId, Whereabouts};
+use outgoing::Outgoing;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, mpsc, oneshot, watch};
 use tonic::{Request, Streaming};
@@ -35,7 +39,6 @@ use crate::{
     link::Said,
     local::{Outcome, Touched},
 };
-use outgoing::Outgoing;
 
 /// Since this format nodes put requests together that come in pieces.
 const REQUESTS_IN_PIECES: Format = Format(2);
@@ -162,7 +165,7 @@ fn touched(wire: WireTouched) -> Touched {
 
 async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents>, queue: Queue) {
     let queue = Arc::new(AsyncMutex::new(queue));
-    let mut pause = REOPEN_FIRST;
+    let mut backoff = Backoff::new(REOPEN_FIRST, REOPEN_LAST);
     loop {
         let (address, cluster) = {
             let (Some(peer), Some(events)) = (peer.upgrade(), events.upgrade()) else { return };
@@ -173,7 +176,7 @@ async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents
         let requests = requests(Arc::clone(&queue).lock_owned().await, stop, Weak::clone(&events));
         let requests = meant_for(cluster, requests);
         if let Some(responses) = open(&dialer, address, requests).await {
-            pause = REOPEN_FIRST;
+            backoff.reset();
             receive(&peer, &events, responses).await;
         }
         drop(_ended);
@@ -186,8 +189,7 @@ async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents
         if let Some(events) = events.upgrade() {
             events.lost(node);
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(REOPEN_LAST);
+        backoff.wait().await;
         if let Some(peer) = peer.upgrade() {
             peer.up.store(true, Ordering::Release);
         }

@@ -270,9 +270,9 @@ fn with_slots(told: &[u8], slots: &str) -> Vec<u8> {
 /// Takes the next reply of a piece.
 fn next<'a>(rest: &mut Answer<'a>) -> Answer<'a> {
     static MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
-    let (length, behind) = (*rest)?.split_first_chunk::<4>().ok_or(&MALFORMED)?;
-    let (reply, behind) = behind.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or(&MALFORMED)?;
-    *rest = Ok(behind);
+    let mut replies = wire::Replies::new((*rest)?);
+    let reply = replies.next().ok_or(&MALFORMED)?;
+    *rest = Ok(replies.rest());
     Ok(reply)
 }
 

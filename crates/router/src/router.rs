@@ -13,21 +13,20 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_command::ReplyError;
 use meridian_rt::{
-    clock,
+    Backoff, clock,
     clock::Instant,
-    net::{Channel, Dialer},
+    net::{Channel, Dialer, Pool},
 };
 use meridian_topology::{ClusterId, ClusterMap, DatabaseId, Epoch, Format, NodeId, ShardId, Whereabouts};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::{
-    Caches, CrossSlot, Link, Part, Served, Table, WaitFor, Waiter,
+    Caches, CrossSlot, Link, Part, Served, Table,
     contact::Contact,
     detours::Detours,
-    link::{Collected, Said, Target},
+    link::{Said, Target},
     local::{Outcome, Replicas, Touched},
-    merge,
     near::Distances,
     peer::{Peer, PeerEvents},
     pubsub::Hub,
@@ -63,11 +62,10 @@ pub struct Router {
     this: Weak<Router>,
     map: watch::Receiver<Arc<ClusterMap>>,
     pub(crate) local: Option<(NodeId, Arc<dyn Replicas>)>,
-    dialer: Dialer,
+    pool: Pool,
     pub(crate) deadline: Duration,
     links: RwLock<BTreeMap<ShardId, Arc<Link>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
-    channels: Mutex<BTreeMap<String, Channel>>,
     watched: Mutex<BTreeSet<ShardId>>,
     table: RwLock<Arc<Table>>,
     version: AtomicU64,
@@ -135,11 +133,10 @@ impl Router {
             this: Weak::clone(this),
             map: options.map,
             local: options.local,
-            dialer: options.dialer,
+            pool: Pool::new(options.dialer),
             deadline: options.deadline,
             links: RwLock::default(),
             peers: Mutex::default(),
-            channels: Mutex::default(),
             watched: Mutex::default(),
             table: RwLock::new(Arc::new(Table::default())),
             version: AtomicU64::new(0),
@@ -340,33 +337,14 @@ impl Router {
         count: u32,
         commands: Bytes,
     ) -> Result<Bytes, ReplyError> {
-        let (waiter, receiver) = Call::new();
-        let deadline = self.deadline();
-        let placed = false;
-        link.submit(Part {
-            database,
-            logged,
-            placed,
-            count,
-            commands,
-            slot_version,
-            deadline,
-            client,
-            waiter,
-        });
-        receiver.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)).map(merge::without_marks)
+        // COMPAT
+        let call = crate::ShardCall::encoded(database, logged, count, commands.into());
+        Ok(self.execute(link, call.for_client(client).planned_at(slot_version)).await?.0)
     }
 
     /// A channel to a node for calls that are not commands.
     pub fn channel(&self, node: NodeId) -> Option<Channel> {
-        let address = self.address(node)?;
-        let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(&address) {
-            return Some(channel.clone());
-        }
-        let channel = self.dialer.channel(&address).ok()?;
-        channels.insert(address, channel.clone());
-        Some(channel)
+        self.pool.channel(&self.address(node)?).ok()
     }
 
     /// The node that a shard's commands are sent to, if it is known.
@@ -477,7 +455,7 @@ impl Router {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_insert_with(|| {
             let this: Weak<dyn PeerEvents> = Weak::clone(&self.this) as _;
-            Peer::spawn(node, self.dialer.clone(), this)
+            Peer::spawn(node, self.pool.dialer().clone(), this)
         });
         Arc::clone(peer)
     }
@@ -553,7 +531,7 @@ async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<Nod
     if let Some(earliest) = link.found_at().map(|at| at + ROUND_FIRST).filter(|at| *at > Instant::now()) {
         tokio::time::sleep_until(earliest).await;
     }
-    let mut pause = ROUND_FIRST;
+    let mut backoff = Backoff::new(ROUND_FIRST, ROUND_LAST);
     loop {
         let Some(held) = router.upgrade() else { return };
         if !held.map().shards.contains_key(&link.shard()) && link.is_idle() {
@@ -577,8 +555,7 @@ async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<Nod
             link.retarget(node, target);
             return;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 3 / 2).min(ROUND_LAST);
+        backoff.wait().await;
     }
 }
 
@@ -609,40 +586,5 @@ async fn expire(router: Weak<Router>) {
             link.expire(now);
         }
         router.detours.expire(now);
-    }
-}
-
-/// One call that somebody awaits.
-#[derive(Debug)]
-pub(crate) struct Call {
-    sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
-    collected: Mutex<Collected>,
-}
-
-impl Call {
-    /// Whom a link has to tell, and where the result arrives.
-    #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
-    pub(crate) fn new() -> (Waiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
-        let (sender, receiver) = oneshot::channel();
-        let target = Arc::new(Call { sender: Mutex::new(Some(sender)), collected: Mutex::default() });
-        (Waiter { target, part: 0 }, receiver)
-    }
-}
-
-impl WaitFor for Call {
-    fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
-        if let Some(sender) = self.sender.lock().take() {
-            // Whoever called may have gone away.
-            drop(sender.send(std::mem::take(&mut *self.collected.lock()).finish(result)));
-        }
-    }
-
-    fn part_advanced(&self, _: usize, replies: Bytes) {
-        self.collected.lock().push(&replies);
-    }
-
-    fn is_wanted(&self) -> bool {
-        self.sender.lock().as_ref().is_some_and(|sender| !sender.is_closed())
-            && !self.collected.lock().is_full()
     }
 }

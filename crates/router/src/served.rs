@@ -13,14 +13,10 @@ use meridian_rt::{clock::Instant, random};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
-use crate::rates::Rates;
+use crate::{process_reports::ProcessReports, rates::Rates};
 
-/// A process without a node that was not heard for so long has ended.
-const ENDED_AFTER: Duration = Duration::from_secs(60);
 /// The use of a token is told for so long: some reports get lost.
 const USE_TOLD_FOR: Duration = Duration::from_secs(15);
-/// So many processes without a node are remembered.
-const PROCESSES_MAX: usize = 1024;
 
 /// Counts what the users of one database use in this process.
 pub trait Meter: Send + Sync + Debug {
@@ -37,7 +33,7 @@ pub struct Served {
     process: u64,
     meters: Mutex<BTreeMap<DatabaseId, Arc<dyn Meter>>>,
     /// What other processes have told, by their numbers.
-    others: Mutex<BTreeMap<u64, (Instant, ServedDatabases)>>,
+    others: ProcessReports<ServedDatabases>,
     loads: Mutex<BTreeMap<DatabaseId, DatabaseLoad>>,
     ports: Mutex<ClientPorts>,
     rates: Rates,
@@ -50,7 +46,7 @@ impl Default for Served {
         Served {
             process: random::next_u64(),
             meters: Mutex::default(),
-            others: Mutex::default(),
+            others: ProcessReports::default(),
             loads: Mutex::default(),
             ports: Mutex::default(),
             rates: Rates::default(),
@@ -115,18 +111,12 @@ impl Served {
     /// Takes what another process serves.
     pub fn hear(&self, told: ServedDatabases) {
         let Some(process) = told.usage.as_ref().map(|usage| usage.process) else { return };
-        let mut others = self.others.lock();
-        if others.len() < PROCESSES_MAX || others.contains_key(&process) {
-            others.insert(process, (Instant::now(), told));
-        }
+        self.others.insert(process, told);
     }
 
     /// What this process serves, and those that have told it.
     pub fn all(&self) -> Vec<ServedDatabases> {
-        let mut others = self.others.lock();
-        let now = Instant::now();
-        others.retain(|_, (heard, _)| now < *heard + ENDED_AFTER);
-        std::iter::once(self.own()).chain(others.values().map(|(_, told)| told.clone())).collect()
+        std::iter::once(self.own()).chain(self.others.live()).collect()
     }
 
     /// Takes what databases with limits use everywhere.
@@ -174,7 +164,7 @@ mod tests {
             usages.flat_map(|usage| usage.databases).map(|usage| usage.commands).collect()
         };
         assert_eq!(commands(served.all()), [7, 9]);
-        tokio::time::advance(ENDED_AFTER).await;
+        tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(commands(served.all()), [7]);
         served.remove(DatabaseId(3));
         assert!(commands(served.all()).is_empty());

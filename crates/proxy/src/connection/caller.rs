@@ -7,8 +7,7 @@ use std::{
 };
 
 use meridian_audit::Event;
-use meridian_command::token;
-use meridian_command::{ReplyError, resolve};
+use meridian_command::{ReplyError, resolve, token};
 use meridian_resp::Limits;
 use meridian_topology::ReadLevel;
 use thiserror::Error;

@@ -4,9 +4,9 @@ mod users;
 
 use std::sync::Arc;
 
-use meridian_command::token;
 use meridian_command::{
     Args, Categories, CommandSpec, ReplyError, ReplyWriter, acl::Selector, number::parse_i64, resolve, rows,
+    token,
 };
 use meridian_rt::{clock::wall_micros, random};
 use sha2::{Digest as _, Sha256};

@@ -157,17 +157,13 @@ impl WaitFor for Gather {
 }
 
 /// Executes a command on all shards that was sent to the only one there was.
-pub(super) async fn call_all(
-    router: Arc<Router>,
-    part: Part,
-    (head, record): (Head, Vec<u8>),
-    waiter: Waiter,
-) {
+pub(super) async fn call_all(router: Arc<Router>, part: Part, head: Head, record: Vec<u8>, waiter: Waiter) {
     // The detour keeps the client's order. Under its name, the call would wait for the detour should it be sent away again.
     let call =
         ForAll { database: part.database, everywhere: false, client: 0, count: 1, commands: record.into() };
     let result = router.call_all(call).await.map(|answers| {
-        let reply = |answer: &Bytes| answer.get(4..).unwrap_or_default().to_vec();
+        let reply =
+            |answer: &Bytes| meridian_command::wire::Replies::new(answer).next().unwrap_or_default().to_vec();
         let replies: Vec<Vec<u8>> = answers.iter().map(reply).collect();
         let answers: Vec<Answer<'_>> = replies.iter().map(|reply| Ok(&reply[..])).collect();
         let mut merged = vec![0; 4];

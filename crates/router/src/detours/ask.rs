@@ -11,6 +11,7 @@ use meridian_command::{
     wire::{Records, record},
 };
 use meridian_resp::{Value, decode};
+use meridian_rt::Backoff;
 use meridian_topology::{DatabaseId, ShardId, SlotRange, have_slot, slot_of};
 
 use crate::{Link, Router, Table, replan::Replanned, told::Word};
@@ -92,7 +93,7 @@ impl Known {
 /// Asks a shard until it serves all slots of the database that it has, or nobody waits for them any more. One that was asked
 /// before is given some time.
 pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: ShardId, was_asked: bool) {
-    let mut pause = ASK_FIRST;
+    let mut backoff = Backoff::new(ASK_FIRST, ASK_LAST);
     if was_asked {
         // Two shards may name each other while one of them has not heard what the other has decided.
         tokio::time::sleep(ASK_LAST).await;
@@ -109,8 +110,7 @@ pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: Shard
             return;
         }
         drop(held);
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(ASK_LAST);
+        backoff.wait().await;
     }
 }
 

@@ -10,9 +10,10 @@ use meridian_command::{
     ReplyError,
     wire::{self, deferred},
 };
+use meridian_rt::Backoff;
 
 use super::{Answers, Link, Part, hand_out};
-use crate::router::Call;
+use crate::call::Call;
 
 /// Pause after a slice of which nothing was executed: first, and at most.
 const BACKOFF_FIRST: Duration = Duration::from_millis(1);
@@ -49,7 +50,8 @@ pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes
 }
 
 async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> End {
-    let (mut window, mut backoff, mut was_deferred) = (part.count, BACKOFF_FIRST, first.is_some());
+    let (mut window, mut was_deferred) = (part.count, first.is_some());
+    let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
     let target = Arc::clone(&part.waiter.target);
     // Replies to a read for which there was no room are dropped.
     let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
@@ -73,10 +75,9 @@ async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> End {
             return End::Answered { was_deferred };
         }
         if count == 0 {
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff.wait().await;
         } else {
-            backoff = BACKOFF_FIRST;
+            backoff.reset();
             part.commands = part.commands.slice(wire::bytes_of_first(&part.commands, count)..);
             part.count -= count;
             target.part_advanced(part.waiter.part, replies.slice(..bytes));

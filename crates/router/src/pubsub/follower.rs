@@ -16,6 +16,7 @@ use meridian_proto::pubsub::{
     Interest, Interests, Message as WireMessage, Messages, NamesRequest, PublishRequest, Receipt,
     Space as WireSpace, pub_sub_service_client::PubSubServiceClient,
 };
+use meridian_rt::Backoff;
 use meridian_topology::{DatabaseId, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -333,7 +334,7 @@ async fn follow_map(follower: Weak<Follower>, mut map: watch::Receiver<Arc<merid
 }
 
 async fn keep_open(follower: Weak<Follower>, node: NodeId) {
-    let mut pause = REOPEN_FIRST;
+    let mut backoff = Backoff::new(REOPEN_FIRST, REOPEN_LAST);
     loop {
         let Some(held) = follower.upgrade() else { return };
         let Some((sender, receiver)) = held.begin(node) else { return };
@@ -346,7 +347,7 @@ async fn keep_open(follower: Weak<Follower>, node: NodeId) {
             let opened = client.follow(gathered(receiver));
             match tokio::time::timeout(OPEN, opened).await {
                 Ok(Ok(response)) => {
-                    pause = REOPEN_FIRST;
+                    backoff.reset();
                     receive(&follower, node, &sender, response.into_inner()).await;
                 }
                 Ok(Err(status)) => tracing::debug!(%node, %status, "messages: stream not opened"),
@@ -356,8 +357,7 @@ async fn keep_open(follower: Weak<Follower>, node: NodeId) {
         let Some(held) = follower.upgrade() else { return };
         held.set_known(node, None);
         drop(held);
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(REOPEN_LAST);
+        backoff.wait().await;
     }
 }
 

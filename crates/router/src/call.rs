@@ -1,0 +1,154 @@
+//! A typed call to one shard: commands in, replies out. For callers that await the replies instead of batching a pipeline.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_command::{
+    EngineCommand, Protocol, ReplyError,
+    wire::{self, Head, Replies},
+};
+use meridian_topology::DatabaseId;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::{Link, Part, Router, WaitFor, Waiter, link::Collected, merge};
+
+/// Commands for one shard, executed in order by [`Router::execute`].
+#[derive(Clone, Debug)]
+pub struct ShardCall {
+    database: DatabaseId,
+    logged: bool,
+    client: u64,
+    slot_version: Option<u64>,
+    count: u32,
+    records: Vec<u8>,
+}
+
+impl ShardCall {
+    /// A call without commands. It goes through the shard's log once it has a command that writes.
+    pub fn new(database: DatabaseId) -> ShardCall {
+        ShardCall { database, logged: false, client: 0, slot_version: None, count: 0, records: Vec::new() }
+    }
+
+    /// A call of one command on database index 0, with its reply in RESP2.
+    pub fn of<'a>(
+        database: DatabaseId,
+        command: EngineCommand,
+        args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    ) -> ShardCall {
+        let mut call = ShardCall::new(database);
+        call.push(Head { command, protocol: Protocol::Resp2, numbered: 0 }, args);
+        call
+    }
+
+    /// A call of `count` records that [`wire::encode`] has written. `logged` sends it through the shard's log.
+    pub fn encoded(database: DatabaseId, logged: bool, count: u32, records: Vec<u8>) -> ShardCall {
+        ShardCall { logged, count, records, ..ShardCall::new(database) }
+    }
+
+    /// Appends a command.
+    pub fn push<'a>(&mut self, head: Head, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
+        wire::encode(&mut self.records, head, args);
+        self.logged |= head.command.spec().is_write();
+        self.count += 1;
+    }
+
+    /// Chooses between the shard's log and the leader's read path, whatever the commands are. Call it after the last `push`.
+    #[must_use]
+    pub fn logged(self, logged: bool) -> ShardCall {
+        ShardCall { logged, ..self }
+    }
+
+    /// Orders the call with the other commands of a client of this process.
+    #[must_use]
+    pub fn for_client(self, client: u64) -> ShardCall {
+        ShardCall { client, ..self }
+    }
+
+    /// Sets the slot version of the table that chose the shard ([`crate::Table::version_on`]). Commands with keys need it,
+    /// so that the shard redirects them if their slots have migrated since. The default is the current table's.
+    #[must_use]
+    pub fn planned_at(self, slot_version: u64) -> ShardCall {
+        ShardCall { slot_version: Some(slot_version), ..self }
+    }
+}
+
+/// The replies to a [`ShardCall`], in the order of its commands.
+#[derive(Clone, Debug)]
+pub struct ShardReplies(pub(crate) Bytes);
+
+impl ShardReplies {
+    /// Iterates over the RESP replies.
+    pub fn iter(&self) -> Replies<'_> {
+        Replies::new(&self.0)
+    }
+
+    /// The RESP reply to the first command.
+    ///
+    /// # Errors
+    /// If the shard has sent no complete reply.
+    pub fn first(&self) -> Result<&[u8], ReplyError> {
+        self.iter().next().ok_or(ReplyError::INTERNAL_MALFORMED)
+    }
+}
+
+impl Router {
+    /// Executes a call on the shard of `link`, exactly once through failovers.
+    ///
+    /// # Errors
+    /// The error reply if the shard does not answer before the command timeout.
+    pub async fn execute(&self, link: &Link, call: ShardCall) -> Result<ShardReplies, ReplyError> {
+        let ShardCall { database, logged, client, slot_version, count, records } = call;
+        let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
+        let (waiter, receiver) = Call::new();
+        let (commands, deadline) = (Bytes::from(records), self.deadline());
+        link.submit(Part {
+            database,
+            logged,
+            placed: false,
+            count,
+            commands,
+            slot_version,
+            deadline,
+            client,
+            waiter,
+        });
+        let frames = receiver.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN))?;
+        Ok(ShardReplies(merge::without_marks(frames)))
+    }
+}
+
+/// One call that somebody awaits.
+#[derive(Debug)]
+pub(crate) struct Call {
+    sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
+    collected: Mutex<Collected>,
+}
+
+impl Call {
+    /// Whom a link has to tell, and where the result arrives.
+    #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
+    pub(crate) fn new() -> (Waiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
+        let (sender, receiver) = oneshot::channel();
+        let target = Arc::new(Call { sender: Mutex::new(Some(sender)), collected: Mutex::default() });
+        (Waiter { target, part: 0 }, receiver)
+    }
+}
+
+impl WaitFor for Call {
+    fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
+        if let Some(sender) = self.sender.lock().take() {
+            // Whoever called may have gone away.
+            drop(sender.send(std::mem::take(&mut *self.collected.lock()).finish(result)));
+        }
+    }
+
+    fn part_advanced(&self, _: usize, replies: Bytes) {
+        self.collected.lock().push(&replies);
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.sender.lock().as_ref().is_some_and(|sender| !sender.is_closed())
+            && !self.collected.lock().is_full()
+    }
+}
