@@ -14,17 +14,18 @@ use meridian_topology::{DatabaseId, Format};
 use tokio::sync::oneshot;
 
 use crate::{
-    Link, Part, Router, ShardCall, Table, call::Call, limits::PART_BYTES, merge::failure, peer::PeerEvents,
+    Link, Part, Router, ShardCall, Table, call::CallWaiter, limits::PART_BYTES, merge::failure,
+    peer::PeerEvents,
 };
 
 /// Pause before a shard gets its part again that has refused it, as one whose disk is full.
-const AGAIN: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a shard may take that has to execute its part: longer than a process runs.
-const UNTIL_DONE: Duration = Duration::from_secs(1 << 30);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1 << 30);
 /// Pause before this process says again that a command is under way.
-const RENEWED: Duration = Duration::from_secs(4);
+const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(4);
 /// For so long slots stay where they are after it has last said so, beyond the time that it may take to say it.
-const HELD: Duration = Duration::from_secs(5);
+const HOLD_GRACE: Duration = Duration::from_secs(5);
 
 /// Commands for all shards of a database.
 #[derive(Clone, Debug)]
@@ -41,10 +42,10 @@ pub struct ForAll {
     pub commands: Bytes,
 }
 
-type Answer = Result<Bytes, ReplyError>;
+type PendingShardReply = Result<Bytes, ReplyError>;
 
 /// The shards of a database, which hand no slots over.
-struct Held {
+struct HeldShards {
     /// With which the links were found.
     table: Arc<Table>,
     /// All that execute the command.
@@ -94,11 +95,11 @@ impl Router {
     }
 
     /// Has every shard take a command through its log that changes nothing, and keep its slots from there on.
-    async fn hold(&self, call: &ForAll) -> Result<Held, ReplyError> {
+    async fn hold(&self, call: &ForAll) -> Result<HeldShards, ReplyError> {
         let deadline = self.deadline();
         loop {
             let (table, links, owners) = self.links_for(call);
-            let held = Held { table, links, owners, token: random::next_u64() };
+            let held = HeldShards { table, links, owners, token: random::next_u64() };
             let asked = held.links.iter().map(|link| self.probe(link, call.database, &held, self.held()));
             let answers = join_all(asked).await;
             let failed = answers.iter().find_map(|answer| answer.as_ref().err()).cloned();
@@ -127,11 +128,17 @@ impl Router {
 
     /// For how long slots stay where they are if this process says no more.
     fn held(&self) -> Duration {
-        self.deadline + HELD
+        self.deadline + HOLD_GRACE
     }
 
     /// Has a shard keep its slots for so long, if it has any and knows how.
-    async fn probe(&self, link: &Link, database: DatabaseId, held: &Held, time: Duration) -> Answer {
+    async fn probe(
+        &self,
+        link: &Link,
+        database: DatabaseId,
+        held: &HeldShards,
+        time: Duration,
+    ) -> PendingShardReply {
         let is_owner = held.owners.iter().any(|owner| owner.shard() == link.shard());
         let record = if is_owner && PeerEvents::format(self) >= Format::REGIONS {
             let version = held.table.version_on(database, link.shard());
@@ -144,9 +151,9 @@ impl Router {
     }
 
     /// Says again and again that the command is under way.
-    async fn renew(&self, database: DatabaseId, held: &Held) -> Infallible {
+    async fn renew(&self, database: DatabaseId, held: &HeldShards) -> Infallible {
         loop {
-            tokio::time::sleep(RENEWED).await;
+            tokio::time::sleep(HOLD_RENEW_INTERVAL).await;
             let told = held.owners.iter().map(|link| self.probe(link, database, held, self.held()));
             for error in join_all(told).await.into_iter().filter_map(Result::err) {
                 tracing::debug!(%database, error = %error.text(), "a shard was not told that its slots have to stay");
@@ -155,7 +162,7 @@ impl Router {
     }
 
     /// The command is over: slots may move again. A shard that is not told finds out after a while.
-    async fn release(&self, database: DatabaseId, held: &Held) {
+    async fn release(&self, database: DatabaseId, held: &HeldShards) {
         let told = held.owners.iter().map(|link| self.probe(link, database, held, Duration::ZERO));
         for answer in join_all(told).await {
             if let Err(error) = answer {
@@ -164,8 +171,8 @@ impl Router {
         }
     }
 
-    fn submit(&self, link: &Link, call: &ForAll) -> oneshot::Receiver<Answer> {
-        let (waiter, answer) = Call::new();
+    fn submit(&self, link: &Link, call: &ForAll) -> oneshot::Receiver<PendingShardReply> {
+        let (waiter, answer) = CallWaiter::new();
         link.submit(Part {
             database: call.database,
             logged: true,
@@ -173,7 +180,7 @@ impl Router {
             count: call.count,
             commands: call.commands.clone(),
             slot_version: self.table().version_on(call.database, link.shard()),
-            deadline: Instant::now() + UNTIL_DONE,
+            deadline: Instant::now() + COMPLETION_TIMEOUT,
             client: call.client,
             waiter,
         });
@@ -185,7 +192,7 @@ impl Router {
 async fn carry_out(
     router: Arc<Router>,
     call: ForAll,
-    held: Held,
+    held: HeldShards,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, ReplyError> {
     let submitted: Vec<_> = {
@@ -215,13 +222,13 @@ async fn until_done(
     router: &Router,
     link: &Link,
     call: &ForAll,
-    mut answer: oneshot::Receiver<Answer>,
-) -> Answer {
+    mut answer: oneshot::Receiver<PendingShardReply>,
+) -> PendingShardReply {
     loop {
         match answer.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)) {
             Err(error) if error.is_not_applied() => {
                 tracing::warn!(shard = %link.shard(), %error, "a command for all shards is missing here, and sent again");
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 answer = router.submit(link, call);
             }
             Err(error) => {

@@ -11,7 +11,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::{Link, Part, Router, WaitFor, Waiter, link::Collected, merge};
+use crate::{Link, Part, Router, WaitFor, Waiter, link::CollectedReplies, merge};
 
 /// Commands for one shard, executed in order by [`Router::execute`].
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ impl Router {
     pub async fn execute(&self, link: &Link, call: ShardCall) -> Result<ShardReplies, ReplyError> {
         let ShardCall { database, logged, client, slot_version, count, records } = call;
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
-        let (waiter, receiver) = Call::new();
+        let (waiter, receiver) = CallWaiter::new();
         let (commands, deadline) = (Bytes::from(records), self.deadline());
         link.submit(Part {
             database,
@@ -120,22 +120,22 @@ impl Router {
 
 /// One call that somebody awaits.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct CallWaiter {
     sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
-    collected: Mutex<Collected>,
+    collected: Mutex<CollectedReplies>,
 }
 
-impl Call {
+impl CallWaiter {
     /// Whom a link has to tell, and where the result arrives.
     #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
     pub(crate) fn new() -> (Waiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
-        let target = Arc::new(Call { sender: Mutex::new(Some(sender)), collected: Mutex::default() });
+        let target = Arc::new(CallWaiter { sender: Mutex::new(Some(sender)), collected: Mutex::default() });
         (Waiter { target, part: 0 }, receiver)
     }
 }
 
-impl WaitFor for Call {
+impl WaitFor for CallWaiter {
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Some(sender) = self.sender.lock().take() {
             // Whoever called may have gone away.

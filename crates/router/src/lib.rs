@@ -8,30 +8,24 @@
 //! sequences are contiguous, and the shard answers a repeated one from memory. So resending is always safe.
 
 mod all_shards;
+mod auth_lease;
 mod call;
-mod contact;
-mod copies;
-mod cross_slot;
 mod databases;
-mod detours;
+mod export;
+mod follower_read;
 pub mod limits;
 mod link;
 pub mod local;
 pub mod merge;
-mod near;
 mod peer;
 pub mod plan;
-mod process_reports;
 pub mod pubsub;
-mod rates;
-mod replan;
+mod rate_shares;
+mod redirect;
 mod router;
-mod served;
-mod survey;
+mod stats;
 mod table;
-mod told;
 mod users;
-mod view;
 
 pub use meridian_proto::{
     exec::{
@@ -41,16 +35,16 @@ pub use meridian_proto::{
     meta::{DatabaseLoad, DatabaseUsage},
 };
 /// The statistics that a leader reports of its shard.
-pub use rates::{Limited, Rates, Share};
+pub use rate_shares::{Limited, Rates, Share};
 pub use users::unconfirmed;
 
 pub use all_shards::ForAll;
 pub use call::{ShardCall, ShardReplies};
-pub use copies::{CopyError, DatabaseCopy, DatabasePart};
-pub use cross_slot::CrossSlot;
 pub use databases::{ManageError, TOO_EARLY};
+pub use export::{CopyError, DatabaseCopy, DatabasePart};
 pub use link::{Awaited, Caches, Late, Link, Part, WaitFor, Waiter};
 pub use router::{Router, RouterOptions};
-pub use served::{Meter, Served};
+pub use stats::usage::{Meter, Served};
+pub use stats::warnings::CrossSlot;
 pub use table::Table;
 pub use users::UsersChanged;

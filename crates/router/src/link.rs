@@ -5,12 +5,12 @@
 //! Answers of earlier attempts are ignored. A part that was never sent and runs out of time is answered "not applied";
 //! one that was sent, "unknown".
 
+mod blocked;
 mod lanes;
 mod moved;
 mod queue;
 mod slices;
 mod tracking;
-mod waiting;
 
 use std::{
     collections::VecDeque,
@@ -39,22 +39,22 @@ use crate::{
     limits::PART_BYTES,
     local::{Batch, Outcome, ReadAnswer, Replica, Sink, Ticket},
     peer::Peer,
-    router::Finder,
+    router::LeaderFinder,
 };
+use blocked::BlockedPolls;
+pub use blocked::{Awaited, Late};
 use lanes::Lanes;
-pub(crate) use slices::Collected;
+pub(crate) use slices::CollectedReplies;
 pub use tracking::Caches;
-use tracking::Tracking;
-use waiting::Waiting;
-pub use waiting::{Awaited, Late};
+use tracking::LinkTracking;
 
 /// How long it counts that a leader elsewhere has said that its memory is full: nobody may ask it again, and keys go.
-const MEMORY_KNOWN: Duration = Duration::from_millis(100);
+const MEMORY_FULL_TTL: Duration = Duration::from_millis(100);
 /// Parts wait for room while a link holds more than this.
 const LINK_BYTES: usize = 64 << 20;
 /// When nothing was answered in a session for so long, the link takes a new one: the shard may have forgotten the old one,
 /// and would take its first command for a new one.
-const SESSION_IDLE: Duration = Duration::from_secs(300);
+const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Low bits of a wire ticket name the part, the rest the attempt.
 const TICKET_BITS: u32 = 40;
 const TICKET_MASK: u64 = (1 << TICKET_BITS) - 1;
@@ -120,7 +120,7 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
     }
 
     /// Of a part that a shard has sent away before because slots had moved: its place among all of those, and who waits.
-    fn detour(&self) -> Option<(Vec<u64>, Waiter)> {
+    fn redirect(&self) -> Option<(Vec<u64>, Waiter)> {
         None
     }
 }
@@ -129,8 +129,8 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
 pub struct Link {
     shard: ShardId,
     this: Weak<Link>,
-    finder: Arc<dyn Finder>,
-    state: Mutex<State>,
+    finder: Arc<dyn LeaderFinder>,
+    state: Mutex<LinkState>,
     room: Notify,
     /// The number of the target's node; 0: there is none. For those who ask with every command.
     leader: AtomicU64,
@@ -143,18 +143,18 @@ impl fmt::Debug for Link {
 }
 
 #[derive(Clone)]
-pub(crate) enum Target {
+pub(crate) enum LinkTarget {
     Local(Arc<dyn Replica>),
     Remote(Arc<Peer>),
 }
 
-struct State {
-    target: Option<(NodeId, Target)>,
+struct LinkState {
+    target: Option<(NodeId, LinkTarget)>,
     searching: bool,
     /// When the last target was set.
     found_at: Option<Instant>,
     attempt: u64,
-    items: VecDeque<Item>,
+    items: VecDeque<QueuedPart>,
     /// Ticket of the first item; those behind it count up.
     first_ticket: u64,
     /// How many items at the front have been sent in this attempt.
@@ -176,11 +176,11 @@ struct State {
     /// See [`Link::index`]; without what the replica in this process has answered since it became the target.
     index: u64,
     lanes: Lanes,
-    waiting: Waiting,
-    tracking: Tracking,
+    waiting: BlockedPolls,
+    tracking: LinkTracking,
 }
 
-struct Item {
+struct QueuedPart {
     database: DatabaseId,
     logged: bool,
     placed: bool,
@@ -207,7 +207,7 @@ struct Item {
     since: Option<Instant>,
 }
 
-impl Item {
+impl QueuedPart {
     /// The lane of its client; 0 for none. Two clients may share one: that makes them wait for each other, nothing else.
     fn lane(&self) -> u32 {
         (self.client as u32).max(u32::from(self.client != 0))
@@ -231,7 +231,7 @@ impl Item {
 
 /// What a leader elsewhere says of its shard with every answer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct LeaderReport {
     /// It refuses commands that need memory.
     pub(crate) memory_full: bool,
     /// The log up to here is contained in what the answer shows; 0 if it does not say.
@@ -239,21 +239,21 @@ pub(crate) struct Said {
 }
 
 /// Answers that are handed out after the lock is released.
-type Answers = Vec<(Waiter, Result<Bytes, ReplyError>)>;
+type CompletedParts = Vec<(Waiter, Result<Bytes, ReplyError>)>;
 
-fn hand_out(answers: Answers) {
+fn hand_out(answers: CompletedParts) {
     for (waiter, result) in answers {
         waiter.target.part_done(waiter.part, result);
     }
 }
 
 impl Link {
-    pub(crate) fn new(shard: ShardId, finder: Arc<dyn Finder>) -> Arc<Link> {
+    pub(crate) fn new(shard: ShardId, finder: Arc<dyn LeaderFinder>) -> Arc<Link> {
         Arc::new_cyclic(|this| Link {
             shard,
             this: Weak::clone(this),
             finder,
-            state: Mutex::new(State {
+            state: Mutex::new(LinkState {
                 target: None,
                 searching: false,
                 found_at: None,
@@ -272,8 +272,8 @@ impl Link {
                 memory_full: None,
                 index: 0,
                 lanes: Lanes::default(),
-                waiting: Waiting::new(),
-                tracking: Tracking::default(),
+                waiting: BlockedPolls::new(),
+                tracking: LinkTracking::default(),
             }),
             room: Notify::new(),
             leader: AtomicU64::new(0),
@@ -297,7 +297,7 @@ impl Link {
         let replica = {
             let state = self.state.lock();
             match &state.target {
-                Some((_, Target::Local(replica))) => Arc::clone(replica),
+                Some((_, LinkTarget::Local(replica))) => Arc::clone(replica),
                 _ => return false,
             }
         };
@@ -305,16 +305,16 @@ impl Link {
     }
 
     /// Whether the shard is known to refuse commands that need memory: by its replica if this process leads it, otherwise by
-    /// its last answer, which counts for [`MEMORY_KNOWN`].
+    /// its last answer, which counts for [`MEMORY_FULL_TTL`].
     pub fn is_memory_full(&self) -> bool {
         let state = self.state.lock();
         match &state.target {
-            Some((_, Target::Local(replica))) => {
+            Some((_, LinkTarget::Local(replica))) => {
                 let replica = Arc::clone(replica);
                 drop(state);
                 replica.is_memory_full()
             }
-            _ => state.memory_full.is_some_and(|told| told.elapsed() < MEMORY_KNOWN),
+            _ => state.memory_full.is_some_and(|told| told.elapsed() < MEMORY_FULL_TTL),
         }
     }
 
@@ -345,7 +345,7 @@ impl Link {
 
     /// Sends a part behind all that was submitted before. One that no log entry has room for is refused.
     pub fn submit(&self, part: Part) {
-        let mut answers = Answers::new();
+        let mut answers = CompletedParts::new();
         if part.commands.len() > PART_BYTES {
             answers.push((part.waiter, Err(ReplyError::TOO_LARGE)));
             return hand_out(answers);
@@ -384,8 +384,8 @@ impl Link {
     }
 
     /// Sends everything that has no answer to another node.
-    pub(crate) fn retarget(&self, node: NodeId, target: Target) {
-        let mut answers = Answers::new();
+    pub(crate) fn retarget(&self, node: NodeId, target: LinkTarget) {
+        let mut answers = CompletedParts::new();
         {
             let mut state = self.state.lock();
             state.searching = false;
@@ -416,13 +416,13 @@ impl Link {
     }
 
     /// Takes an answer from the wire or from a local replica, which says nothing besides.
-    pub(crate) fn complete(&self, wire_ticket: u64, outcome: Outcome, said: Said) {
-        let mut answers = Answers::new();
+    pub(crate) fn complete(&self, wire_ticket: u64, outcome: Outcome, said: LeaderReport) {
+        let mut answers = CompletedParts::new();
         {
             let mut state = self.state.lock();
             state.memory_full = said.memory_full.then(Instant::now);
             state.index = state.index.max(said.index);
-            if wire_ticket & waiting::TICKET == 0 {
+            if wire_ticket & blocked::TICKET == 0 {
                 self.settle(&mut state, wire_ticket, outcome, &mut answers);
                 self.advance(&mut state, &mut answers);
             } else if wire_ticket & tracking::TICKET != 0 {
@@ -436,7 +436,7 @@ impl Link {
 
     /// Answers what has run out of time.
     pub(crate) fn expire(&self, now: Instant) {
-        let mut answers = Answers::new();
+        let mut answers = CompletedParts::new();
         {
             let mut state = self.state.lock();
             for index in 0..state.items.len() {
@@ -460,11 +460,11 @@ impl Link {
         }
         self.room.notify_waiters();
         hand_out(answers);
-        self.tell_if_due(now);
+        self.send_acks_if_due(now);
     }
 
     /// Sends what has not been sent in this attempt.
-    fn pump(&self, state: &mut State, answers: &mut Answers) {
+    fn pump(&self, state: &mut LinkState, answers: &mut CompletedParts) {
         while state.sent < state.items.len() {
             let Some((_, target)) = state.target.clone() else {
                 self.search(state, None);
@@ -483,8 +483,8 @@ impl Link {
             let wire_ticket = state.mark_sent(index);
             let item = &state.items[index];
             let refused = match target {
-                Target::Remote(peer) => peer.send(self.request(state, item, wire_ticket)).then_some(None),
-                Target::Local(replica) => self.send_here(&*replica, state, index, wire_ticket),
+                LinkTarget::Remote(peer) => peer.send(self.request(state, item, wire_ticket)).then_some(None),
+                LinkTarget::Local(replica) => self.send_here(&*replica, state, index, wire_ticket),
             };
             match refused {
                 Some(None) => {}
@@ -501,13 +501,13 @@ impl Link {
     fn send_here(
         &self,
         replica: &dyn Replica,
-        state: &State,
+        state: &LinkState,
         index: usize,
         wire_ticket: u64,
     ) -> Option<Option<Outcome>> {
         let item = &state.items[index];
         // A read that waits in the queue must not be overtaken by a later one.
-        let is_queued = |other: &Item| other.client == item.client && !other.logged && !other.resolved;
+        let is_queued = |other: &QueuedPart| other.client == item.client && !other.logged && !other.resolved;
         let overtakes = || state.items.range(..index).any(is_queued);
         let mut aside = false;
         if !item.logged && item.before == 0 && !overtakes() {
@@ -536,7 +536,7 @@ impl Link {
         Some(taken.err())
     }
 
-    fn request(&self, state: &State, item: &Item, wire_ticket: u64) -> ExecRequest {
+    fn request(&self, state: &LinkState, item: &QueuedPart, wire_ticket: u64) -> ExecRequest {
         let (session, first_sequence, watermark) = state.place(item);
         ExecRequest {
             ticket: wire_ticket,
@@ -555,7 +555,13 @@ impl Link {
         }
     }
 
-    fn settle(&self, state: &mut State, wire_ticket: u64, outcome: Outcome, answers: &mut Answers) {
+    fn settle(
+        &self,
+        state: &mut LinkState,
+        wire_ticket: u64,
+        outcome: Outcome,
+        answers: &mut CompletedParts,
+    ) {
         let Some(index) = state.index_of(wire_ticket) else { return };
         let client = state.items[index].client;
         match outcome {
@@ -619,7 +625,7 @@ impl Link {
     }
 
     /// Tells how long a write took, if it is traced.
-    fn trace(&self, state: &State, item: &Item) {
+    fn trace(&self, state: &LinkState, item: &QueuedPart) {
         let Some(since) = item.since else { return };
         let Some(write) = Write::at(state.session, item.first_sequence) else { return };
         let first = wire::Records::new(&item.commands).next().and_then(Result::ok);
@@ -634,7 +640,7 @@ impl Link {
     }
 
     /// Gives up the target and looks for the leader, unless that is under way.
-    fn search(&self, state: &mut State, hint: Option<NodeId>) {
+    fn search(&self, state: &mut LinkState, hint: Option<NodeId>) {
         state.restart();
         self.give_up_tracking(state);
         state.note_index();
@@ -652,7 +658,7 @@ impl Link {
 
 impl Sink for Link {
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
-        Link::complete(&self, number, outcome, Said::default());
+        Link::complete(&self, number, outcome, LeaderReport::default());
     }
 }
 

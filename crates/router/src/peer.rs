@@ -29,14 +29,14 @@ use meridian_rt::{
     net::{Channel, Dialer},
 };
 use meridian_topology::{ClusterId, DatabaseId, Format, NodeId, ShardId, Whereabouts};
-use outgoing::Outgoing;
+use outgoing::OutgoingRequests;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, mpsc, oneshot, watch};
 use tonic::{Request, Streaming};
 
 use crate::{
     limits::MESSAGE_BYTES,
-    link::Said,
+    link::LeaderReport,
     local::{Outcome, Touched},
 };
 
@@ -45,15 +45,15 @@ const REQUESTS_IN_PIECES: Format = Format(2);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before the stream is opened again: first, and at most.
-const REOPEN_FIRST: Duration = Duration::from_millis(5);
-const REOPEN_LAST: Duration = Duration::from_millis(250);
+const RECONNECT_BACKOFF_FIRST: Duration = Duration::from_millis(5);
+const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Tickets from here on belong to probes.
-const PROBES: u64 = 1 << 63;
+const FIRST_PROBE_TICKET: u64 = 1 << 63;
 
 /// What the router does with what a peer receives.
 pub(crate) trait PeerEvents: Send + Sync {
     /// The answer to a request of a link, and what the shard's leader says besides.
-    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, said: Said);
+    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, said: LeaderReport);
     /// What the commands of an entry did to keys.
     fn touched(&self, shard: ShardId, touched: Vec<Touched>);
     /// The stream is gone: nothing sent on it will be answered.
@@ -81,7 +81,7 @@ impl fmt::Debug for Peer {
     }
 }
 
-type Queue = mpsc::UnboundedReceiver<ExecRequest>;
+type PeerQueue = mpsc::UnboundedReceiver<ExecRequest>;
 
 impl Peer {
     /// Opens the stream in the background and keeps it open until the last handle is dropped.
@@ -92,7 +92,7 @@ impl Peer {
             sender,
             up: AtomicBool::new(true),
             probes: Mutex::default(),
-            next_probe: AtomicU64::new(PROBES),
+            next_probe: AtomicU64::new(FIRST_PROBE_TICKET),
         });
         tokio::spawn(keep_open(Arc::downgrade(&peer), dialer, events, receiver));
         peer
@@ -121,9 +121,9 @@ impl Peer {
         if response.status() == ExecStatus::Touched {
             return events.touched(shard, response.touched.into_iter().map(touched).collect());
         }
-        let said = Said { memory_full: response.memory_full, index: response.index };
+        let said = LeaderReport { memory_full: response.memory_full, index: response.index };
         let outcome = outcome_of(response);
-        if ticket < PROBES {
+        if ticket < FIRST_PROBE_TICKET {
             events.answered(shard, ticket, outcome, said);
         } else if let Some(probe) = self.probes.lock().remove(&ticket) {
             // Whoever asked may have stopped waiting.
@@ -131,7 +131,7 @@ impl Peer {
         }
     }
 
-    fn went_down(&self, queue: &mut Queue) {
+    fn went_down(&self, queue: &mut PeerQueue) {
         self.up.store(false, Ordering::Release);
         while queue.try_recv().is_ok() {}
         self.probes.lock().clear();
@@ -153,7 +153,7 @@ fn outcome_of(response: ExecResponse) -> Outcome {
             shard: ShardId(response.elsewhere),
             version: response.slot_version,
         }),
-        ExecStatus::TrackingEnded | ExecStatus::Behind => Outcome::NotLeader(None),
+        ExecStatus::TrackingEnded | ExecStatus::BlockedRequests => Outcome::NotLeader(None),
         ExecStatus::Unspecified | ExecStatus::Touched => Outcome::Malformed,
     }
 }
@@ -163,9 +163,9 @@ fn touched(wire: WireTouched) -> Touched {
     Touched { session, sequence, changed, read, flushed, database: DatabaseId(database) }
 }
 
-async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents>, queue: Queue) {
+async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents>, queue: PeerQueue) {
     let queue = Arc::new(AsyncMutex::new(queue));
-    let mut backoff = Backoff::new(REOPEN_FIRST, REOPEN_LAST);
+    let mut backoff = Backoff::new(RECONNECT_BACKOFF_FIRST, RECONNECT_BACKOFF_MAX);
     loop {
         let (address, cluster) = {
             let (Some(peer), Some(events)) = (peer.upgrade(), events.upgrade()) else { return };
@@ -234,7 +234,7 @@ async fn open(
 }
 
 async fn receive(peer: &Weak<Peer>, events: &Weak<dyn PeerEvents>, mut responses: Streaming<ExecResponses>) {
-    let mut pieces = Pieces::default();
+    let mut pieces = ResponseAssembler::default();
     loop {
         match responses.message().await {
             Ok(Some(message)) => {
@@ -256,9 +256,9 @@ async fn receive(peer: &Weak<Peer>, events: &Weak<dyn PeerEvents>, mut responses
 
 /// Puts large responses together again.
 #[derive(Debug, Default)]
-struct Pieces(BTreeMap<(u32, u64), BytesMut>);
+struct ResponseAssembler(BTreeMap<(u32, u64), BytesMut>);
 
-impl Pieces {
+impl ResponseAssembler {
     /// The response, if it is whole.
     fn join(&mut self, mut response: ExecResponse) -> Option<ExecResponse> {
         let key = (response.shard, response.ticket);
@@ -276,11 +276,11 @@ impl Pieces {
 
 /// The messages of one stream: each holds what has gathered while the last one was taken.
 fn requests(
-    queue: OwnedMutexGuard<Queue>,
+    queue: OwnedMutexGuard<PeerQueue>,
     stop: watch::Receiver<()>,
     events: Weak<dyn PeerEvents>,
 ) -> impl futures_util::Stream<Item = ExecRequests> + Send {
-    let state = (queue, stop, Outgoing::default(), events, 0);
+    let state = (queue, stop, OutgoingRequests::default(), events, 0);
     stream::unfold(state, |(mut queue, mut stop, mut outgoing, events, last)| async move {
         if outgoing.is_empty() {
             let first = tokio::select! {

@@ -8,7 +8,7 @@
 //! Questions about clients of other processes go the same ways ([`Answers`]): a process also tells the hubs the names
 //! that it answers to.
 
-mod follower;
+mod client;
 mod hub;
 mod questions;
 
@@ -18,12 +18,12 @@ use bytes::Bytes;
 use meridian_proto::pubsub::Space as WireSpace;
 use meridian_topology::DatabaseId;
 
-pub use follower::Follower;
+pub use client::Follower;
 pub use hub::{Following, Hub, Publishing};
 pub use questions::{Answer, Answers, Asking};
 
 /// How long a publisher waits for the processes that got a message to say to how many they handed it.
-pub(crate) const RECEIPTS: Duration = Duration::from_secs(1);
+pub(crate) const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a name is the name of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,16 +23,14 @@ use tokio::sync::watch;
 
 use crate::{
     Caches, CrossSlot, Link, Part, Served, Table,
-    contact::Contact,
-    detours::Detours,
-    link::{Said, Target},
+    auth_lease::AuthLease,
+    follower_read::Distances,
+    link::{LeaderReport, LinkTarget},
     local::{Outcome, Replicas, Touched},
-    near::Distances,
     peer::{Peer, PeerEvents},
     pubsub::Hub,
-    survey::Survey,
-    told::Told,
-    view::look_around,
+    redirect::{Redirects, slot_overrides::SlotOverrides},
+    stats::{queries::poll_shard_stats, shards::ShardStatsCache},
 };
 
 /// How often parts are looked through for those that ran out of time.
@@ -40,8 +38,8 @@ const EXPIRE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node may take to say whether it leads a shard.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause between two rounds of questions: first, and at most.
-const ROUND_FIRST: Duration = Duration::from_millis(2);
-const ROUND_LAST: Duration = Duration::from_millis(20);
+const LEADER_SEARCH_BACKOFF_FIRST: Duration = Duration::from_millis(2);
+const LEADER_SEARCH_BACKOFF_MAX: Duration = Duration::from_millis(20);
 
 /// What a router is made of.
 #[derive(Debug)]
@@ -77,18 +75,18 @@ pub struct Router {
     caches: OnceLock<Weak<dyn Caches>>,
     tracks: AtomicBool,
     /// What the other nodes have told of their shards.
-    pub(crate) survey: Survey,
-    pub(crate) contact: Contact,
+    pub(crate) shard_stats: ShardStatsCache,
+    pub(crate) auth_lease: AuthLease,
     /// Which replicas are near.
     pub(crate) distances: Distances,
     cross_slot: Arc<CrossSlot>,
     served: Arc<Served>,
     /// Commands whose slots have moved.
-    pub(crate) detours: Detours,
+    pub(crate) redirects: Redirects,
 }
 
 /// Looks for the leader of a link's shard and tells the link.
-pub(crate) trait Finder: Send + Sync {
+pub(crate) trait LeaderFinder: Send + Sync {
     fn find(&self, link: Arc<Link>, hint: Option<NodeId>);
 
     /// When a part that is sent now has run out of time.
@@ -98,12 +96,12 @@ pub(crate) trait Finder: Send + Sync {
     fn caches(&self) -> Option<Arc<dyn Caches>>;
 
     /// Sends a part where its slots are. Called with the lock of the link that it was sent to, in the order of its client.
-    fn detour(&self, part: Part, from: Arc<Link>, said: Whereabouts);
+    fn redirect(&self, part: Part, from: Arc<Link>, said: Whereabouts);
 }
 
-struct FinderOf(Weak<Router>);
+struct RouterFinder(Weak<Router>);
 
-impl Finder for FinderOf {
+impl LeaderFinder for RouterFinder {
     fn find(&self, link: Arc<Link>, hint: Option<NodeId>) {
         tokio::spawn(find_leader(Weak::clone(&self.0), link, hint));
     }
@@ -116,9 +114,9 @@ impl Finder for FinderOf {
         self.0.upgrade()?.caches.get()?.upgrade()
     }
 
-    fn detour(&self, part: Part, from: Arc<Link>, said: Whereabouts) {
+    fn redirect(&self, part: Part, from: Arc<Link>, said: Whereabouts) {
         match self.0.upgrade() {
-            Some(router) => router.detour(part, from, said),
+            Some(router) => router.redirect(part, from, said),
             None => part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER)),
         }
     }
@@ -144,19 +142,19 @@ impl Router {
             submits_to_all: Mutex::new(()),
             caches: OnceLock::new(),
             tracks: AtomicBool::new(false),
-            survey: Survey::default(),
-            contact: Contact::new(),
+            shard_stats: ShardStatsCache::default(),
+            auth_lease: AuthLease::new(),
             distances: Distances::default(),
             cross_slot: cross_slot.unwrap_or_default(),
             served: served.unwrap_or_default(),
-            detours: Detours::default(),
+            redirects: Redirects::default(),
         });
         router.rebuild();
         tokio::spawn(follow_map(Arc::downgrade(&router), router.map.clone()));
         tokio::spawn(expire(Arc::downgrade(&router)));
-        tokio::spawn(crate::rates::follow(Arc::downgrade(&router)));
-        tokio::spawn(crate::contact::keep(Arc::downgrade(&router)));
-        tokio::spawn(look_around(Arc::downgrade(&router)));
+        tokio::spawn(crate::rate_shares::follow(Arc::downgrade(&router)));
+        tokio::spawn(crate::auth_lease::keep_renewed(Arc::downgrade(&router)));
+        tokio::spawn(poll_shard_stats(Arc::downgrade(&router)));
         router
     }
 
@@ -237,20 +235,20 @@ impl Router {
     }
 
     /// Sends commands for a shard to a node that says that it leads the shard, if they go elsewhere.
-    pub(crate) async fn hear_of_leader(&self, shard: ShardId, leader: NodeId) {
+    pub(crate) async fn follow_leader_hint(&self, shard: ShardId, leader: NodeId) {
         let link = self.links.read().get(&shard).cloned();
         if let Some(link) = link.filter(|link| link.target() != Some(leader)) {
             verify(Weak::clone(&self.this), link, leader).await;
         }
     }
 
-    /// As [`Router::hear_of_leader`], for the shards that this process leads.
-    pub(crate) async fn look_here(&self) {
+    /// As [`Router::follow_leader_hint`], for the shards that this process leads.
+    pub(crate) async fn follow_local_leaders(&self) {
         let Some((node, replicas)) = &self.local else { return };
         let leads = |shard: ShardId| replicas.replica(shard).is_some_and(|replica| replica.leads().is_ok());
         for link in self.all_links() {
             if link.target() != Some(*node) && leads(link.shard()) {
-                self.hear_of_leader(link.shard(), *node).await;
+                self.follow_leader_hint(link.shard(), *node).await;
             }
         }
     }
@@ -377,7 +375,7 @@ impl Router {
             // Nobody looks for the leader of a shard that is gone. What waits there is answered when its time is over.
             links.retain(|shard, link| map.shards.contains_key(shard) || !link.is_idle());
             for shard in map.shards.keys().filter(|shard| **shard != ShardId::META) {
-                let finder = || Arc::new(FinderOf(Weak::clone(&self.this)));
+                let finder = || Arc::new(RouterFinder(Weak::clone(&self.this)));
                 links.entry(*shard).or_insert_with(|| Link::new(*shard, finder()));
             }
             links.clone()
@@ -405,7 +403,7 @@ impl Router {
     fn make_table(&self, map: &ClusterMap, links: &BTreeMap<ShardId, Arc<Link>>) {
         let is_same = {
             let mut table = self.table.write();
-            let next = Table::new(map, &self.detours.confirmed(map), links, &table);
+            let next = Table::new(map, &self.redirects.confirmed(map), links, &table);
             let is_same = next.continues(&table);
             *table = Arc::new(next);
             is_same
@@ -422,7 +420,7 @@ impl Router {
     }
 
     /// A table of its own, by what shards have told.
-    pub(crate) fn table_of(&self, map: &ClusterMap, told: &Told) -> Table {
+    pub(crate) fn table_of(&self, map: &ClusterMap, told: &SlotOverrides) -> Table {
         let links = self.links.read().clone();
         Table::new(map, told, &links, &self.table())
     }
@@ -461,24 +459,24 @@ impl Router {
     }
 
     /// Asks one node; the answer is a target, or who leads instead.
-    pub(crate) async fn ask(&self, shard: ShardId, node: NodeId) -> Result<Target, Option<NodeId>> {
+    pub(crate) async fn ask(&self, shard: ShardId, node: NodeId) -> Result<LinkTarget, Option<NodeId>> {
         if let Some((this, replicas)) = &self.local
             && *this == node
         {
             let replica = replicas.replica(shard).ok_or(None)?;
-            return replica.leads().map(|()| Target::Local(replica));
+            return replica.leads().map(|()| LinkTarget::Local(replica));
         }
         let peer = self.peer(node);
         let answer = tokio::time::timeout(PROBE_TIMEOUT, peer.probe(shard)).await;
         match answer {
-            Ok(Some(Outcome::Done(_))) => Ok(Target::Remote(peer)),
+            Ok(Some(Outcome::Done(_))) => Ok(LinkTarget::Remote(peer)),
             Ok(Some(Outcome::NotLeader(hint))) => Err(hint),
             _ => Err(None),
         }
     }
 
     /// Asks every node that has a replica, at the same time; the first that leads is it.
-    pub(crate) async fn ask_all(&self, shard: ShardId) -> Option<(NodeId, Target)> {
+    pub(crate) async fn ask_all(&self, shard: ShardId) -> Option<(NodeId, LinkTarget)> {
         let map = self.map();
         let nodes: Vec<NodeId> = map.shards.get(&shard)?.replicas.keys().copied().collect();
         let mut questions: FuturesUnordered<_> =
@@ -493,7 +491,7 @@ impl Router {
 }
 
 impl PeerEvents for Router {
-    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, said: Said) {
+    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, said: LeaderReport) {
         let link = self.links.read().get(&shard).cloned();
         if let Some(link) = link {
             link.complete(ticket, outcome, said);
@@ -528,10 +526,12 @@ impl PeerEvents for Router {
 
 async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<NodeId>) {
     // A leader may refuse a retry again at once, as with a full queue or before it has its lease.
-    if let Some(earliest) = link.found_at().map(|at| at + ROUND_FIRST).filter(|at| *at > Instant::now()) {
+    if let Some(earliest) =
+        link.found_at().map(|at| at + LEADER_SEARCH_BACKOFF_FIRST).filter(|at| *at > Instant::now())
+    {
         tokio::time::sleep_until(earliest).await;
     }
-    let mut backoff = Backoff::new(ROUND_FIRST, ROUND_LAST);
+    let mut backoff = Backoff::new(LEADER_SEARCH_BACKOFF_FIRST, LEADER_SEARCH_BACKOFF_MAX);
     loop {
         let Some(held) = router.upgrade() else { return };
         if !held.map().shards.contains_key(&link.shard()) && link.is_idle() {
@@ -585,6 +585,6 @@ async fn expire(router: Weak<Router>) {
         for link in links {
             link.expire(now);
         }
-        router.detours.expire(now);
+        router.redirects.expire(now);
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use meridian_topology::{ClusterMap, Database, DatabaseId, Epoch, Format, ShardId, Slot, SlotMap};
 
-use crate::{Link, told::Told};
+use crate::{Link, redirect::slot_overrides::SlotOverrides};
 
 /// Where every slot of every database goes, at one epoch.
 #[derive(Debug, Default)]
@@ -12,11 +12,11 @@ pub struct Table {
     epoch: Epoch,
     format: Format,
     links: Vec<Arc<Link>>,
-    databases: BTreeMap<DatabaseId, Arc<Owners>>,
+    databases: BTreeMap<DatabaseId, Arc<DatabaseRoutes>>,
 }
 
 #[derive(Clone, Debug)]
-struct Owners {
+struct DatabaseRoutes {
     /// What this was made from.
     slots: SlotMap,
     version: u64,
@@ -30,8 +30,8 @@ struct Owners {
     part: Option<Vec<u16>>,
 }
 
-impl Owners {
-    fn new(database: &Database, index: &BTreeMap<ShardId, u16>) -> Option<Owners> {
+impl DatabaseRoutes {
+    fn new(database: &Database, index: &BTreeMap<ShardId, u16>) -> Option<DatabaseRoutes> {
         let Database { slots, version, changed, .. } = database;
         let mut all = Vec::new();
         for (_, shard) in slots.ranges() {
@@ -49,7 +49,7 @@ impl Owners {
             });
             owners.collect()
         };
-        Some(Owners {
+        Some(DatabaseRoutes {
             slots: slots.clone(),
             version: *version,
             changed: changed.clone(),
@@ -68,7 +68,7 @@ impl Table {
     /// The table of a map, and of what shards have told since. Takes over from the one `before` what is still true.
     pub(crate) fn new(
         map: &ClusterMap,
-        told: &Told,
+        told: &SlotOverrides,
         links: &BTreeMap<ShardId, Arc<Link>>,
         before: &Table,
     ) -> Table {
@@ -78,14 +78,14 @@ impl Table {
         let databases = map.databases.iter().filter(|(_, database)| !database.dropped);
         let databases = databases.filter_map(|(id, database)| {
             let database = told.correct(map, *id, database);
-            let is_same = |known: &&Arc<Owners>| {
+            let is_same = |known: &&Arc<DatabaseRoutes>| {
                 keeps_links
                     && known.version == database.version
                     && known.slots == database.slots
                     && known.changed == database.changed
             };
             let known = before.databases.get(id).filter(is_same);
-            let owners = known.cloned().or_else(|| Owners::new(&database, &index).map(Arc::new));
+            let owners = known.cloned().or_else(|| DatabaseRoutes::new(&database, &index).map(Arc::new));
             Some((*id, owners?))
         });
         Table { epoch: map.epoch, format: map.format, databases: databases.collect(), links }
@@ -93,7 +93,7 @@ impl Table {
 
     /// Whether whoever has the table `before` may go on with it: all that it knows goes where it did, or is gone.
     pub(crate) fn continues(&self, before: &Table) -> bool {
-        let is_same = |(id, owners): (&DatabaseId, &Arc<Owners>)| {
+        let is_same = |(id, owners): (&DatabaseId, &Arc<DatabaseRoutes>)| {
             self.databases.get(id).is_none_or(|now| Arc::ptr_eq(now, owners))
         };
         !before.databases.is_empty() && before.databases.iter().all(is_same)
@@ -144,7 +144,7 @@ impl Table {
         let is_seen = |index: &u16| shards.contains(&self.links[usize::from(*index)].shard());
         let owners = self.databases.get(&database).map(|owners| {
             let part = Some(owners.all.iter().copied().filter(is_seen).collect());
-            (database, Arc::new(Owners { part, ..(**owners).clone() }))
+            (database, Arc::new(DatabaseRoutes { part, ..(**owners).clone() }))
         });
         Table {
             epoch: self.epoch,

@@ -15,7 +15,7 @@ use meridian_command::{ReplyError, wire::deferred};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
-use super::{Answers, Item, Link, Part, State, slices};
+use super::{CompletedParts, Link, LinkState, Part, QueuedPart, slices};
 
 /// Longer replies to reads are dropped, and read again later, while their client has no room for them.
 const LARGE_REPLIES: usize = 64 << 10;
@@ -38,11 +38,11 @@ struct Lane {
     held: VecDeque<Part>,
     /// Held parts time out no earlier than this: the shard has answered the client meanwhile.
     deadline: Option<Instant>,
-    mode: Mode,
+    mode: LaneMode,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Mode {
+enum LaneMode {
     #[default]
     Flowing,
     /// Its first item was deferred; the answers to its other writes are awaited.
@@ -53,7 +53,7 @@ enum Mode {
 
 impl Lane {
     fn admits(&self, part: &Part) -> bool {
-        self.mode == Mode::Flowing && !(part.logged && self.reads > 0)
+        self.mode == LaneMode::Flowing && !(part.logged && self.reads > 0)
     }
 
     fn open(&mut self, ticket: u64, part: &Part) {
@@ -62,7 +62,7 @@ impl Lane {
     }
 
     fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.held.is_empty() && self.mode != Mode::Sliced
+        self.open.is_empty() && self.held.is_empty() && self.mode != LaneMode::Sliced
     }
 }
 
@@ -72,7 +72,7 @@ impl Lanes {
     }
 }
 
-impl Item {
+impl QueuedPart {
     fn is_in_lane(&self) -> bool {
         self.client != 0 && !self.is_slice
     }
@@ -84,7 +84,7 @@ impl Item {
     }
 }
 
-impl State {
+impl LinkState {
     /// Queues a part, or holds it until its client's earlier parts allow that.
     pub(super) fn admit(&mut self, part: Part) {
         if part.client != 0 {
@@ -120,9 +120,9 @@ impl State {
     }
 
     /// Answers the held parts that have run out of time.
-    pub(super) fn expire_held(&mut self, now: Instant, answers: &mut Answers) {
+    pub(super) fn expire_held(&mut self, now: Instant, answers: &mut CompletedParts) {
         for (client, lane) in &mut self.lanes.by_client {
-            if lane.mode == Mode::Sliced || lane.deadline.is_some_and(|deadline| deadline > now) {
+            if lane.mode == LaneMode::Sliced || lane.deadline.is_some_and(|deadline| deadline > now) {
                 continue;
             }
             while let Some(part) = lane.held.pop_front_if(|part| part.deadline <= now) {
@@ -141,7 +141,7 @@ impl State {
     pub(super) fn resume(&mut self, client: u64, rest: Option<Part>, deadline: Option<Instant>) {
         let Some(lane) = self.lanes.by_client.get_mut(&client) else { return };
         rest.into_iter().for_each(|rest| lane.held.push_front(rest));
-        (lane.mode, lane.deadline) = (Mode::Flowing, deadline);
+        (lane.mode, lane.deadline) = (LaneMode::Flowing, deadline);
         self.lanes.stirred.push(client);
     }
 
@@ -150,7 +150,7 @@ impl State {
     }
 
     /// Hands out the parked answers at the front of a lane. Returns the index of a deferred item that stops them.
-    fn unpark(&mut self, client: u64, answers: &mut Answers) -> Option<usize> {
+    fn unpark(&mut self, client: u64, answers: &mut CompletedParts) -> Option<usize> {
         loop {
             let index = self.index_of_ticket(*self.lanes.by_client.get(&client)?.open.first()?);
             let replies = self.items[index].parked.clone()?;
@@ -166,7 +166,7 @@ impl State {
         let open = self.lanes.by_client.get(&client)?.open.iter();
         let open: Vec<usize> = open.map(|ticket| self.index_of_ticket(*ticket)).collect();
         let is_pending =
-            |item: &Item| item.first_sequence != 0 && item.parked.is_none() && item.elsewhere.is_none();
+            |item: &QueuedPart| item.first_sequence != 0 && item.parked.is_none() && item.elsewhere.is_none();
         if open.iter().any(|index| is_pending(&self.items[*index])) {
             return None;
         }
@@ -180,7 +180,7 @@ impl State {
     }
 
     /// Queues the held parts of a client as far as their order allows.
-    fn release(&mut self, client: u64, answers: &mut Answers) {
+    fn release(&mut self, client: u64, answers: &mut CompletedParts) {
         while let Some(lane) = self.lanes.by_client.get_mut(&client) {
             if lane.is_idle() {
                 self.lanes.by_client.remove(&client);
@@ -205,10 +205,10 @@ impl Link {
     /// Hands out the replies to an item, or parks them until its turn.
     pub(super) fn take_replies(
         &self,
-        state: &mut State,
+        state: &mut LinkState,
         index: usize,
         replies: Bytes,
-        answers: &mut Answers,
+        answers: &mut CompletedParts,
     ) {
         let item = &mut state.items[index];
         if let Some(lane) = state.lanes.by_client.get_mut(&item.client).filter(|_| item.is_in_lane()) {
@@ -225,7 +225,7 @@ impl Link {
     }
 
     /// Lets the clients go on whose items have been answered. Ends every change of the state.
-    pub(super) fn advance(&self, state: &mut State, answers: &mut Answers) {
+    pub(super) fn advance(&self, state: &mut LinkState, answers: &mut CompletedParts) {
         while let Some(client) = state.lanes.stirred.pop() {
             let deferred = state.unpark(client, answers);
             if state.moved > 0 {
@@ -233,10 +233,10 @@ impl Link {
             }
             match (deferred, state.lanes.by_client.get_mut(&client)) {
                 (Some(index), Some(lane)) => {
-                    lane.mode = Mode::Stalled;
+                    lane.mode = LaneMode::Stalled;
                     self.begin_slices(state, client, index);
                 }
-                (None, Some(lane)) if lane.mode == Mode::Stalled => lane.mode = Mode::Flowing,
+                (None, Some(lane)) if lane.mode == LaneMode::Stalled => lane.mode = LaneMode::Flowing,
                 _ => {}
             }
             state.release(client, answers);
@@ -244,7 +244,7 @@ impl Link {
         }
     }
 
-    fn begin_slices(&self, state: &mut State, client: u64, deferred: usize) {
+    fn begin_slices(&self, state: &mut LinkState, client: u64, deferred: usize) {
         let Some(this) = self.this.upgrade() else { return };
         let item = &state.items[deferred];
         // Without a waiter the part has timed out, and its rest is dropped.
@@ -252,7 +252,7 @@ impl Link {
         let Some(mut parts) = state.take_back(client) else { return };
         let lane = state.lanes.by_client.entry(client).or_default();
         parts.append(&mut lane.held);
-        (lane.held, lane.mode) = (parts, Mode::Sliced);
+        (lane.held, lane.mode) = (parts, LaneMode::Sliced);
         tokio::spawn(slices::send(this, client, replies));
     }
 }

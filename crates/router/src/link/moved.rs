@@ -2,7 +2,7 @@
 
 use meridian_topology::{ShardId, Whereabouts};
 
-use super::{Link, Part, State};
+use super::{Link, LinkState, Part};
 
 impl Link {
     /// Whether this is the link's session, or was before.
@@ -19,7 +19,7 @@ impl Link {
 
     /// The shard has not executed an item, and never will: it goes where its slots are. The items of one client do so in the
     /// order in which they were sent, so it waits for those before it that may still be answered here.
-    pub(super) fn send_away(&self, state: &mut State, index: usize, place: Whereabouts) {
+    pub(super) fn send_away(&self, state: &mut LinkState, index: usize, place: Whereabouts) {
         let shard = if place.shard == ShardId::META { self.shard } else { place.shard };
         state.items[index].elsewhere = Some(Whereabouts { shard, ..place });
         state.moved += 1;
@@ -33,7 +33,7 @@ impl Link {
     }
 
     /// Sends on what a client has sent here, up to the first item that may still be answered.
-    pub(super) fn send_moved(&self, state: &mut State, client: u64) {
+    pub(super) fn send_moved(&self, state: &mut LinkState, client: u64) {
         for index in 0..state.items.len() {
             let item = &state.items[index];
             if item.client != client || item.resolved || item.is_slice {
@@ -47,15 +47,15 @@ impl Link {
             state.moved -= 1;
             let Some(part) = state.items[index].take_part() else { continue };
             let Some(this) = self.this.upgrade() else { return };
-            if part.waiter.target.detour().is_none() {
+            if part.waiter.target.redirect().is_none() {
                 state.away += part.commands.len();
             }
-            self.finder.detour(Part { slot_version: place.version, ..part }, this, place);
+            self.finder.redirect(Part { slot_version: place.version, ..part }, this, place);
         }
     }
 
     /// The same for all clients.
-    pub(super) fn send_all_moved(&self, state: &mut State) {
+    pub(super) fn send_all_moved(&self, state: &mut LinkState) {
         if state.moved == 0 {
             return;
         }

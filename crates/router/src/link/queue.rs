@@ -6,13 +6,13 @@ use meridian_rt::clock::Instant;
 
 use super::*;
 
-impl State {
+impl LinkState {
     pub(super) fn push(&mut self, part: Part, is_slice: bool) {
         if self.items.is_empty() && self.session_is_old() {
             self.begin_session();
         }
         self.bytes += part.commands.len();
-        self.items.push_back(Item {
+        self.items.push_back(QueuedPart {
             database: part.database,
             logged: part.logged,
             placed: part.placed,
@@ -35,7 +35,7 @@ impl State {
 
     /// Takes over how far the replica in this process has come, if it is the target.
     pub(super) fn note_index(&mut self) {
-        if let Some((_, Target::Local(replica))) = &self.target {
+        if let Some((_, LinkTarget::Local(replica))) = &self.target {
             self.index = self.index.max(replica.index());
         }
     }
@@ -61,7 +61,12 @@ impl State {
         self.items.get(index).filter(|item| !item.resolved).map(|_| index)
     }
 
-    pub(super) fn resolve(&mut self, index: usize, result: Result<Bytes, ReplyError>, answers: &mut Answers) {
+    pub(super) fn resolve(
+        &mut self,
+        index: usize,
+        result: Result<Bytes, ReplyError>,
+        answers: &mut CompletedParts,
+    ) {
         self.close(index);
         if let Some(waiter) = self.items[index].waiter.take() {
             answers.push((waiter, result));
@@ -70,9 +75,9 @@ impl State {
 
     /// Answers a write that no node can read, and has commands that do nothing take its sequences: without them the shard
     /// would take none of the next. `false`: it has none, or that is what was refused.
-    pub(super) fn fill_gap(&mut self, index: usize, answers: &mut Answers) -> bool {
+    pub(super) fn fill_gap(&mut self, index: usize, answers: &mut CompletedParts) -> bool {
         let item = &mut self.items[index];
-        let nothing = waiting::nothing(item.count);
+        let nothing = blocked::nothing(item.count);
         if !item.logged || item.commands == nothing {
             return false;
         }
@@ -84,7 +89,7 @@ impl State {
     }
 
     /// Session, sequence and watermark that an item travels with.
-    pub(super) fn place(&self, item: &Item) -> (u64, u64, u64) {
+    pub(super) fn place(&self, item: &QueuedPart) -> (u64, u64, u64) {
         match (item.logged, item.before) {
             (true, _) => (self.session, item.first_sequence, self.watermark),
             (false, 0) => (0, 0, 0),
@@ -94,7 +99,7 @@ impl State {
 
     /// Whether the shard may have forgotten the session.
     pub(super) fn session_is_old(&self) -> bool {
-        Moment::now().longest_since(&self.session_seen) > SESSION_IDLE
+        Moment::now().longest_since(&self.session_seen) > SESSION_IDLE_TIMEOUT
     }
 
     /// Takes a new session. Sequences of the old one would mean other commands in it.
@@ -132,7 +137,7 @@ impl State {
 
     /// The leader takes no writes: those from `index` on are not applied, unless an earlier attempt has got through.
     /// Their sequences are gone with the session, so the shard executes none of them later either.
-    pub(super) fn give_up_writes(&mut self, index: usize, answers: &mut Answers) {
+    pub(super) fn give_up_writes(&mut self, index: usize, answers: &mut CompletedParts) {
         for at in 0..self.items.len() {
             if self.items[at].resolved || !self.items[at].logged {
                 continue;
@@ -147,7 +152,7 @@ impl State {
 
     /// The shard has forgotten the session, or may have: starts another. `refused` is the first item that it has told so of.
     /// Parts that were sent before that, or in an earlier attempt, may have been executed: a large reply may still be on its way.
-    pub(super) fn renew_session(&mut self, refused: usize, answers: &mut Answers) {
+    pub(super) fn renew_session(&mut self, refused: usize, answers: &mut CompletedParts) {
         for index in 0..self.items.len() {
             let item = &self.items[index];
             let may_be_executed = index < refused || self.was_sent_before(index);

@@ -12,15 +12,15 @@ use meridian_command::{
 };
 use meridian_rt::Backoff;
 
-use super::{Answers, Link, Part, hand_out};
-use crate::call::Call;
+use super::{CompletedParts, Link, Part, hand_out};
+use crate::call::CallWaiter;
 
 /// Pause after a slice of which nothing was executed: first, and at most.
 const BACKOFF_FIRST: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 /// The end of a part.
-enum End {
+enum SliceOutcome {
     /// Its waiter has all replies. Tells whether the shard has deferred some commands.
     Answered { was_deferred: bool },
     /// Its waiter has an error for the rest.
@@ -34,13 +34,13 @@ pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes
     let (rest, has_failed) = loop {
         let Some(part) = link.state.lock().next_held(client) else { break (None, false) };
         match send_part(&link, part, replies.take()).await {
-            End::Answered { was_deferred: true } => {}
-            End::Answered { was_deferred: false } => break (None, false),
-            End::Failed => break (None, true),
-            End::Moved(rest) => break (Some(rest), false),
+            SliceOutcome::Answered { was_deferred: true } => {}
+            SliceOutcome::Answered { was_deferred: false } => break (None, false),
+            SliceOutcome::Failed => break (None, true),
+            SliceOutcome::Moved(rest) => break (Some(rest), false),
         }
     };
-    let mut answers = Answers::new();
+    let mut answers = CompletedParts::new();
     {
         let mut state = link.state.lock();
         state.resume(client, rest, (!has_failed).then(|| link.finder.deadline()));
@@ -49,7 +49,7 @@ pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes
     hand_out(answers);
 }
 
-async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> End {
+async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> SliceOutcome {
     let (mut window, mut was_deferred) = (part.count, first.is_some());
     let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
     let target = Arc::clone(&part.waiter.target);
@@ -59,11 +59,11 @@ async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> End {
         let replies = match answer.take() {
             Some(replies) => replies,
             None => match send_slice(link, &mut part, window).await {
-                Ok(replies) if replies.is_empty() => return End::Moved(part),
+                Ok(replies) if replies.is_empty() => return SliceOutcome::Moved(part),
                 Ok(replies) => replies,
                 Err(error) => {
                     target.part_done(part.waiter.part, Err(error));
-                    return End::Failed;
+                    return SliceOutcome::Failed;
                 }
             },
         };
@@ -72,7 +72,7 @@ async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> End {
         let (count, bytes) = cut.map_or((window, replies.len()), |cut| (cut.count, cut.bytes));
         if count == part.count {
             target.part_done(part.waiter.part, Ok(replies));
-            return End::Answered { was_deferred };
+            return SliceOutcome::Answered { was_deferred };
         }
         if count == 0 {
             backoff.wait().await;
@@ -96,9 +96,9 @@ async fn send_slice(link: &Link, part: &mut Part, count: u32) -> Result<Bytes, R
         // The writes of a client that has gone are executed until their deadline, like those that were never deferred.
         return Err(ReplyError::NOT_APPLIED_NO_LEADER);
     }
-    let (waiter, replies) = Call::new();
+    let (waiter, replies) = CallWaiter::new();
     let commands = part.commands.slice(..wire::bytes_of_first(&part.commands, count));
-    let mut answers = Answers::new();
+    let mut answers = CompletedParts::new();
     {
         let mut state = link.state.lock();
         state.push(Part { placed: false, count, commands, waiter, ..part.clone() }, true);
@@ -111,11 +111,11 @@ async fn send_slice(link: &Link, part: &mut Part, count: u32) -> Result<Bytes, R
 
 /// Collects the first replies of a part for a waiter that needs all of them at once.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Collected {
+pub(crate) struct CollectedReplies {
     replies: Vec<u8>,
 }
 
-impl Collected {
+impl CollectedReplies {
     /// From this many bytes on the rest of the part is given up.
     const BYTES_MAX: usize = 256 << 20;
 

@@ -7,11 +7,11 @@ use meridian_topology::{DatabaseId, NodeId, ShardId, Whereabouts};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Caches, Link, Part, SESSION_IDLE, Said, Target, WaitFor, Waiter};
+use super::{Caches, LeaderReport, Link, LinkTarget, Part, SESSION_IDLE_TIMEOUT, WaitFor, Waiter};
 use crate::{
     limits::PART_BYTES,
     local::{Batch, Outcome, ReadAnswer, Replica},
-    router::Finder,
+    router::LeaderFinder,
 };
 
 /// A replica that keeps what it is given until the test decides.
@@ -66,7 +66,7 @@ impl Replica for Fake {
 #[derive(Debug, Default)]
 struct Searches(Mutex<Vec<Option<NodeId>>>, Mutex<Vec<(usize, Whereabouts)>>);
 
-impl Finder for Searches {
+impl LeaderFinder for Searches {
     fn find(&self, _: Arc<Link>, hint: Option<NodeId>) {
         self.0.lock().push(hint);
     }
@@ -79,7 +79,7 @@ impl Finder for Searches {
         None
     }
 
-    fn detour(&self, part: Part, _: Arc<Link>, place: Whereabouts) {
+    fn redirect(&self, part: Part, _: Arc<Link>, place: Whereabouts) {
         self.1.lock().push((part.waiter.part, place));
     }
 }
@@ -149,7 +149,7 @@ impl World {
     }
 
     fn lead(&self) {
-        self.link.retarget(NodeId(1), Target::Local(Arc::clone(&self.fake) as _));
+        self.link.retarget(NodeId(1), LinkTarget::Local(Arc::clone(&self.fake) as _));
     }
 }
 
@@ -177,7 +177,7 @@ async fn parts_wait_for_a_leader_and_keep_their_order() {
 async fn the_index_of_what_was_answered_never_goes_back() {
     let world = world();
     assert_eq!(world.link.index(), 0);
-    world.link.complete(0, Outcome::NotLeader(None), Said { memory_full: false, index: 5 });
+    world.link.complete(0, Outcome::NotLeader(None), LeaderReport { memory_full: false, index: 5 });
     world.lead();
     *world.fake.index.lock() = 9;
     assert_eq!(world.link.index(), 9);
@@ -185,7 +185,7 @@ async fn the_index_of_what_was_answered_never_goes_back() {
     world.link.lost(NodeId(1));
     *world.fake.index.lock() = 20;
     assert_eq!(world.link.index(), 11, "what the replica applies later was answered by others");
-    world.link.complete(0, Outcome::NotLeader(None), Said { memory_full: false, index: 10 });
+    world.link.complete(0, Outcome::NotLeader(None), LeaderReport { memory_full: false, index: 10 });
     assert_eq!(world.link.index(), 11);
 }
 
@@ -533,7 +533,7 @@ async fn nothing_is_sent_again_that_the_shard_may_have_executed_and_forgotten() 
     world.lead();
     world.submit(0, true, 1);
     let first = world.fake.take().remove(0);
-    tokio::time::advance(SESSION_IDLE + Duration::from_secs(1)).await;
+    tokio::time::advance(SESSION_IDLE_TIMEOUT + Duration::from_secs(1)).await;
     world.lead();
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::OUTCOME_UNKNOWN))]);
     world.submit(1, true, 1);

@@ -10,10 +10,10 @@ use meridian_proto::exec::{ExecRequest, TrackingAsked};
 use meridian_topology::ShardId;
 use tokio::sync::watch;
 
-use super::{Link, Said, State, Target, waiting};
+use super::{LeaderReport, Link, LinkState, LinkTarget, blocked};
 use crate::local::{Outcome, Touched, Tracker};
 
-/// Marks the tickets of this module, besides [`waiting::TICKET`].
+/// Marks the tickets of this module, besides [`blocked::TICKET`].
 pub(super) const TICKET: u64 = 1 << 61;
 
 /// The clients of this process that cache keys. Called with locks of links held: must not call the router.
@@ -27,7 +27,7 @@ pub trait Caches: Send + Sync + fmt::Debug {
 }
 
 #[derive(Debug)]
-pub(super) struct Tracking {
+pub(super) struct LinkTracking {
     wanted: bool,
     /// The leader has been asked, under this ticket; 0 if it has not.
     asked: u64,
@@ -37,33 +37,33 @@ pub(super) struct Tracking {
     begun: watch::Sender<bool>,
 }
 
-impl Default for Tracking {
-    fn default() -> Tracking {
-        Tracking { wanted: false, asked: 0, next: 0, here: None, begun: watch::Sender::new(false) }
+impl Default for LinkTracking {
+    fn default() -> LinkTracking {
+        LinkTracking { wanted: false, asked: 0, next: 0, here: None, begun: watch::Sender::new(false) }
     }
 }
 
-impl Tracking {
+impl LinkTracking {
     fn next_ticket(&mut self) -> u64 {
         self.next = (self.next + 1) & (TICKET - 1);
-        self.asked = waiting::TICKET | TICKET | self.next;
+        self.asked = blocked::TICKET | TICKET | self.next;
         self.asked
     }
 }
 
 /// Hears of the changes of a leader in this process.
-struct Hears {
+struct LocalInvalidations {
     link: std::sync::Weak<Link>,
     ticket: u64,
 }
 
-impl fmt::Debug for Hears {
+impl fmt::Debug for LocalInvalidations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hears").field("ticket", &self.ticket).finish_non_exhaustive()
     }
 }
 
-impl Tracker for Hears {
+impl Tracker for LocalInvalidations {
     fn touched(&self, touched: &[Touched]) {
         if let Some(link) = self.link.upgrade() {
             link.touched(touched);
@@ -72,7 +72,7 @@ impl Tracker for Hears {
 
     fn ended(&self) {
         if let Some(link) = self.link.upgrade() {
-            link.complete(self.ticket, Outcome::NotLeader(None), Said::default());
+            link.complete(self.ticket, Outcome::NotLeader(None), LeaderReport::default());
         }
     }
 }
@@ -99,21 +99,21 @@ impl Link {
     }
 
     /// Asks the leader to tell, if anybody wants to know.
-    pub(super) fn begin_tracking(&self, state: &mut State) {
+    pub(super) fn begin_tracking(&self, state: &mut LinkState) {
         if !state.tracking.wanted {
             return;
         }
         let Some((_, target)) = state.target.clone() else { return self.search(state, None) };
         let ticket = state.tracking.next_ticket();
         match target {
-            Target::Remote(peer) => {
+            LinkTarget::Remote(peer) => {
                 if !peer.send(self.asking(ticket, TrackingAsked::Begin)) {
                     self.search(state, None);
                 }
             }
-            Target::Local(replica) => {
+            LinkTarget::Local(replica) => {
                 let tracker: Arc<dyn Tracker> =
-                    Arc::new(Hears { link: std::sync::Weak::clone(&self.this), ticket });
+                    Arc::new(LocalInvalidations { link: std::sync::Weak::clone(&self.this), ticket });
                 match replica.track(Arc::clone(&tracker)) {
                     Ok(()) => {
                         state.tracking.here = Some(tracker);
@@ -126,14 +126,14 @@ impl Link {
     }
 
     /// The target that tells is given up: what was cached may be old.
-    pub(super) fn give_up_tracking(&self, state: &mut State) {
+    pub(super) fn give_up_tracking(&self, state: &mut LinkState) {
         if state.tracking.asked != 0 {
             self.end_tracking(state);
         }
     }
 
     /// There is another target: what was cached may be old.
-    pub(super) fn end_tracking(&self, state: &mut State) {
+    pub(super) fn end_tracking(&self, state: &mut LinkState) {
         if !state.tracking.wanted {
             return;
         }
@@ -144,15 +144,15 @@ impl Link {
     }
 
     /// Wants to hear no more from the target. The ticket is no longer good.
-    fn stop_tracking(&self, state: &mut State) {
+    fn stop_tracking(&self, state: &mut LinkState) {
         state.tracking.begun.send_replace(false);
         let ticket = std::mem::replace(&mut state.tracking.asked, 0);
         let here = state.tracking.here.take();
         match (&state.target, here) {
-            (Some((_, Target::Local(replica))), Some(here)) => replica.untrack(&here),
+            (Some((_, LinkTarget::Local(replica))), Some(here)) => replica.untrack(&here),
             // A stream that is broken ends it too.
-            (Some((_, Target::Remote(peer))), _) if ticket != 0 => {
-                peer.send(self.asking(ticket, TrackingAsked::End));
+            (Some((_, LinkTarget::Remote(peer))), _) if ticket != 0 => {
+                peer.send(self.asking(ticket, TrackingAsked::SliceOutcome));
             }
             _ => {}
         }
@@ -163,7 +163,7 @@ impl Link {
     }
 
     /// Takes the answer to the question whether the leader tells, or that it tells no more.
-    pub(super) fn settle_tracking(&self, state: &mut State, ticket: u64, outcome: Outcome) {
+    pub(super) fn settle_tracking(&self, state: &mut LinkState, ticket: u64, outcome: Outcome) {
         if ticket != state.tracking.asked || !state.tracking.wanted {
             return;
         }
@@ -191,7 +191,7 @@ impl Link {
     }
 }
 
-impl State {
+impl LinkState {
     /// The client of this process whose command that is, if it is under way; otherwise 0.
     fn client_of(&self, session: u64, sequence: u64) -> u64 {
         let waits = self.waiting.client(session, sequence);

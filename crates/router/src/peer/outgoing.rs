@@ -13,24 +13,24 @@ const MESSAGE_REQUESTS: usize = 1024;
 
 /// Requests on their way to one node.
 #[derive(Debug, Default)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingRequests {
     /// In the order in which they were given.
     waiting: VecDeque<ExecRequest>,
     /// What is left of large ones, at most one of a shard. A piece of each leaves in turn.
     large: VecDeque<ExecRequest>,
     /// What must not overtake the large request of its shard.
-    behind: BTreeMap<u32, Behind>,
+    behind: BTreeMap<u32, BlockedRequests>,
 }
 
 /// Requests that wait until the large one of their shard has left.
 #[derive(Debug, Default)]
-struct Behind {
+struct BlockedRequests {
     requests: VecDeque<ExecRequest>,
     /// Some of them are reads.
     reads: bool,
 }
 
-impl Outgoing {
+impl OutgoingRequests {
     pub(super) fn push(&mut self, request: ExecRequest) {
         self.waiting.push_back(request);
     }
@@ -109,7 +109,7 @@ impl Outgoing {
 /// Whether a request may be executed before an earlier, large one of its shard. A read that must see a write is logged
 /// behind it, or has its place in the session's order, which `first_sequence` tells; so other reads may pass writes. Nothing
 /// passes a read, be it the large request or one that waits behind it: its client may have sent both.
-fn may_overtake(request: &ExecRequest, large: &ExecRequest, behind: Option<&Behind>) -> bool {
+fn may_overtake(request: &ExecRequest, large: &ExecRequest, behind: Option<&BlockedRequests>) -> bool {
     let has_no_place = request.session == 0 && request.first_sequence == 0;
     let passes_a_read = large.session == 0 || behind.is_some_and(|behind| behind.reads);
     request.count == 0 || has_no_place && !passes_a_read
@@ -131,14 +131,14 @@ mod tests {
         }
     }
 
-    fn outgoing(requests: impl IntoIterator<Item = ExecRequest>) -> Outgoing {
-        let mut outgoing = Outgoing::default();
+    fn outgoing(requests: impl IntoIterator<Item = ExecRequest>) -> OutgoingRequests {
+        let mut outgoing = OutgoingRequests::default();
         requests.into_iter().for_each(|request| outgoing.push(request));
         outgoing
     }
 
     /// Tickets of the messages until nothing is left, and whether more of the request follows.
-    fn messages(outgoing: &mut Outgoing, cuts: bool) -> Vec<Vec<(u64, bool)>> {
+    fn messages(outgoing: &mut OutgoingRequests, cuts: bool) -> Vec<Vec<(u64, bool)>> {
         let next = || (!outgoing.is_empty()).then(|| outgoing.message(cuts));
         let short = |message: Vec<ExecRequest>| {
             message.iter().map(|request| (request.ticket, request.rest > 0)).collect()

@@ -96,7 +96,7 @@ struct Events {
 }
 
 impl PeerEvents for Events {
-    fn answered(&self, _: ShardId, ticket: u64, outcome: Outcome, _: Said) {
+    fn answered(&self, _: ShardId, ticket: u64, outcome: Outcome, _: LeaderReport) {
         let Outcome::Done(length) = outcome else { panic!("{outcome:?}") };
         let length = usize::from_le_bytes(length[..].try_into().unwrap());
         self.answers.send((ticket, length)).unwrap();

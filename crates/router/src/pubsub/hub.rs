@@ -17,12 +17,12 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Answers, Asking, Deliver, Message, RECEIPTS, Space};
+use super::{Answers, Asking, Deliver, Message, RECEIPT_TIMEOUT, Space};
 
 /// A follower for which so many bytes wait is cut off: it is too slow, and must not grow this process.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// The number of this very process among the followers. It has no outlet.
-const HERE: u64 = 0;
+const LOCAL_CLIENT: u64 = 0;
 
 /// Hands messages to all that want them.
 #[derive(Debug, Default)]
@@ -31,25 +31,25 @@ pub struct Hub {
     here: OnceLock<Weak<dyn Deliver>>,
     /// Who answers for the clients of this very process.
     answers: OnceLock<Weak<dyn Answers>>,
-    followers: Mutex<Followers>,
+    clients: Mutex<HubClients>,
     /// How many names followers have subscribed to, to publish without the lock where there is none.
     subscribed: AtomicUsize,
     next_ticket: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Followers {
+struct HubClients {
     next: u64,
-    all: BTreeMap<u64, Arc<Outlet>>,
+    all: BTreeMap<u64, Arc<ClientOutlet>>,
     /// What followers want, by the database whose users want it.
-    wanted: HashMap<DatabaseId, Names>,
+    wanted: HashMap<DatabaseId, ChannelIndex>,
     /// Who answers to which name.
     processes: HashMap<Bytes, BTreeSet<u64>>,
 }
 
 /// Names of channels, and the followers that want them.
 #[derive(Debug, Default)]
-struct Names {
+struct ChannelIndex {
     channels: HashMap<Bytes, BTreeSet<u64>>,
     patterns: BTreeMap<Bytes, BTreeSet<u64>>,
     shard_channels: HashMap<Bytes, BTreeSet<u64>>,
@@ -57,7 +57,7 @@ struct Names {
 
 /// The way to one follower.
 #[derive(Debug)]
-struct Outlet {
+struct ClientOutlet {
     sender: mpsc::UnboundedSender<Messages>,
     waiting_bytes: AtomicUsize,
     receipts: Mutex<BTreeMap<u64, oneshot::Sender<Receipt>>>,
@@ -68,11 +68,11 @@ struct Outlet {
 /// A question to a follower: how many subscribers it has handed a message to, or how many there are.
 #[derive(Debug)]
 struct Question {
-    to: Arc<Outlet>,
+    to: Arc<ClientOutlet>,
     answer: oneshot::Receiver<Receipt>,
 }
 
-impl Outlet {
+impl ClientOutlet {
     /// Queues a message; `false` if the follower is gone or too slow.
     fn send(&self, message: WireMessage) -> bool {
         let bytes = message.channel.len() + message.payload.len();
@@ -102,7 +102,7 @@ impl Hub {
     /// Hands a message to all that want it, without asking how many those are.
     pub fn announce(&self, message: &Message) {
         if self.subscribed.load(Ordering::Acquire) > 0 {
-            self.send(&mut self.followers.lock(), message, None);
+            self.send(&mut self.clients.lock(), message, None);
         }
         if let Some(here) = self.here() {
             here.deliver(message, 0);
@@ -113,7 +113,7 @@ impl Hub {
     pub fn publish(&self, message: &Message, publisher: u64) -> Publishing {
         let mut receipts = Vec::new();
         if self.subscribed.load(Ordering::Acquire) > 0 {
-            self.send(&mut self.followers.lock(), message, Some(&mut receipts));
+            self.send(&mut self.clients.lock(), message, Some(&mut receipts));
         }
         let here = self.here().map_or(0, |here| here.deliver(message, publisher));
         Publishing { here, receipts }
@@ -122,21 +122,21 @@ impl Hub {
     /// How many subscribers a channel has everywhere.
     pub fn census(&self, database: DatabaseId, space: Space, channel: &Bytes) -> Publishing {
         let mut receipts = Vec::new();
-        let followers = self.followers.lock();
-        let names = followers.wanted.get(&database);
+        let clients = self.clients.lock();
+        let names = clients.wanted.get(&database);
         for id in names.and_then(|names| names.of(space).get(channel)).into_iter().flatten() {
-            let Some(outlet) = followers.all.get(id) else { continue };
+            let Some(outlet) = clients.all.get(id) else { continue };
             let message = wire(&Message { database, space, channel: channel.clone(), payload: Bytes::new() });
             receipts.extend(self.send_counted(outlet, WireMessage { census: true, ..message }));
         }
-        drop(followers);
+        drop(clients);
         let here = self.here().map_or(0, |here| here.census(database, space, channel));
         Publishing { here, receipts }
     }
 
     /// All names that users of a database want, each once.
     pub fn names(&self, database: DatabaseId, space: Space) -> BTreeSet<Bytes> {
-        let mut names: BTreeSet<Bytes> = match (self.followers.lock().wanted.get(&database), space) {
+        let mut names: BTreeSet<Bytes> = match (self.clients.lock().wanted.get(&database), space) {
             (None, _) => BTreeSet::new(),
             (Some(names), Space::Patterns) => names.patterns.keys().cloned().collect(),
             (Some(names), _) => names.of(space).keys().cloned().collect(),
@@ -152,22 +152,22 @@ impl Hub {
 
     /// This process answers to a name too.
     pub(super) fn answer_to(&self, name: &Bytes) {
-        self.followers.lock().processes.entry(name.clone()).or_default().insert(HERE);
+        self.clients.lock().processes.entry(name.clone()).or_default().insert(LOCAL_CLIENT);
     }
 
     /// The names that processes answer to.
     pub fn processes(&self) -> Vec<Bytes> {
-        self.followers.lock().processes.keys().cloned().collect()
+        self.clients.lock().processes.keys().cloned().collect()
     }
 
     /// Asks the processes that answer to a name. Questions reach a process in the order in which they are asked.
     pub fn ask(&self, process: &Bytes, question: &Bytes) -> Asking {
         let mut asking = Asking::default();
         let mut slow = Vec::new();
-        let mut followers = self.followers.lock();
-        for id in followers.processes.get(process).into_iter().flatten() {
-            let Some(outlet) = followers.all.get(id) else {
-                asking.is_here |= *id == HERE;
+        let mut clients = self.clients.lock();
+        for id in clients.processes.get(process).into_iter().flatten() {
+            let Some(outlet) = clients.all.get(id) else {
+                asking.is_here |= *id == LOCAL_CLIENT;
                 continue;
             };
             let message = WireMessage {
@@ -185,8 +185,8 @@ impl Hub {
                 }
             }
         }
-        self.cut_off(&mut followers, slow);
-        drop(followers);
+        self.cut_off(&mut clients, slow);
+        drop(clients);
         if asking.is_here
             && let Some(answers) = self.answers.get().and_then(Weak::upgrade)
         {
@@ -196,7 +196,7 @@ impl Hub {
     }
 
     /// Sends a message and returns where its receipt arrives; `None` if the follower is gone or too slow.
-    fn send_counted(&self, outlet: &Arc<Outlet>, message: WireMessage) -> Option<Question> {
+    fn send_counted(&self, outlet: &Arc<ClientOutlet>, message: WireMessage) -> Option<Question> {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, receiver) = oneshot::channel();
         outlet.receipts.lock().insert(ticket, sender);
@@ -204,10 +204,10 @@ impl Hub {
         outlet.send(WireMessage { ticket, ..message }).then_some(question)
     }
 
-    fn send(&self, followers: &mut Followers, message: &Message, mut receipts: Option<&mut Vec<Question>>) {
+    fn send(&self, clients: &mut HubClients, message: &Message, mut receipts: Option<&mut Vec<Question>>) {
         let mut slow = Vec::new();
-        for id in followers.wanting(message) {
-            let Some(outlet) = followers.all.get(&id) else { continue };
+        for id in clients.wanting(message) {
+            let Some(outlet) = clients.all.get(&id) else { continue };
             let sent = match &mut receipts {
                 Some(receipts) => {
                     let receipt = self.send_counted(outlet, wire(message));
@@ -221,50 +221,50 @@ impl Hub {
                 slow.push(id);
             }
         }
-        self.cut_off(followers, slow);
+        self.cut_off(clients, slow);
     }
 
-    fn cut_off(&self, followers: &mut Followers, slow: Vec<u64>) {
+    fn cut_off(&self, clients: &mut HubClients, slow: Vec<u64>) {
         for id in slow {
             tracing::info!(follower = id, "a process that is too slow with its messages is cut off");
-            self.remove(followers, id);
+            self.remove(clients, id);
         }
     }
 
-    fn remove(&self, followers: &mut Followers, id: u64) {
-        followers.remove(id);
-        self.subscribed.store(followers.subscribed(), Ordering::Release);
+    fn remove(&self, clients: &mut HubClients, id: u64) {
+        clients.remove(id);
+        self.subscribed.store(clients.subscribed(), Ordering::Release);
     }
 
     /// Lets a process follow. Its messages come out of what this returns.
     pub fn follow(self: &Arc<Hub>) -> Following {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let outlet = Arc::new(Outlet {
+        let outlet = Arc::new(ClientOutlet {
             sender,
             waiting_bytes: AtomicUsize::new(0),
             receipts: Mutex::default(),
             silent: AtomicBool::new(false),
         });
-        let mut followers = self.followers.lock();
-        followers.next += 1;
-        let id = followers.next;
-        followers.all.insert(id, Arc::clone(&outlet));
-        drop(followers);
+        let mut clients = self.clients.lock();
+        clients.next += 1;
+        let id = clients.next;
+        clients.all.insert(id, Arc::clone(&outlet));
+        drop(clients);
         Following { hub: Arc::clone(self), id, outlet: Arc::downgrade(&outlet), receiver }
     }
 
     fn change(&self, id: u64, interests: Interests) {
-        let mut followers = self.followers.lock();
-        let Some(outlet) = followers.all.get(&id).cloned() else { return };
+        let mut clients = self.clients.lock();
+        let Some(outlet) = clients.all.get(&id).cloned() else { return };
         for change in interests.changes {
-            followers.want(id, change);
+            clients.want(id, change);
         }
-        self.subscribed.store(followers.subscribed(), Ordering::Release);
+        self.subscribed.store(clients.subscribed(), Ordering::Release);
         if interests.version > 0 {
             // Whoever has gone away needs no confirmation.
             drop(outlet.sender.send(Messages { messages: Vec::new(), version: interests.version }));
         }
-        drop(followers);
+        drop(clients);
         outlet.silent.store(false, Ordering::Relaxed);
         let mut waiting = outlet.receipts.lock();
         for receipt in interests.receipts {
@@ -276,7 +276,7 @@ impl Hub {
     }
 }
 
-impl Names {
+impl ChannelIndex {
     /// The index of a space without patterns.
     fn of(&self, space: Space) -> &HashMap<Bytes, BTreeSet<u64>> {
         match space {
@@ -320,10 +320,10 @@ fn remains(ids: &mut BTreeSet<u64>, id: u64) -> bool {
     !ids.is_empty()
 }
 
-impl Followers {
+impl HubClients {
     /// How many names have subscribers.
     fn subscribed(&self) -> usize {
-        self.wanted.values().map(Names::len).sum()
+        self.wanted.values().map(ChannelIndex::len).sum()
     }
 
     /// Notes that a follower wants a name or no more; nothing for a space that this build does not know.
@@ -402,7 +402,7 @@ impl Publishing {
     /// for it.
     pub async fn count(self) -> u64 {
         let mut count = self.here;
-        let deadline = meridian_rt::clock::Instant::now() + RECEIPTS;
+        let deadline = meridian_rt::clock::Instant::now() + RECEIPT_TIMEOUT;
         for Question { to, answer } in self.receipts {
             let patient = !to.silent.load(Ordering::Relaxed);
             let until = if patient { deadline } else { meridian_rt::clock::Instant::now() };
@@ -422,12 +422,12 @@ impl Publishing {
 pub struct Following {
     hub: Arc<Hub>,
     id: u64,
-    outlet: Weak<Outlet>,
+    outlet: Weak<ClientOutlet>,
     receiver: mpsc::UnboundedReceiver<Messages>,
 }
 
 /// Messages that travel together at most.
-const TOGETHER: usize = 256;
+const BATCH_MESSAGES_MAX: usize = 256;
 
 impl Following {
     /// Takes what the process says.
@@ -438,7 +438,7 @@ impl Following {
     /// What is to be sent to the process next; `None` if it was cut off.
     pub fn poll_take(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<Option<Messages>> {
         let mut gathered = Vec::new();
-        let taken = std::task::ready!(self.receiver.poll_recv_many(cx, &mut gathered, TOGETHER));
+        let taken = std::task::ready!(self.receiver.poll_recv_many(cx, &mut gathered, BATCH_MESSAGES_MAX));
         if taken == 0 {
             return std::task::Poll::Ready(None);
         }
@@ -457,8 +457,8 @@ impl Following {
 
 impl Drop for Following {
     fn drop(&mut self) {
-        let mut followers = self.hub.followers.lock();
-        self.hub.remove(&mut followers, self.id);
+        let mut clients = self.hub.clients.lock();
+        self.hub.remove(&mut clients, self.id);
     }
 }
 
@@ -484,11 +484,11 @@ mod tests {
         let database = DatabaseId(7);
         let message =
             Message { database, space: Space::Channels, channel: channel.clone(), payload: Bytes::new() };
-        for patience in [RECEIPTS, std::time::Duration::ZERO] {
+        for patience in [RECEIPT_TIMEOUT, std::time::Duration::ZERO] {
             let asked = Instant::now();
             assert_eq!(hub.publish(&message, 0).count().await, 0);
             let waited = asked.elapsed();
-            assert!(waited >= patience && waited < patience + RECEIPTS / 10, "{waited:?}");
+            assert!(waited >= patience && waited < patience + RECEIPT_TIMEOUT / 10, "{waited:?}");
         }
         let census = hub.census(database, Space::Channels, &channel);
         let receipt = Receipt { ticket: 3, count: 2, ..Receipt::default() };
@@ -513,16 +513,13 @@ mod tests {
         let wanting = |database| {
             let (channel, payload) = (Bytes::from_static(b"news"), Bytes::new());
             let database = DatabaseId(database);
-            hub.followers
-                .lock()
-                .wanting(&Message { database, space: Space::Channels, channel, payload })
-                .len()
+            hub.clients.lock().wanting(&Message { database, space: Space::Channels, channel, payload }).len()
         };
         assert_eq!([wanting(0), wanting(1), wanting(2)], [0, 1, 1]);
         assert_eq!(hub.names(DatabaseId(2), Space::Channels).len(), 1);
         assert!(hub.names(DatabaseId(1), Space::Channels).is_empty());
         want(interest(Space::Patterns, "*", false, 1));
         want(interest(Space::Channels, "news", false, 2));
-        assert!(hub.followers.lock().wanted.is_empty());
+        assert!(hub.clients.lock().wanted.is_empty());
     }
 }

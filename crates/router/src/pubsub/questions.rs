@@ -19,11 +19,11 @@ use super::Follower;
 use crate::limits::MESSAGE_BYTES;
 
 /// How long a process may take to answer. It may have to end a command that waits, which takes an entry of a log.
-const ANSWER: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much later than that an answer may come through the hub of another node.
-const ON_THE_WAY: Duration = Duration::from_millis(500);
+const RELAY_MARGIN: Duration = Duration::from_millis(500);
 /// How long a node may take to say which names it knows.
-const NAMES: Duration = Duration::from_millis(300);
+const LIST_NAMES_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Who answers questions about the clients of this process.
 pub trait Answers: Send + Sync + Debug {
@@ -72,7 +72,7 @@ impl Asking {
         if self.is_to_nobody() {
             return Answer::NoSuchProcess;
         }
-        let deadline = Instant::now() + ANSWER;
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         let mut unanswered = self.unanswered;
         let receipts = self.receipts.into_iter().map(|receipt| -> BoxFuture<'static, Option<Bytes>> {
             Box::pin(async move { Some(receipt.await.ok()?.answer) })
@@ -146,7 +146,7 @@ impl Follower {
                 ..WireMessage::default()
             };
             let asked = client.publish(PublishRequest { message: Some(message) });
-            return match tokio::time::timeout(ANSWER + ON_THE_WAY, asked).await {
+            return match tokio::time::timeout(QUERY_TIMEOUT + RELAY_MARGIN, asked).await {
                 Ok(Ok(response)) => response.into_inner().into(),
                 Ok(Err(_)) | Err(_) => Answer::Unknown,
             };
@@ -159,7 +159,7 @@ impl Follower {
         let channel = self.router.channel(node).ok_or(())?;
         let mut client = PubSubServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
         let asked = client.names(NamesRequest { space: WireSpace::Processes.into(), database: 0 });
-        match tokio::time::timeout(NAMES, asked).await {
+        match tokio::time::timeout(LIST_NAMES_TIMEOUT, asked).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().names.contains(process).then_some(channel)),
             // It is of a version that knows no processes.
             Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => Ok(None),

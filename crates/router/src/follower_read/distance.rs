@@ -11,9 +11,9 @@ use meridian_topology::{NodeId, ShardId};
 use parking_lot::Mutex;
 
 /// Distances are measured again after so long, while somebody reads.
-const VALID: Duration = Duration::from_secs(10);
+const DISTANCE_TTL: Duration = Duration::from_secs(10);
 /// Whoever does not answer for so long cannot be reached.
-pub(super) const SILENT: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl Distances {
     /// Whether the distance to one of the nodes is to be measured. Whoever is told so has to do it.
     pub(super) fn are_old(&self, nodes: &[NodeId]) -> bool {
         let (now, mut known) = (Instant::now(), self.nodes.lock());
-        let is_old = |node: &NodeId| known.get(node).is_none_or(|distance| now > distance.at + VALID);
+        let is_old = |node: &NodeId| known.get(node).is_none_or(|distance| now > distance.at + DISTANCE_TTL);
         if !nodes.iter().any(is_old) {
             return false;
         }

@@ -19,9 +19,9 @@ use tonic::{Code, Status, Streaming};
 use crate::Router;
 
 /// How long it is tried to begin: a shard may have no leader for a moment, or the database may be on its way.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// How long one try may take, with shards that are far away.
-const BEGIN: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Backoff between attempts. Its jitter separates two exports that start at once and abort each other.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(120));
 
@@ -64,7 +64,7 @@ fn reason(status: &Status) -> CopyError {
 }
 
 /// A shard that has begun and holds its writes back.
-struct Begun {
+struct PausedShard {
     go_on: mpsc::Sender<CopyRequest>,
     libraries: Vec<Bytes>,
     rdb_version: u32,
@@ -90,10 +90,10 @@ impl Router {
         database: DatabaseId,
         only: Option<&DatabasePart>,
     ) -> Result<DatabaseCopy, CopyError> {
-        let give_up_at = Instant::now() + PATIENCE;
+        let give_up_at = Instant::now() + RETRY_DEADLINE;
         let mut backoff = BACKOFF;
         loop {
-            let tried = tokio::time::timeout(BEGIN, self.try_to_copy(database, only)).await;
+            let tried = tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, only)).await;
             let failed = match tried {
                 Ok(Ok(copy)) => return Ok(copy),
                 Ok(Err(status)) => status,
@@ -107,7 +107,7 @@ impl Router {
         }
     }
 
-    async fn try_to_copy(
+    async fn try_export(
         &self,
         database: DatabaseId,
         only: Option<&DatabasePart>,
@@ -132,7 +132,7 @@ impl Router {
             ));
         }
         requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
-        let begun = requests.into_iter().map(|(shard, request)| self.begin_copy(shard, request));
+        let begun = requests.into_iter().map(|(shard, request)| self.begin_export(shard, request));
         let mut begun = try_join_all(begun).await?;
         for one in &begun {
             let went = one.go_on.send(CopyRequest::default()).await;
@@ -147,7 +147,7 @@ impl Router {
         Ok(DatabaseCopy { libraries, rdb_version, rest: begun.into_iter().map(|one| one.rest).collect() })
     }
 
-    async fn begin_copy(&self, shard: ShardId, request: CopyRequest) -> Result<Begun, Status> {
+    async fn begin_export(&self, shard: ShardId, request: CopyRequest) -> Result<PausedShard, Status> {
         let channel = self.leader(shard).and_then(|leader| self.channel(leader));
         let channel = channel.ok_or_else(|| Status::unavailable(format!("shard {shard} has no leader")))?;
         let (go_on, requests) = mpsc::channel(2);
@@ -158,7 +158,7 @@ impl Router {
         });
         let mut rest = CopiesClient::new(channel).copy(requests).await?.into_inner();
         let CopyResponse { libraries, rdb_version, .. } = answer(&mut rest).await?;
-        Ok(Begun { go_on, libraries, rdb_version, rest })
+        Ok(PausedShard { go_on, libraries, rdb_version, rest })
     }
 }
 

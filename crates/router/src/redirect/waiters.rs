@@ -11,33 +11,33 @@ use meridian_command::{ReplyError, wire::Head};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
-use super::Place;
+use super::QueuePosition;
 use crate::{
     ForAll, Link, Part, Router, WaitFor, Waiter,
-    link::Collected,
+    link::CollectedReplies,
     merge::{Answer, merge},
-    replan::Replanned,
+    redirect::replan::Replanned,
 };
 
 /// Who waits for a part that goes by a detour.
 #[derive(Debug)]
-pub(super) struct Again {
+pub(super) struct RedirectWaiter {
     router: Weak<Router>,
     database: DatabaseId,
     client: u64,
-    place: Place,
+    place: QueuePosition,
     inner: Waiter,
 }
 
-impl Again {
+impl RedirectWaiter {
     /// Lets `inner` wait for something of a part that is sent from a place.
-    pub(super) fn wrap(router: &Arc<Router>, part: &Part, place: Place, inner: Waiter) -> Waiter {
+    pub(super) fn wrap(router: &Arc<Router>, part: &Part, place: QueuePosition, inner: Waiter) -> Waiter {
         let (router, database, client) = (Arc::downgrade(router), part.database, part.client);
-        Waiter { target: Arc::new(Again { router, database, client, place, inner }), part: 0 }
+        Waiter { target: Arc::new(RedirectWaiter { router, database, client, place, inner }), part: 0 }
     }
 }
 
-impl WaitFor for Again {
+impl WaitFor for RedirectWaiter {
     fn part_advanced(&self, _: usize, replies: Bytes) {
         self.inner.target.part_advanced(self.inner.part, replies);
     }
@@ -52,7 +52,7 @@ impl WaitFor for Again {
 
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Some(router) = self.router.upgrade() {
-            router.detours.settled(self.database, self.client);
+            router.redirects.settled(self.database, self.client);
         }
         let Waiter { target, part } = self.inner.clone();
         target.part_done(part, result);
@@ -62,26 +62,26 @@ impl WaitFor for Again {
         self.inner.target.is_wanted()
     }
 
-    fn detour(&self) -> Option<(Place, Waiter)> {
+    fn redirect(&self) -> Option<(QueuePosition, Waiter)> {
         Some((self.place.clone(), self.inner.clone()))
     }
 }
 
 /// Who waits for a part that counts for the link which it was sent to at first, until it is answered.
 #[derive(Debug)]
-pub(super) struct Counted {
+pub(super) struct CountedWaiter {
     link: Arc<Link>,
     bytes: usize,
     inner: Waiter,
 }
 
-impl Counted {
+impl CountedWaiter {
     pub(super) fn wrap(inner: Waiter, link: Arc<Link>, bytes: usize) -> Waiter {
-        Waiter { target: Arc::new(Counted { link, bytes, inner }), part: 0 }
+        Waiter { target: Arc::new(CountedWaiter { link, bytes, inner }), part: 0 }
     }
 }
 
-impl WaitFor for Counted {
+impl WaitFor for CountedWaiter {
     fn part_advanced(&self, _: usize, replies: Bytes) {
         self.inner.target.part_advanced(self.inner.part, replies);
     }
@@ -107,24 +107,24 @@ impl WaitFor for Counted {
 
 /// Puts the replies of several shards together for whoever waits for those of one.
 #[derive(Debug)]
-pub(super) struct Gather {
+pub(super) struct ReplyGatherer {
     inner: Waiter,
     planned: Replanned,
     answers: Mutex<Vec<Option<Result<Bytes, ReplyError>>>>,
-    collected: Mutex<Vec<Collected>>,
+    collected: Mutex<Vec<CollectedReplies>>,
     missing: AtomicUsize,
 }
 
-impl Gather {
+impl ReplyGatherer {
     /// Waits for so many answers.
-    pub(super) fn new(inner: Waiter, planned: Replanned, count: usize) -> Arc<Gather> {
+    pub(super) fn new(inner: Waiter, planned: Replanned, count: usize) -> Arc<ReplyGatherer> {
         let (answers, missing) = (Mutex::new(vec![None; count]), AtomicUsize::new(count));
-        let collected = Mutex::new(vec![Collected::default(); count]);
-        Arc::new(Gather { inner, planned, answers, collected, missing })
+        let collected = Mutex::new(vec![CollectedReplies::default(); count]);
+        Arc::new(ReplyGatherer { inner, planned, answers, collected, missing })
     }
 
     /// Who waits for one of them.
-    pub(super) fn waiter(self: &Arc<Gather>, part: usize) -> Waiter {
+    pub(super) fn waiter(self: &Arc<ReplyGatherer>, part: usize) -> Waiter {
         Waiter { target: Arc::clone(self) as _, part }
     }
 
@@ -138,7 +138,7 @@ impl Gather {
     }
 }
 
-impl WaitFor for Gather {
+impl WaitFor for ReplyGatherer {
     fn part_advanced(&self, part: usize, replies: Bytes) {
         self.collected.lock()[part].push(&replies);
     }
@@ -152,7 +152,7 @@ impl WaitFor for Gather {
     }
 
     fn is_wanted(&self) -> bool {
-        self.inner.target.is_wanted() && !self.collected.lock().iter().any(Collected::is_full)
+        self.inner.target.is_wanted() && !self.collected.lock().iter().any(CollectedReplies::is_full)
     }
 }
 

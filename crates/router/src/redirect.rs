@@ -10,8 +10,10 @@
 //! **Order.** What a client has under way by a detour all has the same destination; something for another one waits for it.
 //! Should the slots move again meanwhile, what was sent is answered or comes back before anything is sent elsewhere.
 
-mod again;
-mod ask;
+mod lookup;
+mod replan;
+pub(crate) mod slot_overrides;
+mod waiters;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,39 +28,41 @@ use tokio::sync::Notify;
 
 use crate::{
     Link, Part, Router, Table,
-    replan::{Replanned, replan},
-    told::Told,
+    redirect::{
+        replan::{Replanned, replan},
+        slot_overrides::SlotOverrides,
+    },
 };
-use again::{Again, Counted, Gather};
-use ask::Known;
+use lookup::SlotLookup;
+use waiters::{CountedWaiter, RedirectWaiter, ReplyGatherer};
 
 /// A place among all that waits: a part that comes back takes its own again. The pieces of a part have its place, and
 /// one number more.
-pub(crate) type Place = Vec<u64>;
+pub(crate) type QueuePosition = Vec<u64>;
 
 /// By database.
 #[derive(Debug, Default)]
-pub(crate) struct Detours {
-    databases: Mutex<BTreeMap<DatabaseId, Detour>>,
+pub(crate) struct Redirects {
+    databases: Mutex<BTreeMap<DatabaseId, RedirectQueue>>,
     /// What shards have told of slots that the map does not know.
-    told: Mutex<Told>,
+    told: Mutex<SlotOverrides>,
     /// As much of it as all shards have confirmed that are concerned: connections go by that.
-    confirmed: Mutex<Told>,
+    confirmed: Mutex<SlotOverrides>,
     /// The newest versions of databases' slots that shards have named.
     heard: Mutex<BTreeMap<DatabaseId, u64>>,
 }
 
 #[derive(Debug, Default)]
-struct Detour {
+struct RedirectQueue {
     /// What waits, in the order in which it was sent.
-    waiting: BTreeMap<Place, Part>,
+    waiting: BTreeMap<QueuePosition, Part>,
     next: u64,
     /// What is known of who serves the slots.
-    known: Known,
+    known: SlotLookup,
     /// Grows with every answer.
     answers: u64,
     /// What is under way, by client.
-    under_way: BTreeMap<u64, UnderWay>,
+    under_way: BTreeMap<u64, InFlightRedirects>,
     /// Somebody sends what waits.
     is_served: bool,
     changed: Arc<Notify>,
@@ -66,13 +70,13 @@ struct Detour {
 
 /// Parts of one client that were sent by a detour.
 #[derive(Debug)]
-struct UnderWay {
+struct InFlightRedirects {
     parts: usize,
     /// The shard that has them all; `None`: there are several.
     to: Option<ShardId>,
 }
 
-impl Detour {
+impl RedirectQueue {
     /// Whether a client's next part may be sent.
     fn may_follow(&self, client: u64, to: Option<ShardId>) -> bool {
         let under_way = self.under_way.get(&client).filter(|_| client != 0);
@@ -81,7 +85,7 @@ impl Detour {
 
     fn sent(&mut self, client: u64, to: Option<ShardId>, parts: usize) {
         if parts > 0 {
-            self.under_way.entry(client).or_insert(UnderWay { parts: 0, to }).parts += parts;
+            self.under_way.entry(client).or_insert(InFlightRedirects { parts: 0, to }).parts += parts;
         }
     }
 
@@ -102,7 +106,11 @@ impl Detour {
     }
 
     /// Takes out what may be sent now, planned anew: client by client in its order.
-    fn take_ready(&mut self, table: &Table, database: DatabaseId) -> Vec<(Place, Part, Planned)> {
+    fn take_ready(
+        &mut self,
+        table: &Table,
+        database: DatabaseId,
+    ) -> Vec<(QueuePosition, Part, PlannedRedirect)> {
         let (mut ready, mut held_up) = (Vec::new(), BTreeSet::new());
         let mut waiting = std::mem::take(&mut self.waiting);
         while let Some((place, part)) = waiting.pop_first() {
@@ -137,8 +145,8 @@ impl Detour {
 }
 
 /// Cuts a part into parts with so many commands, which keep their order like all parts of a client.
-fn split(place: &Place, part: &Part, counts: &[u32]) -> Vec<(Place, Part)> {
-    let gather = Gather::new(part.waiter.clone(), Replanned::in_sequence(counts), counts.len());
+fn split(place: &QueuePosition, part: &Part, counts: &[u32]) -> Vec<(QueuePosition, Part)> {
+    let gather = ReplyGatherer::new(part.waiter.clone(), Replanned::in_sequence(counts), counts.len());
     let mut rest = part.commands.clone();
     let steps = counts.iter().enumerate().map(|(at, count)| {
         let commands = rest.split_to(wire::bytes_of_first(&rest, *count));
@@ -147,13 +155,13 @@ fn split(place: &Place, part: &Part, counts: &[u32]) -> Vec<(Place, Part)> {
     steps.collect()
 }
 
-fn within(place: &Place, at: usize) -> Place {
+fn within(place: &QueuePosition, at: usize) -> QueuePosition {
     place.iter().copied().chain([at as u64]).collect()
 }
 
-type Planned = Result<Replanned, ReplyError>;
+type PlannedRedirect = Result<Replanned, ReplyError>;
 
-impl Detours {
+impl Redirects {
     /// The newest version of a database's slots that a shard has named; 0: none has.
     pub(crate) fn heard(&self, database: DatabaseId) -> u64 {
         self.heard.lock().get(&database).copied().unwrap_or_default()
@@ -166,14 +174,14 @@ impl Detours {
     }
 
     /// What shards have told that a map does not know, and as much of it as is confirmed.
-    fn told(&self, map: &ClusterMap) -> Told {
+    fn told(&self, map: &ClusterMap) -> SlotOverrides {
         let mut told = self.told.lock();
         told.follow(map);
         told.clone()
     }
 
-    /// As much of [`Detours::told`] as is confirmed.
-    pub(crate) fn confirmed(&self, map: &ClusterMap) -> Told {
+    /// As much of [`Redirects::told`] as is confirmed.
+    pub(crate) fn confirmed(&self, map: &ClusterMap) -> SlotOverrides {
         let mut confirmed = self.confirmed.lock();
         confirmed.follow(map);
         confirmed.clone()
@@ -192,18 +200,19 @@ impl Detours {
     }
 
     fn settled(&self, database: DatabaseId, client: u64) {
-        if let Some(detour) = self.databases.lock().get_mut(&database) {
-            detour.settled(client);
+        if let Some(redirect) = self.databases.lock().get_mut(&database) {
+            redirect.settled(client);
         }
     }
 
     /// Answers what has run out of time, and forgets databases that nobody sends anything to by a detour.
     pub(crate) fn expire(&self, now: Instant) {
         let mut expired = Vec::new();
-        self.databases.lock().retain(|_, detour| {
-            expired.extend(detour.waiting.extract_if(.., |_, part| part.deadline <= now));
-            let is_idle = !detour.is_served && detour.under_way.is_empty() && !detour.known.is_asked_for();
-            !is_idle || !detour.waiting.is_empty()
+        self.databases.lock().retain(|_, redirect| {
+            expired.extend(redirect.waiting.extract_if(.., |_, part| part.deadline <= now));
+            let is_idle =
+                !redirect.is_served && redirect.under_way.is_empty() && !redirect.known.is_asked_for();
+            !is_idle || !redirect.waiting.is_empty()
         });
         for (_, Part { waiter, .. }) in expired {
             waiter.target.part_done(waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER));
@@ -215,42 +224,42 @@ impl Router {
     /// The table as it is by what shards have told, be it that some do not serve yet what they are to have.
     fn corrected_table(&self) -> Table {
         let map = self.map();
-        self.table_of(&map, &self.detours.told(&map))
+        self.table_of(&map, &self.redirects.told(&map))
     }
 
     /// Takes a part that a shard has sent away, and what it has said of the slots.
-    pub(crate) fn detour(&self, mut part: Part, from: Arc<Link>, said: Whereabouts) {
+    pub(crate) fn redirect(&self, mut part: Part, from: Arc<Link>, said: Whereabouts) {
         let Some(this) = self.this() else { return };
         let database = part.database;
-        self.detours.hear(database, said.version);
+        self.redirects.hear(database, said.version);
         let shard = from.shard();
-        let mut all = self.detours.databases.lock();
-        let detour = all.entry(database).or_default();
-        let before = part.waiter.target.detour();
+        let mut all = self.redirects.databases.lock();
+        let redirect = all.entry(database).or_default();
+        let before = part.waiter.target.redirect();
         let was_asked = before.is_some();
         let place = match before {
             // It comes back, and takes its place again.
             Some((place, inner)) => {
-                detour.settled(part.client);
+                redirect.settled(part.client);
                 part.waiter = inner;
                 place
             }
             None => {
-                part.waiter = Counted::wrap(part.waiter, from, part.commands.len());
-                vec![detour.next()]
+                part.waiter = CountedWaiter::wrap(part.waiter, from, part.commands.len());
+                vec![redirect.next()]
             }
         };
-        detour.waiting.insert(place, part);
+        redirect.waiting.insert(place, part);
         let is_to_be_asked = if was_asked {
-            detour.known.doubts(shard)
+            redirect.known.doubts(shard)
         } else {
-            detour.known.is_to_be_asked(shard, said.version)
+            redirect.known.is_to_be_asked(shard, said.version)
         };
         if is_to_be_asked {
-            tokio::spawn(ask::ask(Arc::downgrade(&this), database, shard, was_asked));
+            tokio::spawn(lookup::ask(Arc::downgrade(&this), database, shard, was_asked));
         }
-        if std::mem::replace(&mut detour.is_served, true) {
-            detour.changed.notify_one();
+        if std::mem::replace(&mut redirect.is_served, true) {
+            redirect.changed.notify_one();
         } else {
             tokio::spawn(send_on(Arc::downgrade(&this), database));
         }
@@ -264,18 +273,25 @@ impl Router {
     }
 
     /// Sends what was one part to several shards.
-    fn send_pieces(self: &Arc<Router>, table: &Table, place: &Place, part: &Part, mut planned: Replanned) {
+    fn send_pieces(
+        self: &Arc<Router>,
+        table: &Table,
+        place: &QueuePosition,
+        part: &Part,
+        mut planned: Replanned,
+    ) {
         let (pieces, for_all) = planned.take_parts();
         let count = pieces.len() + for_all.len();
-        let gather = Gather::new(part.waiter.clone(), planned, count);
-        let waiters = (0..count).map(|at| Again::wrap(self, part, within(place, at), gather.waiter(at)));
+        let gather = ReplyGatherer::new(part.waiter.clone(), planned, count);
+        let waiters =
+            (0..count).map(|at| RedirectWaiter::wrap(self, part, within(place, at), gather.waiter(at)));
         let mut waiters = waiters.collect::<Vec<_>>().into_iter();
         for (piece, waiter) in pieces.into_iter().zip(&mut waiters) {
             let (count, commands) = (piece.count, piece.commands.into());
             self.send_part(table, piece.link, Part { count, commands, waiter, ..part.clone() });
         }
         for ((head, record), waiter) in for_all.into_iter().zip(waiters) {
-            tokio::spawn(again::call_all(Arc::clone(self), part.clone(), head, record, waiter));
+            tokio::spawn(waiters::call_all(Arc::clone(self), part.clone(), head, record, waiter));
         }
         if count == 0 {
             gather.finish();
@@ -287,29 +303,29 @@ impl Router {
 async fn send_on(router: Weak<Router>, database: DatabaseId) {
     loop {
         let Some(held) = router.upgrade() else { return };
-        let answers = |detour: &Detour| detour.answers;
-        let Some(before) = held.detours.databases.lock().get(&database).map(answers) else { return };
+        let answers = |redirect: &RedirectQueue| redirect.answers;
+        let Some(before) = held.redirects.databases.lock().get(&database).map(answers) else { return };
         let table = held.corrected_table();
         let (ready, changed) = {
-            let mut all = held.detours.databases.lock();
-            let Some(detour) = all.get_mut(&database) else { return };
-            if detour.answers != before {
+            let mut all = held.redirects.databases.lock();
+            let Some(redirect) = all.get_mut(&database) else { return };
+            if redirect.answers != before {
                 // The table may not know of it yet.
                 continue;
             }
-            let ready = detour.take_ready(&table, database);
-            if ready.is_empty() && detour.waiting.is_empty() {
-                detour.is_served = false;
+            let ready = redirect.take_ready(&table, database);
+            if ready.is_empty() && redirect.waiting.is_empty() {
+                redirect.is_served = false;
                 return;
             }
-            (ready, Arc::clone(&detour.changed))
+            (ready, Arc::clone(&redirect.changed))
         };
         for (place, part, planned) in ready {
             match planned {
                 Err(error) => part.waiter.target.part_done(part.waiter.part, Err(error)),
                 Ok(mut planned) => match planned.only_link() {
                     Some(link) => {
-                        let waiter = Again::wrap(&held, &part, place, part.waiter.clone());
+                        let waiter = RedirectWaiter::wrap(&held, &part, place, part.waiter.clone());
                         // Scans and scripts have been told the slots of their new shard.
                         let commands = planned.pieces.swap_remove(0).commands.into();
                         held.send_part(&table, link, Part { commands, waiter, ..part });

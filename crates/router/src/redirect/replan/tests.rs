@@ -4,12 +4,12 @@ use bytes::Bytes;
 use meridian_topology::{ClusterMap, Database, ShardId, ShardInfo, SlotMap, Whereabouts};
 
 use super::*;
-use crate::{Caches, Link, Part, router::Finder, told::Told};
+use crate::{Caches, Link, Part, redirect::slot_overrides::SlotOverrides, router::LeaderFinder};
 
 #[derive(Debug)]
 struct Nobody;
 
-impl Finder for Nobody {
+impl LeaderFinder for Nobody {
     fn find(&self, _: Arc<Link>, _: Option<meridian_topology::NodeId>) {}
 
     fn deadline(&self) -> meridian_rt::clock::Instant {
@@ -20,7 +20,7 @@ impl Finder for Nobody {
         None
     }
 
-    fn detour(&self, _: Part, _: Arc<Link>, _: Whereabouts) {}
+    fn redirect(&self, _: Part, _: Arc<Link>, _: Whereabouts) {}
 }
 
 const SHOP: DatabaseId = DatabaseId(3);
@@ -35,7 +35,7 @@ fn table(shards: u32) -> Table {
     };
     let links: BTreeMap<ShardId, Arc<Link>> =
         shards.iter().map(|shard| (*shard, Link::new(*shard, Arc::new(Nobody)))).collect();
-    Table::new(&map, &Told::default(), &links, &Table::default())
+    Table::new(&map, &SlotOverrides::default(), &links, &Table::default())
 }
 
 fn record(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
@@ -57,8 +57,9 @@ fn pieces(planned: &Replanned) -> Vec<(usize, Vec<String>)> {
             record.args().iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect::<Vec<_>>();
         format!("{} {}", record.head.command.spec().name, args.join(" "))
     };
-    let of =
-        |piece: &Piece| (piece.link, Records::new(&piece.commands).map(|one| text(one.unwrap())).collect());
+    let of = |piece: &ReplannedPiece| {
+        (piece.link, Records::new(&piece.commands).map(|one| text(one.unwrap())).collect())
+    };
     planned.pieces.iter().map(of).collect()
 }
 

@@ -20,18 +20,18 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Replanned {
     /// What shards get, one piece for each.
-    pub(crate) pieces: Vec<Piece>,
+    pub(crate) pieces: Vec<ReplannedPiece>,
     /// Commands that all shards execute or none, each alone. Their answers follow those of the pieces.
     pub(crate) for_all: Vec<(Head, Vec<u8>)>,
     /// For every command where its reply comes from.
-    replies: Vec<Reply>,
+    replies: Vec<ReplyPlan>,
     /// How many pieces there were when they were taken.
     taken: usize,
 }
 
 /// Commands for one shard.
 #[derive(Debug)]
-pub(crate) struct Piece {
+pub(crate) struct ReplannedPiece {
     /// Its link, by the index in the table.
     pub(crate) link: usize,
     pub(crate) count: u32,
@@ -39,11 +39,11 @@ pub(crate) struct Piece {
 }
 
 #[derive(Debug)]
-enum Reply {
+enum ReplyPlan {
     /// The next one of a piece.
     Next(usize),
     /// The next ones of several, made one.
-    Merged(Merged),
+    MergedReply(MergedReply),
     /// The answer of a command for all shards.
     ForAll(usize),
     /// The command cannot be executed as the slots are now.
@@ -51,7 +51,7 @@ enum Reply {
 }
 
 #[derive(Debug)]
-struct Merged {
+struct MergedReply {
     command: EngineCommand,
     protocol: Protocol,
     pieces: SmallVec<[usize; 4]>,
@@ -71,7 +71,7 @@ pub(crate) fn replan(commands: &[u8], table: &Table, database: DatabaseId) -> Re
         let reply = match where_to(&record, table, database) {
             Ok(plan) => planned.take(&record, plan, table, database),
             Err(error) if error == ReplyError::NO_MAP => return Err(error),
-            Err(error) => Reply::Refused(error),
+            Err(error) => ReplyPlan::Refused(error),
         };
         planned.replies.push(reply);
     }
@@ -105,15 +105,17 @@ fn where_to(record: &Record<'_>, table: &Table, database: DatabaseId) -> Result<
 impl Replanned {
     /// For the replies of parts with so many commands, one behind the other.
     pub(crate) fn in_sequence(counts: &[u32]) -> Replanned {
-        let replies =
-            counts.iter().enumerate().flat_map(|(part, count)| (0..*count).map(move |_| Reply::Next(part)));
+        let replies = counts
+            .iter()
+            .enumerate()
+            .flat_map(|(part, count)| (0..*count).map(move |_| ReplyPlan::Next(part)));
         Replanned { replies: replies.collect(), taken: counts.len(), ..Replanned::default() }
     }
 
     /// How many commands each of the steps has that must be executed one after the other. A command for all shards is a step of
     /// its own: it takes another way than the commands around it.
     pub(crate) fn steps(&self) -> Vec<u32> {
-        let is_alone = |reply: &Reply| matches!(reply, Reply::ForAll(_));
+        let is_alone = |reply: &ReplyPlan| matches!(reply, ReplyPlan::ForAll(_));
         let steps = self.replies.chunk_by(|one, next| !is_alone(one) && !is_alone(next));
         steps.map(|step| step.len() as u32).collect()
     }
@@ -124,25 +126,31 @@ impl Replanned {
     }
 
     /// Takes what is to be sent.
-    pub(crate) fn take_parts(&mut self) -> (Vec<Piece>, Vec<(Head, Vec<u8>)>) {
+    pub(crate) fn take_parts(&mut self) -> (Vec<ReplannedPiece>, Vec<(Head, Vec<u8>)>) {
         self.taken = self.pieces.len();
         (std::mem::take(&mut self.pieces), std::mem::take(&mut self.for_all))
     }
 
     /// The link that gets all commands, and whose replies are those that are awaited, if there is one.
     pub(crate) fn only_link(&self) -> Option<usize> {
-        let is_next = |reply: &Reply| matches!(reply, Reply::Next(_));
+        let is_next = |reply: &ReplyPlan| matches!(reply, ReplyPlan::Next(_));
         match &self.pieces[..] {
             [piece] if self.replies.iter().all(is_next) => Some(piece.link),
             _ => None,
         }
     }
 
-    fn take(&mut self, record: &Record<'_>, plan: Plan, table: &Table, database: DatabaseId) -> Reply {
+    fn take(&mut self, record: &Record<'_>, plan: Plan, table: &Table, database: DatabaseId) -> ReplyPlan {
         let inner = wire::without_key(record.clone());
         let command = inner.head.command;
         let merged = |pieces, by_key, is_all| {
-            Reply::Merged(Merged { command, protocol: inner.head.protocol, pieces, by_key, is_all })
+            ReplyPlan::MergedReply(MergedReply {
+                command,
+                protocol: inner.head.protocol,
+                pieces,
+                by_key,
+                is_all,
+            })
         };
         let args = inner.args();
         let added = args.as_slice().first().copied().unwrap_or_default();
@@ -154,20 +162,20 @@ impl Replanned {
                 let piece = self.put(link, |out| out.extend_from_slice(record.bytes));
                 merged([piece].into_iter().collect(), ByKey::new(), true)
             }
-            Plan::One(link) => Reply::Next(self.put(link, |out| out.extend_from_slice(record.bytes))),
+            Plan::One(link) => ReplyPlan::Next(self.put(link, |out| out.extend_from_slice(record.bytes))),
             Plan::Cursor { link, last_slot } => {
                 let last_slot = last_slot.number().to_string();
                 let args: Vec<&[u8]> = std::iter::once(last_slot.as_bytes()).chain(behind()).collect();
-                Reply::Next(self.put(link, |out| encode(out, record, once, &args)))
+                ReplyPlan::Next(self.put(link, |out| encode(out, record, once, &args)))
             }
             Plan::Within { link, slots } => {
                 let slots = with_slots(added, &slots);
                 let args: Vec<&[u8]> = std::iter::once(&slots[..]).chain(behind()).collect();
-                Reply::Next(self.put(link, |out| encode(out, record, once, &args)))
+                ReplyPlan::Next(self.put(link, |out| encode(out, record, once, &args)))
             }
             Plan::All if command.spec().is_write() => {
                 self.for_all.push((inner.head, record.bytes.to_vec()));
-                Reply::ForAll(self.for_all.len() - 1)
+                ReplyPlan::ForAll(self.for_all.len() - 1)
             }
             Plan::All | Plan::Random => {
                 let all = table.owners(database);
@@ -195,7 +203,7 @@ impl Replanned {
     fn put(&mut self, link: usize, write: impl FnOnce(&mut Vec<u8>)) -> usize {
         let known = self.pieces.iter().position(|piece| piece.link == link);
         let at = known.unwrap_or_else(|| {
-            self.pieces.push(Piece { link, count: 0, commands: Vec::new() });
+            self.pieces.push(ReplannedPiece { link, count: 0, commands: Vec::new() });
             self.pieces.len() - 1
         });
         self.pieces[at].count += 1;
@@ -213,10 +221,10 @@ impl Replanned {
             let start = out.len();
             out.extend_from_slice(&[0; 4]);
             match reply {
-                Reply::Next(piece) => put_answer(next(&mut rest[*piece]), &mut out),
-                Reply::ForAll(at) => put_answer(next(&mut rest[self.taken + at]), &mut out),
-                Reply::Refused(error) => error.write(&mut out),
-                Reply::Merged(merged) => {
+                ReplyPlan::Next(piece) => put_answer(next(&mut rest[*piece]), &mut out),
+                ReplyPlan::ForAll(at) => put_answer(next(&mut rest[self.taken + at]), &mut out),
+                ReplyPlan::Refused(error) => error.write(&mut out),
+                ReplyPlan::MergedReply(merged) => {
                     let answers: SmallVec<[Answer<'_>; 4]> =
                         merged.pieces.iter().map(|piece| next(&mut rest[*piece])).collect();
                     merged.write(&answers, &mut out);
@@ -229,7 +237,7 @@ impl Replanned {
     }
 }
 
-impl Merged {
+impl MergedReply {
     fn write(&self, answers: &[Answer<'_>], out: &mut Vec<u8>) {
         let spec = self.command.spec();
         if self.is_all {

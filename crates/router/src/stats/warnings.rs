@@ -10,7 +10,7 @@ use meridian_proto::exec::{RefusedCommand, RefusedCommands};
 use meridian_rt::{clock::Instant, random};
 use parking_lot::Mutex;
 
-use crate::process_reports::ProcessReports;
+use crate::stats::process_reports::ProcessReports;
 
 /// The log has no more than one line in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -18,12 +18,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// What was refused.
 #[derive(Debug)]
 pub struct CrossSlot {
-    refused: Mutex<Refused>,
+    refused: Mutex<RefusalCounts>,
     others: ProcessReports<RefusedCommands>,
 }
 
 #[derive(Debug)]
-struct Refused {
+struct RefusalCounts {
     own: RefusedCommands,
     /// When it was last in the log, and how many there were then.
     logged: Option<(Instant, u64)>,
@@ -32,7 +32,10 @@ struct Refused {
 impl Default for CrossSlot {
     fn default() -> CrossSlot {
         let own = RefusedCommands { process: random::next_u64(), ..RefusedCommands::default() };
-        CrossSlot { refused: Mutex::new(Refused { own, logged: None }), others: ProcessReports::default() }
+        CrossSlot {
+            refused: Mutex::new(RefusalCounts { own, logged: None }),
+            others: ProcessReports::default(),
+        }
     }
 }
 
@@ -79,7 +82,7 @@ impl CrossSlot {
     }
 }
 
-impl Refused {
+impl RefusalCounts {
     /// Counts a command. Answers how many are to be told in the log, if it is time for that.
     fn note(&mut self, name: &str, now: Instant) -> Option<u64> {
         let commands = &mut self.own.commands;

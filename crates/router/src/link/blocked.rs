@@ -14,24 +14,24 @@ use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
-use super::{Link, Part, State, Target, WaitFor, Waiter};
+use super::{Link, LinkState, LinkTarget, Part, WaitFor, Waiter};
 use crate::local::{Outcome, Sink, Ticket};
 
 /// Marks the tickets of questions.
 pub(super) const TICKET: u64 = 1 << 62;
 /// How often a link with questions sends something.
-const KEEP: Duration = Duration::from_secs(8);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
 /// The shard is told however long it has no leader, before anything that is sent later.
-const TELL_WITHIN: Duration = Duration::from_secs(15 * 60);
+const ACK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How long the shard may not know that a reply has arrived.
-const TELL: Duration = Duration::from_secs(1);
+const ACK_DELAY: Duration = Duration::from_secs(1);
 /// Or until so many have.
-const TELL_COUNT: usize = 256;
+const ACK_BATCH_MAX: usize = 256;
 /// First byte of the reply to a command whose client waits.
 const PARKED: u8 = 0;
 
 /// Session and sequence of a command.
-type Origin = (u64, u64);
+type CommandOrigin = (u64, u64);
 
 /// What became of a command that had to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,27 +44,27 @@ pub enum Late {
 
 /// A question that has no answer yet.
 #[derive(Debug)]
-struct Asked {
+struct PendingPoll {
     ticket: u64,
     client: u64,
     sender: oneshot::Sender<Late>,
 }
 
 #[derive(Debug)]
-pub(super) struct Waiting {
-    asked: BTreeMap<Origin, Asked>,
-    tickets: BTreeMap<u64, Origin>,
+pub(super) struct BlockedPolls {
+    asked: BTreeMap<CommandOrigin, PendingPoll>,
+    tickets: BTreeMap<u64, CommandOrigin>,
     next: u64,
     /// Late replies that have arrived, or are wanted no more.
-    done: Vec<Origin>,
+    done: Vec<CommandOrigin>,
     told: Instant,
     /// Somebody waits in the shard whose client has gone: what is pushed next would be for nobody.
     hurries: bool,
 }
 
-impl Waiting {
-    pub(super) fn new() -> Waiting {
-        Waiting {
+impl BlockedPolls {
+    pub(super) fn new() -> BlockedPolls {
+        BlockedPolls {
             asked: BTreeMap::new(),
             tickets: BTreeMap::new(),
             next: 0,
@@ -85,7 +85,7 @@ impl Waiting {
         }
     }
 
-    fn ticket(&mut self, origin: Origin) -> u64 {
+    fn ticket(&mut self, origin: CommandOrigin) -> u64 {
         self.next = (self.next + 1) & (TICKET - 1);
         let ticket = TICKET | self.next;
         if let Some(asked) = self.asked.get_mut(&origin) {
@@ -95,7 +95,7 @@ impl Waiting {
         ticket
     }
 
-    fn remove(&mut self, origin: Origin) -> Option<oneshot::Sender<Late>> {
+    fn remove(&mut self, origin: CommandOrigin) -> Option<oneshot::Sender<Late>> {
         let asked = self.asked.remove(&origin)?;
         self.tickets.remove(&asked.ticket);
         Some(asked.sender)
@@ -111,8 +111,8 @@ impl Waiting {
         let since = now.saturating_duration_since(self.told);
         let due = at_once
             || std::mem::take(&mut self.hurries)
-            || !self.asked.is_empty() && since >= KEEP
-            || !self.done.is_empty() && (since >= TELL || self.done.len() >= TELL_COUNT);
+            || !self.asked.is_empty() && since >= KEEPALIVE_INTERVAL
+            || !self.done.is_empty() && (since >= ACK_DELAY || self.done.len() >= ACK_BATCH_MAX);
         if !due {
             return None;
         }
@@ -141,7 +141,7 @@ pub(super) fn nothing(count: u32) -> Bytes {
 #[derive(Debug)]
 pub struct Awaited {
     link: Arc<Link>,
-    origin: Origin,
+    origin: CommandOrigin,
     answer: oneshot::Receiver<Late>,
     over: bool,
 }
@@ -190,21 +190,21 @@ impl Link {
                 // It was entered just now, and need not be renewed for a while.
                 state.waiting.told = Instant::now();
             }
-            state.waiting.asked.insert(origin, Asked { ticket: 0, client, sender });
+            state.waiting.asked.insert(origin, PendingPoll { ticket: 0, client, sender });
             self.ask(&mut state, origin);
         }
         Awaited { link: Arc::clone(self), origin, answer, over: false }
     }
 
     /// Asks a new leader everything that has no answer.
-    pub(super) fn ask_again(&self, state: &mut State) {
-        let origins: Vec<Origin> = state.waiting.asked.keys().copied().collect();
+    pub(super) fn ask_again(&self, state: &mut LinkState) {
+        let origins: Vec<CommandOrigin> = state.waiting.asked.keys().copied().collect();
         for origin in origins {
             self.ask(state, origin);
         }
     }
 
-    fn ask(&self, state: &mut State, origin: Origin) {
+    fn ask(&self, state: &mut LinkState, origin: CommandOrigin) {
         let Some((_, target)) = state.target.clone() else {
             self.search(state, None);
             return;
@@ -212,7 +212,7 @@ impl Link {
         let ticket = state.waiting.ticket(origin);
         let (session, first_sequence) = origin;
         match target {
-            Target::Remote(peer) => {
+            LinkTarget::Remote(peer) => {
                 let request = ExecRequest {
                     ticket,
                     shard: self.shard.0,
@@ -225,7 +225,7 @@ impl Link {
                     self.search(state, None);
                 }
             }
-            Target::Local(replica) => {
+            LinkTarget::Local(replica) => {
                 let Some(sink) = self.this.upgrade() else { return };
                 let ticket_of_sink = Ticket { sink: sink as Arc<dyn Sink>, number: ticket };
                 if let Err(outcome) = replica.await_reply(session, first_sequence, ticket_of_sink) {
@@ -236,7 +236,7 @@ impl Link {
     }
 
     /// Takes the answer to a question.
-    pub(super) fn settle_waiting(&self, state: &mut State, ticket: u64, outcome: Outcome) {
+    pub(super) fn settle_waiting(&self, state: &mut LinkState, ticket: u64, outcome: Outcome) {
         let Some(origin) = state.waiting.tickets.get(&ticket).copied() else { return };
         let late = match outcome {
             Outcome::Done(reply) => Late::Reply(reply),
@@ -259,7 +259,7 @@ impl Link {
     }
 
     /// Tells the shard which replies have arrived, if it is time.
-    pub(super) fn tell_if_due(&self, now: Instant) {
+    pub(super) fn send_acks_if_due(&self, now: Instant) {
         let record = self.state.lock().waiting.due(now, false);
         self.tell(record);
     }
@@ -273,18 +273,18 @@ impl Link {
             count: 1,
             commands,
             slot_version: 0,
-            deadline: Instant::now() + TELL_WITHIN,
+            deadline: Instant::now() + ACK_TIMEOUT,
             client: 0,
-            waiter: Waiter { target: Arc::new(NobodyWaits), part: 0 },
+            waiter: Waiter { target: Arc::new(DiscardReply), part: 0 },
         });
     }
 }
 
 /// Nobody waits for the answer.
 #[derive(Debug)]
-struct NobodyWaits;
+struct DiscardReply;
 
-impl WaitFor for NobodyWaits {
+impl WaitFor for DiscardReply {
     fn part_advanced(&self, _: usize, _: Bytes) {}
 
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {

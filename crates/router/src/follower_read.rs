@@ -23,9 +23,9 @@ use crate::{
 pub(crate) use distance::Distances;
 
 /// What a read may take at another node beyond the way there and back: it waits for an entry there.
-const ANSWER: Duration = Duration::from_millis(30);
+const READ_TIMEOUT_MARGIN: Duration = Duration::from_millis(30);
 /// A replica that has let a read wait in vain, or has not answered in time, is not asked for so long.
-const REST: Duration = Duration::from_secs(1);
+const REPLICA_COOLDOWN: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Whether replicas may answer reads: all nodes know how.
@@ -40,7 +40,7 @@ impl Router {
         let known = map.databases.get(&database).map_or(0, |database| {
             database.moving.as_ref().map_or(database.version, |under_way| under_way.version)
         });
-        known.max(self.detours.heard(database))
+        known.max(self.redirects.heard(database))
     }
 
     /// Answers reads from the replica in this process, if it can at once.
@@ -75,7 +75,7 @@ impl Router {
             }
             let answer = replica.read_near_soon(database, wanted, commands).await;
             if answer.is_none() {
-                self.distances.rest(node, shard, REST);
+                self.distances.rest(node, shard, REPLICA_COOLDOWN);
             }
             return answer;
         }
@@ -90,16 +90,16 @@ impl Router {
             max_age_ms: wanted.max_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             ..ExecRequest::default()
         };
-        let within = round_trip * 3 + ANSWER;
+        let within = round_trip * 3 + READ_TIMEOUT_MARGIN;
         match tokio::time::timeout(within, self.call_replica(node, request)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(status)) => {
                 tracing::debug!(%shard, %node, %status, "a replica did not answer a read");
-                self.distances.rest(node, shard, REST);
+                self.distances.rest(node, shard, REPLICA_COOLDOWN);
                 None
             }
             Err(_) => {
-                self.distances.rest(node, shard, REST);
+                self.distances.rest(node, shard, REPLICA_COOLDOWN);
                 None
             }
         }

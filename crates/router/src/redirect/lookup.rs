@@ -14,15 +14,18 @@ use meridian_resp::{Value, decode};
 use meridian_rt::Backoff;
 use meridian_topology::{DatabaseId, ShardId, SlotRange, have_slot, slot_of};
 
-use crate::{Link, Router, Table, replan::Replanned, told::Word};
+use crate::{
+    Link, Router, Table,
+    redirect::{replan::Replanned, slot_overrides::SlotReport},
+};
 
 /// Pause before a shard is asked again: first, and at most.
-const ASK_FIRST: Duration = Duration::from_millis(1);
-const ASK_LAST: Duration = Duration::from_millis(20);
+const LOOKUP_BACKOFF_FIRST: Duration = Duration::from_millis(1);
+const LOOKUP_BACKOFF_MAX: Duration = Duration::from_millis(20);
 
 /// What is known of who serves the slots of a database.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct SlotLookup {
     /// Shards that are being asked. What is for them waits.
     asked: BTreeSet<ShardId>,
     /// What has to come to these before they serve it.
@@ -31,7 +34,7 @@ pub(super) struct Known {
     told: BTreeMap<ShardId, u64>,
 }
 
-impl Known {
+impl SlotLookup {
     /// Whether a shard has to be asked that names a version of the slots, or has been named with it. Then it counts as asked.
     pub(super) fn is_to_be_asked(&mut self, shard: ShardId, version: u64) -> bool {
         let is_known = version > 0 && self.told.get(&shard).is_some_and(|told| *told >= version);
@@ -75,7 +78,7 @@ impl Known {
     }
 
     /// Takes the word of a shard. Whether it serves all that it has.
-    fn hear(&mut self, shard: ShardId, word: &Word) -> bool {
+    fn hear(&mut self, shard: ShardId, word: &SlotReport) -> bool {
         let versions = word.absent.iter().map(|(_, to)| to.version);
         self.told.insert(shard, versions.max().unwrap_or_default().max(word.changed));
         let coming = word.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
@@ -93,19 +96,19 @@ impl Known {
 /// Asks a shard until it serves all slots of the database that it has, or nobody waits for them any more. One that was asked
 /// before is given some time.
 pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: ShardId, was_asked: bool) {
-    let mut backoff = Backoff::new(ASK_FIRST, ASK_LAST);
+    let mut backoff = Backoff::new(LOOKUP_BACKOFF_FIRST, LOOKUP_BACKOFF_MAX);
     if was_asked {
         // Two shards may name each other while one of them has not heard what the other has decided.
-        tokio::time::sleep(ASK_LAST).await;
+        tokio::time::sleep(LOOKUP_BACKOFF_MAX).await;
     }
     loop {
         let Some(held) = router.upgrade() else { return };
         // A map that is older than the shard lacks it.
         let word = match held.link_to(shard) {
-            Some(link) => held.ask_word(&link, database).await,
+            Some(link) => held.request_slot_report(&link, database).await,
             None => None,
         };
-        let is_over = held.hear_word(database, shard, word.as_ref());
+        let is_over = held.record_slot_report(database, shard, word.as_ref());
         if is_over {
             return;
         }
@@ -116,44 +119,44 @@ pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: Shard
 
 impl Router {
     /// Takes what a shard has answered. Whether it need not be asked again.
-    fn hear_word(&self, database: DatabaseId, shard: ShardId, word: Option<&Word>) -> bool {
+    fn record_slot_report(&self, database: DatabaseId, shard: ShardId, word: Option<&SlotReport>) -> bool {
         let Some(this) = self.this() else { return true };
         let map = self.map();
         let known_version = map.databases.get(&database).map_or(u64::MAX, |database| database.version);
         if let Some(word) = word {
-            self.detours.told.lock().hear(database, shard, word);
+            self.redirects.told.lock().hear(database, shard, word);
         }
         let (is_over, is_settled) = {
-            let mut all = self.detours.databases.lock();
-            let Some(detour) = all.get_mut(&database) else { return true };
-            let is_over = word.is_some_and(|word| detour.known.hear(shard, word));
+            let mut all = self.redirects.databases.lock();
+            let Some(redirect) = all.get_mut(&database) else { return true };
+            let is_over = word.is_some_and(|word| redirect.known.hear(shard, word));
             for (_, to) in word.into_iter().flat_map(|word| &word.absent) {
                 // Whether these serve by now what they are said to have, nobody has told yet.
                 if to.shard != ShardId::META
                     && to.version > known_version
-                    && detour.known.is_to_be_asked(to.shard, to.version)
+                    && redirect.known.is_to_be_asked(to.shard, to.version)
                 {
                     tokio::spawn(ask(Arc::downgrade(&this), database, to.shard, false));
                 }
             }
-            let is_given_up = !is_over && detour.waiting.is_empty();
+            let is_given_up = !is_over && redirect.waiting.is_empty();
             if is_given_up {
-                detour.known.forget(shard);
-                self.detours.doubt(database);
+                redirect.known.forget(shard);
+                self.redirects.doubt(database);
             }
-            detour.answers += 1;
-            detour.changed.notify_one();
-            (is_over || is_given_up, is_over && detour.known.asked.is_empty())
+            redirect.answers += 1;
+            redirect.changed.notify_one();
+            (is_over || is_given_up, is_over && redirect.known.asked.is_empty())
         };
         if is_settled {
             // From here on connections find the way themselves.
-            self.detours.confirm(database);
+            self.redirects.confirm(database);
             self.install_table();
         }
         is_over
     }
 
-    async fn ask_word(&self, link: &Link, database: DatabaseId) -> Option<Word> {
+    async fn request_slot_report(&self, link: &Link, database: DatabaseId) -> Option<SlotReport> {
         let question = record(EngineCommand::WhereSlots, &[]);
         let replies = self.call(link, database, false, 1, question).await.ok()?;
         let Ok(Some((Value::Array(parts), _))) = decode(&replies.slice(4.min(replies.len())..)) else {
@@ -163,6 +166,6 @@ impl Router {
             .iter()
             .map(|part| if let Value::Integer(number) = part { Some(*number) } else { None })
             .collect();
-        Word::read(&numbers?)
+        SlotReport::read(&numbers?)
     }
 }

@@ -13,10 +13,10 @@ use meridian_rt::{clock::Instant, random};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
-use crate::{process_reports::ProcessReports, rates::Rates};
+use crate::{rate_shares::Rates, stats::process_reports::ProcessReports};
 
 /// The use of a token is told for so long: some reports get lost.
-const USE_TOLD_FOR: Duration = Duration::from_secs(15);
+const TOKEN_USE_RETENTION: Duration = Duration::from_secs(15);
 
 /// Counts what the users of one database use in this process.
 pub trait Meter: Send + Sync + Debug {
@@ -65,7 +65,10 @@ impl Served {
     pub fn note_use(&self, database: DatabaseId, user: &[u8], at_ms: u64) {
         let (mut uses, now) = (self.uses.lock(), Instant::now());
         uses.retain(|(_, until)| now < *until);
-        uses.push((TokenUse { database: database.0, user: user.to_vec().into(), at_ms }, now + USE_TOLD_FOR));
+        uses.push((
+            TokenUse { database: database.0, user: user.to_vec().into(), at_ms },
+            now + TOKEN_USE_RETENTION,
+        ));
     }
 
     /// Notes where this process listens to clients.

@@ -20,13 +20,13 @@ use parking_lot::Mutex;
 
 use crate::{Router, peer::meant_for};
 
-const INTERVAL: Duration = Duration::from_millis(200);
+const REBALANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(1);
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The demand of a process that is silent for so long does not count.
-const SILENT: Duration = Duration::from_millis(1500);
+const DEMAND_TTL: Duration = Duration::from_millis(1500);
 /// A process keeps asking for a share for so long after its last command.
-const LINGER: Duration = Duration::from_secs(30);
+const DEMAND_LINGER: Duration = Duration::from_secs(30);
 /// Every process may use this part of the limit, however busy the others are.
 const SHARE_MIN: f64 = 0.001;
 
@@ -56,13 +56,13 @@ pub trait Limited: Send + Sync + Debug {
 /// The shares of the databases' rate limits.
 #[derive(Debug, Default)]
 pub struct Rates {
-    own: Mutex<BTreeMap<DatabaseId, Own>>,
+    own: Mutex<BTreeMap<DatabaseId, LocalLimiter>>,
     /// At the node that is asked: by database and process, the demand as a part of the limit, and when it was told.
     demands: Mutex<BTreeMap<(u32, u64), (f64, Instant)>>,
 }
 
 #[derive(Debug)]
-struct Own {
+struct LocalLimiter {
     limiter: Weak<dyn Limited>,
     /// A moving average, and when there was a command last.
     demand: Option<(f64, Instant)>,
@@ -71,7 +71,7 @@ struct Own {
 impl Rates {
     /// Sees to the share of a limiter as long as that lives.
     pub fn add(&self, database: DatabaseId, limiter: Weak<dyn Limited>) {
-        self.own.lock().insert(database, Own { limiter, demand: None });
+        self.own.lock().insert(database, LocalLimiter { limiter, demand: None });
     }
 
     /// The demands of this process over the last `elapsed`.
@@ -84,7 +84,7 @@ impl Rates {
             own.demand = match own.demand {
                 None if asked == 0 => None,
                 None => Some((part, now)),
-                Some((_, last)) if asked == 0 && now > last + LINGER => {
+                Some((_, last)) if asked == 0 && now > last + DEMAND_LINGER => {
                     limiter.set_share(Share::WHOLE);
                     None
                 }
@@ -101,7 +101,7 @@ impl Rates {
     /// Takes the demands of a process, and answers with its shares.
     pub fn share(&self, request: &ShareRatesRequest) -> ShareRatesResponse {
         let (mut all, now) = (self.demands.lock(), Instant::now());
-        all.retain(|_, (_, told)| now < *told + SILENT);
+        all.retain(|_, (_, told)| now < *told + DEMAND_TTL);
         let shares = request.demands.iter().map(|RateDemand { database, demand }| {
             all.remove(&(*database, request.process));
             let others = all.range((*database, 0)..=(*database, u64::MAX)).map(|(_, (demand, _))| *demand);
@@ -144,7 +144,7 @@ fn fair_share(own: f64, others: Vec<f64>) -> Share {
 pub(crate) async fn follow(router: Weak<Router>) {
     let (process, mut measured) = (random::next_u64(), Instant::now());
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(REBALANCE_INTERVAL).await;
         let Some(router) = router.upgrade() else { return };
         let now = Instant::now();
         let demands = router.served().rates().measure(now - std::mem::replace(&mut measured, now), now);
@@ -166,7 +166,8 @@ async fn ask(router: &Arc<Router>, request: ShareRatesRequest) -> Option<ShareRa
             return Some(router.served().rates().share(&request));
         }
         let Some(mut client) = router.channel(node).map(ExecServiceClient::new) else { continue };
-        match tokio::time::timeout(ANSWER, client.share_rates(meant_for(map.cluster, request.clone()))).await
+        match tokio::time::timeout(RPC_TIMEOUT, client.share_rates(meant_for(map.cluster, request.clone())))
+            .await
         {
             Ok(Ok(response)) => return Some(response.into_inner()),
             _ => tracing::debug!(%node, "no share of rate limits from this node"),

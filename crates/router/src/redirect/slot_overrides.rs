@@ -9,11 +9,11 @@ use meridian_topology::{ClusterMap, Database, DatabaseId, Runs, ShardId, Slot, S
 
 /// By database.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Told(BTreeMap<DatabaseId, Layout>);
+pub(crate) struct SlotOverrides(BTreeMap<DatabaseId, DatabaseOverrides>);
 
 /// What is told of one database.
 #[derive(Clone, Debug, Default)]
-struct Layout {
+struct DatabaseOverrides {
     /// Slots that are not where some map has them.
     moved: Runs<Whereabouts>,
     /// Since which version of the slots shards have those that they have.
@@ -22,16 +22,16 @@ struct Layout {
 
 /// What one shard says of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Word {
+pub(crate) struct SlotReport {
     /// Since which version it is so.
     pub(crate) changed: u64,
     /// The slots that it does not serve, with who does; [`ShardId::META`] stands for itself: it will.
     pub(crate) absent: Vec<(SlotRange, Whereabouts)>,
 }
 
-impl Word {
+impl SlotReport {
     /// Reads the numbers that WHERE-SLOTS answers.
-    pub(crate) fn read(numbers: &[i64]) -> Option<Word> {
+    pub(crate) fn read(numbers: &[i64]) -> Option<SlotReport> {
         let (changed, rest) = numbers.split_first()?;
         let slot = |number: i64| u16::try_from(number).ok().and_then(Slot::new);
         let (runs, []) = rest.as_chunks::<4>() else { return None };
@@ -41,13 +41,13 @@ impl Word {
             Some((run, Whereabouts { shard, version: version.cast_unsigned() }))
         };
         let absent: Option<_> = runs.iter().map(run).collect();
-        Some(Word { changed: changed.cast_unsigned(), absent: absent? })
+        Some(SlotReport { changed: changed.cast_unsigned(), absent: absent? })
     }
 }
 
-impl Told {
+impl SlotOverrides {
     /// Takes a shard's word. Whether some of it is new.
-    pub(crate) fn hear(&mut self, database: DatabaseId, shard: ShardId, word: &Word) -> bool {
+    pub(crate) fn hear(&mut self, database: DatabaseId, shard: ShardId, word: &SlotReport) -> bool {
         let layout = self.0.entry(database).or_default();
         let before = layout.clone();
         let known = layout.changed.entry(shard).or_default();
@@ -64,7 +64,7 @@ impl Told {
     }
 
     /// Takes over what somebody else has heard of a database, and nothing else of it.
-    pub(crate) fn copy(&mut self, database: DatabaseId, other: &Told) {
+    pub(crate) fn copy(&mut self, database: DatabaseId, other: &SlotOverrides) {
         match other.0.get(&database) {
             Some(layout) => drop(self.0.insert(database, layout.clone())),
             None => drop(self.0.remove(&database)),
@@ -134,17 +134,19 @@ mod tests {
     fn a_word_is_read_and_a_cut_one_is_not() {
         let numbers = [5, 0, 16383, 2, 5];
         let to = Whereabouts { shard: ShardId(2), version: 5 };
-        let word = Word { changed: 5, absent: vec![(all_slots(), to)] };
-        assert_eq!(Word::read(&numbers), Some(word));
-        assert!((0..5).filter(|length| *length != 1).all(|length| Word::read(&numbers[..length]).is_none()));
+        let word = SlotReport { changed: 5, absent: vec![(all_slots(), to)] };
+        assert_eq!(SlotReport::read(&numbers), Some(word));
+        assert!(
+            (0..5).filter(|length| *length != 1).all(|length| SlotReport::read(&numbers[..length]).is_none())
+        );
     }
 
     #[test]
     fn a_shard_keeps_its_version_while_the_map_lacks_the_shard_that_took_its_slots() {
         let half = SlotMap::spread(&[ShardId(1), ShardId(9)]).ranges()[1].0;
-        let (mut told, map) = (Told::default(), map(1));
+        let (mut told, map) = (SlotOverrides::default(), map(1));
         let to = Whereabouts { shard: ShardId(9), version: 2 };
-        told.hear(SHOP, ShardId(1), &Word { changed: 2, absent: vec![(half, to)] });
+        told.hear(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(half, to)] });
         assert!(told.correct(&map, SHOP, &map.databases[&SHOP]).version_on(ShardId(1)) < 2);
     }
 
@@ -153,19 +155,19 @@ mod tests {
         let halves = SlotMap::spread(&[ShardId(1), ShardId(2)]);
         let away = |run, shard, version| (run, Whereabouts { shard: ShardId(shard), version });
         let second = halves.ranges()[1].0;
-        let mut told = Told::default();
-        let word = Word { changed: 2, absent: vec![away(second, 2, 2)] };
+        let mut told = SlotOverrides::default();
+        let word = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };
         assert!(told.hear(SHOP, ShardId(1), &word) && !told.hear(SHOP, ShardId(1), &word));
-        let now = |told: &Told, map: &ClusterMap| {
+        let now = |told: &SlotOverrides, map: &ClusterMap| {
             let known = told.correct(map, SHOP, &map.databases[&SHOP]).into_owned();
             let versions = known.slots.shards().into_iter().map(|shard| known.version_on(shard)).collect();
             (known.slots, known.version, versions)
         };
         assert_eq!(now(&told, &map(1)), (halves, 2, vec![2, 1]));
         // It has gone on from there; the first shard does not know.
-        let word = Word { changed: 3, absent: vec![away(second, 3, 3)] };
+        let word = SlotReport { changed: 3, absent: vec![away(second, 3, 3)] };
         assert!(told.hear(SHOP, ShardId(2), &word));
-        let word = Word { changed: 2, absent: vec![away(second, 2, 2)] };
+        let word = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };
         assert!(!told.hear(SHOP, ShardId(1), &word));
         assert_eq!(now(&told, &map(1)).0.shards(), [ShardId(1), ShardId(3)]);
         told.follow(&map(3));
@@ -174,9 +176,9 @@ mod tests {
 
     #[test]
     fn what_went_to_a_shard_that_the_map_lacks_stays() {
-        let mut told = Told::default();
+        let mut told = SlotOverrides::default();
         let to = Whereabouts { shard: ShardId(9), version: 2 };
-        told.hear(SHOP, ShardId(1), &Word { changed: 2, absent: vec![(all_slots(), to)] });
+        told.hear(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(all_slots(), to)] });
         assert_eq!(told.correct(&map(1), SHOP, &map(1).databases[&SHOP]).slots.shards(), [ShardId(1)]);
     }
 }

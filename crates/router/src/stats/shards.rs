@@ -12,23 +12,23 @@ use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
 /// How long somebody who wants to know waits for nodes that have answered in time so far.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(100);
+pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often every node is asked. In large clusters less often, see [`interval`].
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A process asks no more than one node in this time, on average.
-const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 
 /// How often every one of so many nodes is asked.
 pub(crate) fn interval(nodes: usize) -> Duration {
-    INTERVAL.max(INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX))
+    POLL_INTERVAL.max(POLL_INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX))
 }
 
 /// What was heard of the other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Survey(Mutex<BTreeMap<NodeId, Asked>>);
+pub(crate) struct ShardStatsCache(Mutex<BTreeMap<NodeId, NodePoll>>);
 
 #[derive(Debug)]
-struct Asked {
+struct NodePoll {
     under_way: u32,
     /// The first question since the last answer.
     unanswered_since: Option<Instant>,
@@ -40,7 +40,7 @@ struct Asked {
 
 /// What to do about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum PollAction {
     /// Ask it, and wait for the answer.
     Ask,
     /// Ask it; the answer is for those who come later.
@@ -49,27 +49,27 @@ pub(crate) enum Turn {
     Leave,
 }
 
-impl Survey {
+impl ShardStatsCache {
     /// Notes that a node is to be asked now, and says whether it is.
-    pub(crate) fn begin(&self, node: NodeId, now: Instant) -> Turn {
+    pub(crate) fn begin(&self, node: NodeId, now: Instant) -> PollAction {
         let mut nodes = self.0.lock();
-        let asked = nodes.entry(node).or_insert_with(|| Asked {
+        let asked = nodes.entry(node).or_insert_with(|| NodePoll {
             under_way: 0,
             unanswered_since: None,
             fastest: None,
             told: None,
         });
-        let late = asked.unanswered_since.is_some_and(|since| now >= since + PATIENCE);
+        let late = asked.unanswered_since.is_some_and(|since| now >= since + REFRESH_TIMEOUT);
         if late && asked.under_way > 0 {
-            return Turn::Leave;
+            return PollAction::Leave;
         }
         asked.under_way += 1;
         asked.unanswered_since.get_or_insert(now);
-        let far = asked.fastest.is_some_and(|fastest| fastest >= PATIENCE);
-        if late || far { Turn::AskAside } else { Turn::Ask }
+        let far = asked.fastest.is_some_and(|fastest| fastest >= REFRESH_TIMEOUT);
+        if late || far { PollAction::AskAside } else { PollAction::Ask }
     }
 
-    /// Takes the answer to a question of [`Survey::begin`]; `None` if there was none.
+    /// Takes the answer to a question of [`ShardStatsCache::begin`]; `None` if there was none.
     pub(crate) fn end(&self, node: NodeId, asked_at: Instant, told: Option<Vec<ShardStatistics>>) {
         let mut nodes = self.0.lock();
         let Some(asked) = nodes.get_mut(&node) else { return };
@@ -141,56 +141,56 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nobody_waits_for_a_node_that_has_stopped_answering() {
-        let survey = Survey::default();
+        let shard_stats = ShardStatsCache::default();
         let start = Instant::now();
-        assert_eq!(survey.begin(ONE, start), Turn::Ask);
-        assert_eq!(survey.begin(ONE, start), Turn::Ask, "what it is about to say may be too old");
+        assert_eq!(shard_stats.begin(ONE, start), PollAction::Ask);
+        assert_eq!(shard_stats.begin(ONE, start), PollAction::Ask, "what it is about to say may be too old");
         pass(100).await;
-        assert_eq!(survey.begin(ONE, Instant::now()), Turn::Leave);
-        survey.end(ONE, start, None);
-        survey.end(ONE, start, None);
+        assert_eq!(shard_stats.begin(ONE, Instant::now()), PollAction::Leave);
+        shard_stats.end(ONE, start, None);
+        shard_stats.end(ONE, start, None);
         let again = Instant::now();
-        assert_eq!(survey.begin(ONE, again), Turn::AskAside);
-        survey.end(ONE, again, Some(Vec::new()));
-        assert_eq!(survey.begin(ONE, Instant::now()), Turn::Ask);
-        assert!(!survey.is_lost(ONE, Instant::now()));
+        assert_eq!(shard_stats.begin(ONE, again), PollAction::AskAside);
+        shard_stats.end(ONE, again, Some(Vec::new()));
+        assert_eq!(shard_stats.begin(ONE, Instant::now()), PollAction::Ask);
+        assert!(!shard_stats.is_lost(ONE, Instant::now()));
         pass(3500).await;
-        assert!(survey.is_lost(ONE, Instant::now()) && !survey.is_lost(TWO, Instant::now()));
-        survey.retain(|node| node != ONE);
-        assert!(!survey.is_lost(ONE, Instant::now()));
+        assert!(shard_stats.is_lost(ONE, Instant::now()) && !shard_stats.is_lost(TWO, Instant::now()));
+        shard_stats.retain(|node| node != ONE);
+        assert!(!shard_stats.is_lost(ONE, Instant::now()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn nobody_waits_for_a_node_that_is_too_far_away() {
-        let survey = Survey::default();
-        for expected in [Turn::Ask, Turn::AskAside, Turn::AskAside] {
+        let shard_stats = ShardStatsCache::default();
+        for expected in [PollAction::Ask, PollAction::AskAside, PollAction::AskAside] {
             let asked = Instant::now();
-            assert_eq!(survey.begin(ONE, asked), expected);
+            assert_eq!(shard_stats.begin(ONE, asked), expected);
             pass(150).await;
-            survey.end(ONE, asked, Some(Vec::new()));
+            shard_stats.end(ONE, asked, Some(Vec::new()));
         }
         let asked = Instant::now();
-        survey.begin(ONE, asked);
-        survey.end(ONE, asked, Some(Vec::new()));
-        assert_eq!(survey.begin(ONE, Instant::now()), Turn::Ask);
+        shard_stats.begin(ONE, asked);
+        shard_stats.end(ONE, asked, Some(Vec::new()));
+        assert_eq!(shard_stats.begin(ONE, Instant::now()), PollAction::Ask);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_last_word_on_a_shard_counts_and_says_how_old_it_is() {
-        let survey = Survey::default();
+        let shard_stats = ShardStatsCache::default();
         let first = Instant::now();
-        survey.begin(ONE, first);
-        survey.end(ONE, first, Some(vec![shard(1, 1), shard(2, 1), shard(3, 1)]));
+        shard_stats.begin(ONE, first);
+        shard_stats.end(ONE, first, Some(vec![shard(1, 1), shard(2, 1), shard(3, 1)]));
         pass(50).await;
         let second = Instant::now();
-        survey.begin(TWO, second);
-        survey.end(TWO, second, Some(vec![shard(2, 2)]));
+        shard_stats.begin(TWO, second);
+        shard_stats.end(TWO, second, Some(vec![shard(2, 2)]));
         pass(50).await;
-        let known = survey.shards(vec![shard(3, 3)], Instant::now());
+        let known = shard_stats.shards(vec![shard(3, 3)], Instant::now());
         let seen: Vec<_> = known.iter().map(|shard| (shard.hits, shard.followers[0].silent_ms)).collect();
         assert_eq!(seen, [(1, Some(110)), (2, Some(60)), (3, Some(10))]);
         // An answer that was overtaken by a later one.
-        survey.end(TWO, first, Some(Vec::new()));
-        assert_eq!(survey.shards(Vec::new(), Instant::now())[1].hits, 2);
+        shard_stats.end(TWO, first, Some(Vec::new()));
+        assert_eq!(shard_stats.shards(Vec::new(), Instant::now())[1].hits, 2);
     }
 }

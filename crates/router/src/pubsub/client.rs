@@ -22,16 +22,16 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::Streaming;
 
-use super::{Answers, Deliver, Hub, Message, Publishing, RECEIPTS, Space};
+use super::{Answers, Deliver, Hub, Message, Publishing, RECEIPT_TIMEOUT, Space};
 use crate::{Router, limits::MESSAGE_BYTES};
 
 /// How long a subscriber waits at most until the nodes know what it wants.
-const KNOWN: Duration = Duration::from_secs(1);
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stream may take to open.
-const OPEN: Duration = Duration::from_secs(1);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before it is opened again: first, and at most.
-const REOPEN_FIRST: Duration = Duration::from_millis(10);
-const REOPEN_LAST: Duration = Duration::from_millis(500);
+const RECONNECT_BACKOFF_FIRST: Duration = Duration::from_millis(10);
+const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// See the module.
 #[derive(Debug)]
@@ -41,11 +41,11 @@ pub struct Follower {
     /// Who answers for the clients of this process.
     answers: OnceLock<Weak<dyn Answers>>,
     pub(super) hub: Option<Arc<Hub>>,
-    wanted: Mutex<Wanted>,
+    wanted: Mutex<LocalInterests>,
 }
 
 #[derive(Debug, Default)]
-struct Wanted {
+struct LocalInterests {
     version: u64,
     /// How many subscribers want a name.
     names: BTreeMap<(DatabaseId, WireSpace, Bytes), usize>,
@@ -133,7 +133,7 @@ impl Follower {
                     drop(known.wait_for(|known| known.is_none_or(|known| known >= version)).await);
                 }
             };
-            drop(tokio::time::timeout(KNOWN, all).await);
+            drop(tokio::time::timeout(SUBSCRIBE_TIMEOUT, all).await);
         }
     }
 
@@ -167,7 +167,7 @@ impl Follower {
             let Some(channel) = self.router.channel(node) else { continue };
             let mut client = PubSubServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
             let asked = client.names(NamesRequest { space: space.to_wire().into(), database: database.0 });
-            if let Ok(Ok(answer)) = tokio::time::timeout(RECEIPTS, asked).await {
+            if let Ok(Ok(answer)) = tokio::time::timeout(RECEIPT_TIMEOUT, asked).await {
                 return answer.into_inner().names;
             }
         }
@@ -184,7 +184,7 @@ impl Follower {
             let Some(channel) = self.router.channel(node) else { continue };
             let mut client = PubSubServiceClient::new(channel).max_encoding_message_size(MESSAGE_BYTES);
             let asked = client.publish(PublishRequest { message: Some(message.clone()) });
-            match tokio::time::timeout(RECEIPTS * 2, asked).await {
+            match tokio::time::timeout(RECEIPT_TIMEOUT * 2, asked).await {
                 Ok(Ok(answer)) => return answer.into_inner().count,
                 Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
                     tracing::debug!(%node, %status, "not published there");
@@ -196,7 +196,7 @@ impl Follower {
         0
     }
 
-    fn open_streams(self: &Arc<Follower>, wanted: &mut Wanted) {
+    fn open_streams(self: &Arc<Follower>, wanted: &mut LocalInterests) {
         let nodes = self.nodes();
         wanted.streams.retain(|node, _| nodes.contains(node));
         for node in nodes {
@@ -306,7 +306,7 @@ impl Counting {
     pub async fn count(self) -> u64 {
         match self {
             Counting::Here(publishing) => publishing.count().await,
-            Counting::There(follower, message) => follower.publish_there(message).await,
+            Counting::There(hub_client, message) => hub_client.publish_there(message).await,
         }
     }
 }
@@ -326,17 +326,20 @@ fn interest(database: DatabaseId, space: WireSpace, name: &Bytes, wanted: bool) 
     Interest { space: space.into(), name: name.clone(), wanted, database: database.0 }
 }
 
-async fn follow_map(follower: Weak<Follower>, mut map: watch::Receiver<Arc<meridian_topology::ClusterMap>>) {
+async fn follow_map(
+    hub_client: Weak<Follower>,
+    mut map: watch::Receiver<Arc<meridian_topology::ClusterMap>>,
+) {
     while map.changed().await.is_ok() {
-        let Some(follower) = follower.upgrade() else { return };
-        follower.open_streams(&mut follower.wanted.lock());
+        let Some(hub_client) = hub_client.upgrade() else { return };
+        hub_client.open_streams(&mut hub_client.wanted.lock());
     }
 }
 
-async fn keep_open(follower: Weak<Follower>, node: NodeId) {
-    let mut backoff = Backoff::new(REOPEN_FIRST, REOPEN_LAST);
+async fn keep_open(hub_client: Weak<Follower>, node: NodeId) {
+    let mut backoff = Backoff::new(RECONNECT_BACKOFF_FIRST, RECONNECT_BACKOFF_MAX);
     loop {
-        let Some(held) = follower.upgrade() else { return };
+        let Some(held) = hub_client.upgrade() else { return };
         let Some((sender, receiver)) = held.begin(node) else { return };
         let channel = held.router.channel(node);
         drop(held);
@@ -345,16 +348,16 @@ async fn keep_open(follower: Weak<Follower>, node: NodeId) {
                 .max_decoding_message_size(MESSAGE_BYTES)
                 .max_encoding_message_size(MESSAGE_BYTES);
             let opened = client.follow(gathered(receiver));
-            match tokio::time::timeout(OPEN, opened).await {
+            match tokio::time::timeout(OPEN_TIMEOUT, opened).await {
                 Ok(Ok(response)) => {
                     backoff.reset();
-                    receive(&follower, node, &sender, response.into_inner()).await;
+                    receive(&hub_client, node, &sender, response.into_inner()).await;
                 }
                 Ok(Err(status)) => tracing::debug!(%node, %status, "messages: stream not opened"),
                 Err(_) => tracing::debug!(%node, "messages: stream not opened in time"),
             }
         }
-        let Some(held) = follower.upgrade() else { return };
+        let Some(held) = hub_client.upgrade() else { return };
         held.set_known(node, None);
         drop(held);
         backoff.wait().await;
@@ -362,7 +365,7 @@ async fn keep_open(follower: Weak<Follower>, node: NodeId) {
 }
 
 async fn receive(
-    follower: &Weak<Follower>,
+    hub_client: &Weak<Follower>,
     node: NodeId,
     sender: &mpsc::UnboundedSender<Interests>,
     mut messages: Streaming<Messages>,
@@ -370,8 +373,8 @@ async fn receive(
     loop {
         match messages.message().await {
             Ok(Some(messages)) => {
-                let Some(follower) = follower.upgrade() else { return };
-                follower.received(node, sender, messages);
+                let Some(hub_client) = hub_client.upgrade() else { return };
+                hub_client.received(node, sender, messages);
             }
             Ok(None) => return,
             Err(status) => {

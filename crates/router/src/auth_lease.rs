@@ -21,13 +21,13 @@ use meridian_topology::{ClusterMap, Epoch, NodeId, ShardId};
 use crate::Router;
 
 /// An answer counts for this long from its question on. `meridian db token revoke` waits at least as long for a silent process.
-const LEASE: Duration = Duration::from_secs(2);
+const LEASE_DURATION: Duration = Duration::from_secs(2);
 /// How often the nodes are asked.
-const INTERVAL: Duration = Duration::from_millis(500);
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The lease.
 #[derive(Debug)]
-pub(crate) struct Contact {
+pub(crate) struct AuthLease {
     began: Instant,
     /// Its end, in milliseconds since `began`.
     until_ms: AtomicU64,
@@ -35,13 +35,13 @@ pub(crate) struct Contact {
     epoch: AtomicU64,
 }
 
-impl Contact {
+impl AuthLease {
     /// A process begins with a lease: it asks for the newest map before it serves clients.
-    pub(crate) fn new() -> Contact {
-        let contact =
-            Contact { began: Instant::now(), until_ms: AtomicU64::new(0), epoch: AtomicU64::new(0) };
-        contact.renew(contact.began, Epoch(0));
-        contact
+    pub(crate) fn new() -> AuthLease {
+        let auth_lease =
+            AuthLease { began: Instant::now(), until_ms: AtomicU64::new(0), epoch: AtomicU64::new(0) };
+        auth_lease.renew(auth_lease.began, Epoch(0));
+        auth_lease
     }
 
     fn ms(&self, at: Instant) -> u64 {
@@ -50,32 +50,32 @@ impl Contact {
 
     fn renew(&self, asked_at: Instant, epoch: Epoch) {
         self.epoch.fetch_max(epoch.0, Ordering::AcqRel);
-        self.until_ms.fetch_max(self.ms(asked_at + LEASE), Ordering::AcqRel);
+        self.until_ms.fetch_max(self.ms(asked_at + LEASE_DURATION), Ordering::AcqRel);
     }
 }
 
 impl Router {
     /// The epoch that the users of this process must have for tokens to count. `None`: no node has answered lately.
     pub fn confirmed_epoch(&self) -> Option<Epoch> {
-        let contact = &self.contact;
-        let holds = contact.ms(Instant::now()) < contact.until_ms.load(Ordering::Acquire);
-        holds.then(|| Epoch(contact.epoch.load(Ordering::Acquire)))
+        let auth_lease = &self.auth_lease;
+        let holds = auth_lease.ms(Instant::now()) < auth_lease.until_ms.load(Ordering::Acquire);
+        holds.then(|| Epoch(auth_lease.epoch.load(Ordering::Acquire)))
     }
 }
 
 /// Renews the lease for as long as the router lives.
-pub(crate) async fn keep(router: Weak<Router>) {
+pub(crate) async fn keep_renewed(router: Weak<Router>) {
     while let Some(held) = router.upgrade() {
         let (map, this) = (held.map(), held.local.as_ref().map(|(node, _)| *node));
         if needs_others(&map, this) {
             for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.has_dismissed(**node)) {
-                tokio::spawn(tokio::time::timeout(LEASE, ask(Arc::clone(&held), *node)));
+                tokio::spawn(tokio::time::timeout(LEASE_DURATION, ask(Arc::clone(&held), *node)));
             }
         } else {
-            held.contact.renew(Instant::now(), Epoch(0));
+            held.auth_lease.renew(Instant::now(), Epoch(0));
         }
         drop(held);
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(RENEW_INTERVAL).await;
     }
 }
 
@@ -93,6 +93,6 @@ async fn ask(router: Arc<Router>, node: NodeId) -> Option<()> {
         AwaitEpochRequest { cluster: bytes_of_u128(router.map().cluster.0), ..AwaitEpochRequest::default() };
     // A node that does not answer just renews nothing.
     let answer = AdminServiceClient::new(router.channel(node)?).await_epoch(request).await.ok()?;
-    router.contact.renew(asked_at, Epoch(answer.into_inner().epoch));
+    router.auth_lease.renew(asked_at, Epoch(answer.into_inner().epoch));
     Some(())
 }

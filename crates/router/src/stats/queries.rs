@@ -19,7 +19,7 @@ use crate::{
     Link, Router,
     limits::MESSAGE_BYTES,
     peer::meant_for,
-    survey::{self, PATIENCE, Turn},
+    stats::shards::{self, PollAction, REFRESH_TIMEOUT},
 };
 
 /// How long a node may take to tell what its shards hold.
@@ -27,44 +27,44 @@ const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it may take to end what runs there.
 const END_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause before a shard's leader is asked again.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How much later than asked for an answer may come.
-const ANSWER_GRACE: Duration = Duration::from_millis(200);
+const REPLY_MARGIN: Duration = Duration::from_millis(200);
 
 impl Router {
     /// What every shard holds, as its leader tells. It is exact for shards that this process leads; of nodes that do not
     /// answer at once it is what they said last. Shards are missing of whose leaders nothing was heard yet.
     pub async fn statistics(&self) -> Vec<ShardStatistics> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REFRESH_TIMEOUT;
         let answers = join_all(self.ask_nodes());
         if tokio::time::timeout_at(deadline, answers).await.is_err() {
             tracing::debug!("a node does not answer at once: what it said last counts");
         }
         let own = self.replicas_here().map(|replicas| replicas.statistics(&self.served().databases()));
         let own = own.unwrap_or_default();
-        self.survey.shards(own, Instant::now())
+        self.shard_stats.shards(own, Instant::now())
     }
 
     /// Whether a node has not answered this process for some seconds.
     pub fn is_lost(&self, node: NodeId) -> bool {
-        self.node() != Some(node) && self.survey.is_lost(node, Instant::now())
+        self.node() != Some(node) && self.shard_stats.is_lost(node, Instant::now())
     }
 
     /// Asks all other nodes what the shards hold that they lead. Returns those questions that are worth waiting for.
     fn ask_nodes(&self) -> Vec<JoinHandle<()>> {
         let Some(this) = self.this() else { return Vec::new() };
         let map = self.map();
-        self.survey.retain(|node| map.nodes.contains_key(&node));
+        self.shard_stats.retain(|node| map.nodes.contains_key(&node));
         let others = map.nodes.keys().copied().filter(|node| self.node() != Some(*node));
         let questions = others.filter_map(|node| {
             let now = Instant::now();
-            let turn = self.survey.begin(node, now);
-            if turn == Turn::Leave {
+            let turn = self.shard_stats.begin(node, now);
+            if turn == PollAction::Leave {
                 return None;
             }
             let question = tokio::spawn(ask_node(Arc::clone(&this), node, now));
-            (turn == Turn::Ask).then_some(question)
+            (turn == PollAction::Ask).then_some(question)
         });
         questions.collect()
     }
@@ -192,7 +192,7 @@ impl Router {
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return 0;
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -214,7 +214,7 @@ impl Router {
         let answer = client.await_replicas(self.meant(request));
         let answer = match left {
             // A node that stands still keeps no time.
-            Some(left) => tokio::time::timeout(left + ANSWER_GRACE, answer).await.ok()?,
+            Some(left) => tokio::time::timeout(left + REPLY_MARGIN, answer).await.ok()?,
             None => answer.await,
         };
         let response = answer.ok()?.into_inner();
@@ -227,12 +227,12 @@ async fn ask_node(router: Arc<Router>, node: NodeId, now: Instant) {
     let told = router.statistics_of(node).await;
     let leads = told.iter().flatten().map(|shard| ShardId(shard.shard));
     let news: Vec<ShardId> = leads.filter(|shard| router.leader(*shard) != Some(node)).collect();
-    router.survey.end(node, now, told);
+    router.shard_stats.end(node, now, told);
     if !news.is_empty() {
         // Nobody who wants to know what it holds has to wait for this.
         tokio::spawn(async move {
             for shard in news {
-                router.hear_of_leader(shard, node).await;
+                router.follow_leader_hint(shard, node).await;
             }
         });
     }
@@ -240,12 +240,12 @@ async fn ask_node(router: Arc<Router>, node: NodeId, now: Instant) {
 
 /// Asks all nodes again and again, for as long as there is the router. So a process knows what was last heard before anybody
 /// wants to know, and learns who leads shards that its clients do not use.
-pub(crate) async fn look_around(router: Weak<Router>) {
+pub(crate) async fn poll_shard_stats(router: Weak<Router>) {
     loop {
         let Some(held) = router.upgrade() else { return };
-        let pause = survey::interval(held.map().nodes.len());
+        let pause = shards::interval(held.map().nodes.len());
         held.ask_nodes();
-        held.look_here().await;
+        held.follow_local_leaders().await;
         drop(held);
         tokio::time::sleep(pause).await;
     }

@@ -1,0 +1,7 @@
+//! Statistics that a process collects from the cluster or reports to it. No command depends on them for its result.
+
+mod process_reports;
+pub(crate) mod queries;
+pub(crate) mod shards;
+pub(crate) mod usage;
+pub(crate) mod warnings;
