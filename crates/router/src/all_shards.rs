@@ -154,8 +154,8 @@ impl Router {
     async fn renew(&self, database: DatabaseId, held: &HeldShards) -> Infallible {
         loop {
             tokio::time::sleep(HOLD_RENEW_INTERVAL).await;
-            let told = held.owners.iter().map(|link| self.probe(link, database, held, self.held()));
-            for error in join_all(told).await.into_iter().filter_map(Result::err) {
+            let probes = held.owners.iter().map(|link| self.probe(link, database, held, self.held()));
+            for error in join_all(probes).await.into_iter().filter_map(Result::err) {
                 tracing::debug!(%database, error = %error.text(), "a shard was not told that its slots have to stay");
             }
         }
@@ -163,8 +163,8 @@ impl Router {
 
     /// The command is over: slots may move again. A shard that is not told finds out after a while.
     async fn release(&self, database: DatabaseId, held: &HeldShards) {
-        let told = held.owners.iter().map(|link| self.probe(link, database, held, Duration::ZERO));
-        for answer in join_all(told).await {
+        let probes = held.owners.iter().map(|link| self.probe(link, database, held, Duration::ZERO));
+        for answer in join_all(probes).await {
             if let Err(error) = answer {
                 tracing::debug!(%database, error = %error.text(), "a shard was not told that its slots may move");
             }

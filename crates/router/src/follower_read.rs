@@ -38,7 +38,7 @@ impl Router {
     pub fn newest_slot_version(&self, database: DatabaseId) -> u64 {
         let map = self.map();
         let known = map.databases.get(&database).map_or(0, |database| {
-            database.moving.as_ref().map_or(database.version, |under_way| under_way.version)
+            database.moving.as_ref().map_or(database.version, |migration| migration.version)
         });
         known.max(self.redirects.heard(database))
     }

@@ -202,7 +202,7 @@ struct QueuedPart {
     /// An answer that waits for the answers to earlier items of its client.
     parked: Option<Bytes>,
     /// The shard has sent it away, and it waits for others of its client that were sent before it.
-    elsewhere: Option<Whereabouts>,
+    moved_to: Option<Whereabouts>,
     /// Since when it is here, if it may be traced.
     since: Option<Instant>,
 }
@@ -314,7 +314,7 @@ impl Link {
                 drop(state);
                 replica.is_memory_full()
             }
-            _ => state.memory_full.is_some_and(|told| told.elapsed() < MEMORY_FULL_TTL),
+            _ => state.memory_full.is_some_and(|reported_at| reported_at.elapsed() < MEMORY_FULL_TTL),
         }
     }
 
@@ -416,12 +416,12 @@ impl Link {
     }
 
     /// Takes an answer from the wire or from a local replica, which says nothing besides.
-    pub(crate) fn complete(&self, wire_ticket: u64, outcome: Outcome, said: LeaderReport) {
+    pub(crate) fn complete(&self, wire_ticket: u64, outcome: Outcome, report: LeaderReport) {
         let mut answers = CompletedParts::new();
         {
             let mut state = self.state.lock();
-            state.memory_full = said.memory_full.then(Instant::now);
-            state.index = state.index.max(said.index);
+            state.memory_full = report.memory_full.then(Instant::now);
+            state.index = state.index.max(report.index);
             if wire_ticket & blocked::TICKET == 0 {
                 self.settle(&mut state, wire_ticket, outcome, &mut answers);
                 self.advance(&mut state, &mut answers);
@@ -441,7 +441,7 @@ impl Link {
             let mut state = self.state.lock();
             for index in 0..state.items.len() {
                 let item = &mut state.items[index];
-                if item.deadline > now || item.waiter.is_none() || item.elsewhere.is_some() {
+                if item.deadline > now || item.waiter.is_none() || item.moved_to.is_some() {
                     continue;
                 }
                 let Some(waiter) = item.waiter.take() else { continue };
@@ -472,7 +472,7 @@ impl Link {
             };
             let index = state.sent;
             state.sent += 1;
-            if state.items[index].resolved || state.items[index].elsewhere.is_some() {
+            if state.items[index].resolved || state.items[index].moved_to.is_some() {
                 continue;
             }
             if state.items[index].placed {

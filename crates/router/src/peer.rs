@@ -53,7 +53,7 @@ const FIRST_PROBE_TICKET: u64 = 1 << 63;
 /// What the router does with what a peer receives.
 pub(crate) trait PeerEvents: Send + Sync {
     /// The answer to a request of a link, and what the shard's leader says besides.
-    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, said: LeaderReport);
+    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, report: LeaderReport);
     /// What the commands of an entry did to keys.
     fn touched(&self, shard: ShardId, touched: Vec<Touched>);
     /// The stream is gone: nothing sent on it will be answered.
@@ -121,10 +121,10 @@ impl Peer {
         if response.status() == ExecStatus::Touched {
             return events.touched(shard, response.touched.into_iter().map(touched).collect());
         }
-        let said = LeaderReport { memory_full: response.memory_full, index: response.index };
+        let report = LeaderReport { memory_full: response.memory_full, index: response.index };
         let outcome = outcome_of(response);
         if ticket < FIRST_PROBE_TICKET {
-            events.answered(shard, ticket, outcome, said);
+            events.answered(shard, ticket, outcome, report);
         } else if let Some(probe) = self.probes.lock().remove(&ticket) {
             // Whoever asked may have stopped waiting.
             drop(probe.send(outcome));

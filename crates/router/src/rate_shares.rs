@@ -101,7 +101,7 @@ impl Rates {
     /// Takes the demands of a process, and answers with its shares.
     pub fn share(&self, request: &ShareRatesRequest) -> ShareRatesResponse {
         let (mut all, now) = (self.demands.lock(), Instant::now());
-        all.retain(|_, (_, told)| now < *told + DEMAND_TTL);
+        all.retain(|_, (_, reported_at)| now < *reported_at + DEMAND_TTL);
         let shares = request.demands.iter().map(|RateDemand { database, demand }| {
             all.remove(&(*database, request.process));
             let others = all.range((*database, 0)..=(*database, u64::MAX)).map(|(_, (demand, _))| *demand);

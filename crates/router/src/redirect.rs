@@ -5,7 +5,7 @@
 //! from an entry of its own on; between the two nobody does. So this process asks the first shard what has gone where, and the
 //! other one until it has opened the slots, once for all who wait. What is for slots that are served is planned anew
 //! ([`crate::replan`]) and sent, in the order in which each client has sent it. Once all slots are served the router's table is
-//! that of the shards' word ([`crate::told`]): connections send their commands there themselves, when all before is answered.
+//! that of the shards' word ([`crate::overrides`]): connections send their commands there themselves, when all before is answered.
 //!
 //! **Order.** What a client has under way by a detour all has the same destination; something for another one waits for it.
 //! Should the slots move again meanwhile, what was sent is answered or comes back before anything is sent elsewhere.
@@ -45,7 +45,7 @@ pub(crate) type QueuePosition = Vec<u64>;
 pub(crate) struct Redirects {
     databases: Mutex<BTreeMap<DatabaseId, RedirectQueue>>,
     /// What shards have told of slots that the map does not know.
-    told: Mutex<SlotOverrides>,
+    overrides: Mutex<SlotOverrides>,
     /// As much of it as all shards have confirmed that are concerned: connections go by that.
     confirmed: Mutex<SlotOverrides>,
     /// The newest versions of databases' slots that shards have named.
@@ -62,7 +62,7 @@ struct RedirectQueue {
     /// Grows with every answer.
     answers: u64,
     /// What is under way, by client.
-    under_way: BTreeMap<u64, InFlightRedirects>,
+    in_flight: BTreeMap<u64, InFlightRedirects>,
     /// Somebody sends what waits.
     is_served: bool,
     changed: Arc<Notify>,
@@ -79,22 +79,22 @@ struct InFlightRedirects {
 impl RedirectQueue {
     /// Whether a client's next part may be sent.
     fn may_follow(&self, client: u64, to: Option<ShardId>) -> bool {
-        let under_way = self.under_way.get(&client).filter(|_| client != 0);
-        under_way.is_none_or(|under_way| to.is_some() && under_way.to == to)
+        let in_flight = self.in_flight.get(&client).filter(|_| client != 0);
+        in_flight.is_none_or(|in_flight| to.is_some() && in_flight.to == to)
     }
 
     fn sent(&mut self, client: u64, to: Option<ShardId>, parts: usize) {
         if parts > 0 {
-            self.under_way.entry(client).or_insert(InFlightRedirects { parts: 0, to }).parts += parts;
+            self.in_flight.entry(client).or_insert(InFlightRedirects { parts: 0, to }).parts += parts;
         }
     }
 
     /// A part that was under way is answered, or has come back.
     fn settled(&mut self, client: u64) {
-        if let Some(under_way) = self.under_way.get_mut(&client) {
-            under_way.parts -= 1;
-            if under_way.parts == 0 {
-                self.under_way.remove(&client);
+        if let Some(in_flight) = self.in_flight.get_mut(&client) {
+            in_flight.parts -= 1;
+            if in_flight.parts == 0 {
+                self.in_flight.remove(&client);
             }
         }
         self.changed.notify_one();
@@ -174,13 +174,13 @@ impl Redirects {
     }
 
     /// What shards have told that a map does not know, and as much of it as is confirmed.
-    fn told(&self, map: &ClusterMap) -> SlotOverrides {
-        let mut told = self.told.lock();
-        told.follow(map);
-        told.clone()
+    fn overrides(&self, map: &ClusterMap) -> SlotOverrides {
+        let mut overrides = self.overrides.lock();
+        overrides.follow(map);
+        overrides.clone()
     }
 
-    /// As much of [`Redirects::told`] as is confirmed.
+    /// As much of [`Redirects::overrides`] as is confirmed.
     pub(crate) fn confirmed(&self, map: &ClusterMap) -> SlotOverrides {
         let mut confirmed = self.confirmed.lock();
         confirmed.follow(map);
@@ -189,14 +189,14 @@ impl Redirects {
 
     /// All shards serve what was told of them.
     fn confirm(&self, database: DatabaseId) {
-        let told = self.told.lock().clone();
-        self.confirmed.lock().copy(database, &told);
+        let overrides = self.overrides.lock().clone();
+        self.confirmed.lock().copy(database, &overrides);
     }
 
     /// Nobody asks any more whether they do.
     fn doubt(&self, database: DatabaseId) {
         let confirmed = self.confirmed.lock().clone();
-        self.told.lock().copy(database, &confirmed);
+        self.overrides.lock().copy(database, &confirmed);
     }
 
     fn settled(&self, database: DatabaseId, client: u64) {
@@ -211,7 +211,7 @@ impl Redirects {
         self.databases.lock().retain(|_, redirect| {
             expired.extend(redirect.waiting.extract_if(.., |_, part| part.deadline <= now));
             let is_idle =
-                !redirect.is_served && redirect.under_way.is_empty() && !redirect.known.is_asked_for();
+                !redirect.is_served && redirect.in_flight.is_empty() && !redirect.known.is_asked_for();
             !is_idle || !redirect.waiting.is_empty()
         });
         for (_, Part { waiter, .. }) in expired {
@@ -224,14 +224,14 @@ impl Router {
     /// The table as it is by what shards have told, be it that some do not serve yet what they are to have.
     fn corrected_table(&self) -> Table {
         let map = self.map();
-        self.table_of(&map, &self.redirects.told(&map))
+        self.table_of(&map, &self.redirects.overrides(&map))
     }
 
     /// Takes a part that a shard has sent away, and what it has said of the slots.
-    pub(crate) fn redirect(&self, mut part: Part, from: Arc<Link>, said: Whereabouts) {
+    pub(crate) fn redirect(&self, mut part: Part, from: Arc<Link>, owner: Whereabouts) {
         let Some(this) = self.this() else { return };
         let database = part.database;
-        self.redirects.hear(database, said.version);
+        self.redirects.hear(database, owner.version);
         let shard = from.shard();
         let mut all = self.redirects.databases.lock();
         let redirect = all.entry(database).or_default();
@@ -253,7 +253,7 @@ impl Router {
         let is_to_be_asked = if was_asked {
             redirect.known.doubts(shard)
         } else {
-            redirect.known.is_to_be_asked(shard, said.version)
+            redirect.known.is_to_be_asked(shard, owner.version)
         };
         if is_to_be_asked {
             tokio::spawn(lookup::ask(Arc::downgrade(&this), database, shard, was_asked));

@@ -96,7 +96,7 @@ pub(crate) trait LeaderFinder: Send + Sync {
     fn caches(&self) -> Option<Arc<dyn Caches>>;
 
     /// Sends a part where its slots are. Called with the lock of the link that it was sent to, in the order of its client.
-    fn redirect(&self, part: Part, from: Arc<Link>, said: Whereabouts);
+    fn redirect(&self, part: Part, from: Arc<Link>, owner: Whereabouts);
 }
 
 struct RouterFinder(Weak<Router>);
@@ -114,9 +114,9 @@ impl LeaderFinder for RouterFinder {
         self.0.upgrade()?.caches.get()?.upgrade()
     }
 
-    fn redirect(&self, part: Part, from: Arc<Link>, said: Whereabouts) {
+    fn redirect(&self, part: Part, from: Arc<Link>, owner: Whereabouts) {
         match self.0.upgrade() {
-            Some(router) => router.redirect(part, from, said),
+            Some(router) => router.redirect(part, from, owner),
             None => part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER)),
         }
     }
@@ -420,9 +420,9 @@ impl Router {
     }
 
     /// A table of its own, by what shards have told.
-    pub(crate) fn table_of(&self, map: &ClusterMap, told: &SlotOverrides) -> Table {
+    pub(crate) fn table_of(&self, map: &ClusterMap, overrides: &SlotOverrides) -> Table {
         let links = self.links.read().clone();
-        Table::new(map, told, &links, &self.table())
+        Table::new(map, overrides, &links, &self.table())
     }
 
     /// Follows the replica in this process: it hears of a new leader first.
@@ -491,10 +491,10 @@ impl Router {
 }
 
 impl PeerEvents for Router {
-    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, said: LeaderReport) {
+    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, owner: LeaderReport) {
         let link = self.links.read().get(&shard).cloned();
         if let Some(link) = link {
-            link.complete(ticket, outcome, said);
+            link.complete(ticket, outcome, owner);
         }
     }
 

@@ -68,7 +68,7 @@ impl Table {
     /// The table of a map, and of what shards have told since. Takes over from the one `before` what is still true.
     pub(crate) fn new(
         map: &ClusterMap,
-        told: &SlotOverrides,
+        overrides: &SlotOverrides,
         links: &BTreeMap<ShardId, Arc<Link>>,
         before: &Table,
     ) -> Table {
@@ -77,7 +77,7 @@ impl Table {
         let keeps_links = has_links_of(&links, before);
         let databases = map.databases.iter().filter(|(_, database)| !database.dropped);
         let databases = databases.filter_map(|(id, database)| {
-            let database = told.correct(map, *id, database);
+            let database = overrides.correct(map, *id, database);
             let is_same = |known: &&Arc<DatabaseRoutes>| {
                 keeps_links
                     && known.version == database.version

@@ -57,7 +57,7 @@ pub(super) struct BlockedPolls {
     next: u64,
     /// Late replies that have arrived, or are wanted no more.
     done: Vec<CommandOrigin>,
-    told: Instant,
+    acked_at: Instant,
     /// Somebody waits in the shard whose client has gone: what is pushed next would be for nobody.
     hurries: bool,
 }
@@ -69,7 +69,7 @@ impl BlockedPolls {
             tickets: BTreeMap::new(),
             next: 0,
             done: Vec::new(),
-            told: Instant::now(),
+            acked_at: Instant::now(),
             hurries: false,
         }
     }
@@ -108,7 +108,7 @@ impl BlockedPolls {
 
     /// The record that tells the shard, if it is time.
     fn due(&mut self, now: Instant, at_once: bool) -> Option<Bytes> {
-        let since = now.saturating_duration_since(self.told);
+        let since = now.saturating_duration_since(self.acked_at);
         let due = at_once
             || std::mem::take(&mut self.hurries)
             || !self.asked.is_empty() && since >= KEEPALIVE_INTERVAL
@@ -116,7 +116,7 @@ impl BlockedPolls {
         if !due {
             return None;
         }
-        self.told = now;
+        self.acked_at = now;
         let done = std::mem::take(&mut self.done).into_iter();
         let done: Vec<u8> =
             done.flat_map(|(session, sequence)| [session, sequence]).flat_map(u64::to_le_bytes).collect();
@@ -188,7 +188,7 @@ impl Link {
             let mut state = self.state.lock();
             if state.waiting.asked.is_empty() {
                 // It was entered just now, and need not be renewed for a while.
-                state.waiting.told = Instant::now();
+                state.waiting.acked_at = Instant::now();
             }
             state.waiting.asked.insert(origin, PendingPoll { ticket: 0, client, sender });
             self.ask(&mut state, origin);

@@ -166,13 +166,13 @@ impl LinkState {
         let open = self.lanes.by_client.get(&client)?.open.iter();
         let open: Vec<usize> = open.map(|ticket| self.index_of_ticket(*ticket)).collect();
         let is_pending =
-            |item: &QueuedPart| item.first_sequence != 0 && item.parked.is_none() && item.elsewhere.is_none();
+            |item: &QueuedPart| item.first_sequence != 0 && item.parked.is_none() && item.moved_to.is_none();
         if open.iter().any(|index| is_pending(&self.items[*index])) {
             return None;
         }
         let mut parts = VecDeque::new();
         for index in open {
-            self.moved -= usize::from(self.items[index].elsewhere.is_some());
+            self.moved -= usize::from(self.items[index].moved_to.is_some());
             parts.extend(self.items[index].take_part());
             self.close(index);
         }

@@ -21,7 +21,7 @@ impl Link {
     /// order in which they were sent, so it waits for those before it that may still be answered here.
     pub(super) fn send_away(&self, state: &mut LinkState, index: usize, place: Whereabouts) {
         let shard = if place.shard == ShardId::META { self.shard } else { place.shard };
-        state.items[index].elsewhere = Some(Whereabouts { shard, ..place });
+        state.items[index].moved_to = Some(Whereabouts { shard, ..place });
         state.moved += 1;
         state.stir(state.items[index].client);
     }
@@ -39,7 +39,7 @@ impl Link {
             if item.client != client || item.resolved || item.is_slice {
                 continue;
             }
-            let Some(place) = item.elsewhere else {
+            let Some(place) = item.moved_to else {
                 // Commands of no client are each for itself.
                 if client == 0 { continue } else { return }
             };
@@ -59,7 +59,7 @@ impl Link {
         if state.moved == 0 {
             return;
         }
-        let moved = state.items.iter().filter(|item| item.elsewhere.is_some() && !item.resolved);
+        let moved = state.items.iter().filter(|item| item.moved_to.is_some() && !item.resolved);
         for client in moved.map(|item| item.client).collect::<Vec<_>>() {
             self.send_moved(state, client);
         }

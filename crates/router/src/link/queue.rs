@@ -28,7 +28,7 @@ impl LinkState {
             resolved: false,
             is_slice,
             parked: None,
-            elsewhere: None,
+            moved_to: None,
             since: (part.logged && spans::are_collected()).then(Instant::now),
         });
     }

@@ -31,25 +31,25 @@ pub(super) struct SlotLookup {
     /// What has to come to these before they serve it.
     coming: BTreeMap<ShardId, Vec<SlotRange>>,
     /// The newest versions of which shards have told.
-    told: BTreeMap<ShardId, u64>,
+    reported: BTreeMap<ShardId, u64>,
 }
 
 impl SlotLookup {
     /// Whether a shard has to be asked that names a version of the slots, or has been named with it. Then it counts as asked.
     pub(super) fn is_to_be_asked(&mut self, shard: ShardId, version: u64) -> bool {
-        let is_known = version > 0 && self.told.get(&shard).is_some_and(|told| *told >= version);
+        let is_known = version > 0 && self.reported.get(&shard).is_some_and(|reported| *reported >= version);
         !is_known && self.asked.insert(shard)
     }
 
     /// What a shard has told does not help: it has to be asked again. Whether nobody does so yet.
     pub(super) fn doubts(&mut self, shard: ShardId) -> bool {
-        self.told.remove(&shard);
+        self.reported.remove(&shard);
         self.asked.insert(shard)
     }
 
     /// Nobody waits for the answer of a shard any more. What others have told is to be asked anew with it.
     fn forget(&mut self, shard: ShardId) {
-        self.told.clear();
+        self.reported.clear();
         self.asked.remove(&shard);
         self.coming.remove(&shard);
     }
@@ -78,10 +78,10 @@ impl SlotLookup {
     }
 
     /// Takes the word of a shard. Whether it serves all that it has.
-    fn hear(&mut self, shard: ShardId, word: &SlotReport) -> bool {
-        let versions = word.absent.iter().map(|(_, to)| to.version);
-        self.told.insert(shard, versions.max().unwrap_or_default().max(word.changed));
-        let coming = word.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
+    fn hear(&mut self, shard: ShardId, report: &SlotReport) -> bool {
+        let versions = report.absent.iter().map(|(_, to)| to.version);
+        self.reported.insert(shard, versions.max().unwrap_or_default().max(report.changed));
+        let coming = report.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
         let coming: Vec<SlotRange> = coming.map(|(run, _)| *run).collect();
         if coming.is_empty() {
             self.coming.remove(&shard);
@@ -104,11 +104,11 @@ pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: Shard
     loop {
         let Some(held) = router.upgrade() else { return };
         // A map that is older than the shard lacks it.
-        let word = match held.link_to(shard) {
+        let report = match held.link_to(shard) {
             Some(link) => held.request_slot_report(&link, database).await,
             None => None,
         };
-        let is_over = held.record_slot_report(database, shard, word.as_ref());
+        let is_over = held.record_slot_report(database, shard, report.as_ref());
         if is_over {
             return;
         }
@@ -119,18 +119,18 @@ pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: Shard
 
 impl Router {
     /// Takes what a shard has answered. Whether it need not be asked again.
-    fn record_slot_report(&self, database: DatabaseId, shard: ShardId, word: Option<&SlotReport>) -> bool {
+    fn record_slot_report(&self, database: DatabaseId, shard: ShardId, report: Option<&SlotReport>) -> bool {
         let Some(this) = self.this() else { return true };
         let map = self.map();
         let known_version = map.databases.get(&database).map_or(u64::MAX, |database| database.version);
-        if let Some(word) = word {
-            self.redirects.told.lock().hear(database, shard, word);
+        if let Some(report) = report {
+            self.redirects.overrides.lock().record(database, shard, report);
         }
         let (is_over, is_settled) = {
             let mut all = self.redirects.databases.lock();
             let Some(redirect) = all.get_mut(&database) else { return true };
-            let is_over = word.is_some_and(|word| redirect.known.hear(shard, word));
-            for (_, to) in word.into_iter().flat_map(|word| &word.absent) {
+            let is_over = report.is_some_and(|report| redirect.known.hear(shard, report));
+            for (_, to) in report.into_iter().flat_map(|report| &report.absent) {
                 // Whether these serve by now what they are said to have, nobody has told yet.
                 if to.shard != ShardId::META
                     && to.version > known_version

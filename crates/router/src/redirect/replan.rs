@@ -269,8 +269,8 @@ fn encode(out: &mut Vec<u8>, record: &Record<'_>, once: Option<wire::Once<'_>>, 
 }
 
 /// What a script is told, with these slots in place of those that it was told: `[!]slots[|what its user may do]`.
-fn with_slots(told: &[u8], slots: &str) -> Vec<u8> {
-    let (mark, rest) = told.split_at(usize::from(told.starts_with(b"!")));
+fn with_slots(header: &[u8], slots: &str) -> Vec<u8> {
+    let (mark, rest) = header.split_at(usize::from(header.starts_with(b"!")));
     let grant = rest.iter().position(|byte| *byte == b'|').map_or(&[][..], |at| &rest[at..]);
     [mark, slots.as_bytes(), grant].concat()
 }

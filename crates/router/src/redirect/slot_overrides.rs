@@ -47,16 +47,16 @@ impl SlotReport {
 
 impl SlotOverrides {
     /// Takes a shard's word. Whether some of it is new.
-    pub(crate) fn hear(&mut self, database: DatabaseId, shard: ShardId, word: &SlotReport) -> bool {
+    pub(crate) fn record(&mut self, database: DatabaseId, shard: ShardId, report: &SlotReport) -> bool {
         let layout = self.0.entry(database).or_default();
         let before = layout.clone();
         let known = layout.changed.entry(shard).or_default();
-        *known = word.changed.max(*known);
-        for (run, to) in word.absent.iter().filter(|(_, to)| to.shard != ShardId::META) {
+        *known = report.changed.max(*known);
+        for (run, to) in report.absent.iter().filter(|(_, to)| to.shard != ShardId::META) {
             let is_newer =
-                |(known, said): &(SlotRange, Whereabouts)| said.version > to.version && known.overlaps(run);
+                |(known, owner): &(SlotRange, Whereabouts)| owner.version > to.version && known.overlaps(run);
             let newer: Vec<_> =
-                layout.moved.iter().map(|(run, said)| (run, *said)).filter(is_newer).collect();
+                layout.moved.iter().map(|(run, owner)| (run, *owner)).filter(is_newer).collect();
             layout.moved.set(&[*run], to);
             newer.iter().for_each(|(run, to)| layout.moved.set(&[*run], to));
         }
@@ -105,8 +105,8 @@ impl SlotOverrides {
         let stale = ranges.iter().filter(|(run, _)| unknown.iter().any(|unknown| unknown.overlaps(run)));
         let stale: Vec<ShardId> = stale.map(|(_, shard)| *shard).collect();
         for shard in now.slots.shards().into_iter().filter(|shard| !stale.contains(shard)) {
-            let told = layout.changed.get(&shard).copied().unwrap_or_default();
-            now.changed.insert(shard, database.version_on(shard).max(told));
+            let overrides = layout.changed.get(&shard).copied().unwrap_or_default();
+            now.changed.insert(shard, database.version_on(shard).max(overrides));
         }
         Cow::Owned(now)
     }
@@ -134,8 +134,8 @@ mod tests {
     fn a_word_is_read_and_a_cut_one_is_not() {
         let numbers = [5, 0, 16383, 2, 5];
         let to = Whereabouts { shard: ShardId(2), version: 5 };
-        let word = SlotReport { changed: 5, absent: vec![(all_slots(), to)] };
-        assert_eq!(SlotReport::read(&numbers), Some(word));
+        let report = SlotReport { changed: 5, absent: vec![(all_slots(), to)] };
+        assert_eq!(SlotReport::read(&numbers), Some(report));
         assert!(
             (0..5).filter(|length| *length != 1).all(|length| SlotReport::read(&numbers[..length]).is_none())
         );
@@ -144,10 +144,10 @@ mod tests {
     #[test]
     fn a_shard_keeps_its_version_while_the_map_lacks_the_shard_that_took_its_slots() {
         let half = SlotMap::spread(&[ShardId(1), ShardId(9)]).ranges()[1].0;
-        let (mut told, map) = (SlotOverrides::default(), map(1));
+        let (mut overrides, map) = (SlotOverrides::default(), map(1));
         let to = Whereabouts { shard: ShardId(9), version: 2 };
-        told.hear(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(half, to)] });
-        assert!(told.correct(&map, SHOP, &map.databases[&SHOP]).version_on(ShardId(1)) < 2);
+        overrides.record(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(half, to)] });
+        assert!(overrides.correct(&map, SHOP, &map.databases[&SHOP]).version_on(ShardId(1)) < 2);
     }
 
     #[test]
@@ -155,30 +155,30 @@ mod tests {
         let halves = SlotMap::spread(&[ShardId(1), ShardId(2)]);
         let away = |run, shard, version| (run, Whereabouts { shard: ShardId(shard), version });
         let second = halves.ranges()[1].0;
-        let mut told = SlotOverrides::default();
-        let word = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };
-        assert!(told.hear(SHOP, ShardId(1), &word) && !told.hear(SHOP, ShardId(1), &word));
-        let now = |told: &SlotOverrides, map: &ClusterMap| {
-            let known = told.correct(map, SHOP, &map.databases[&SHOP]).into_owned();
+        let mut overrides = SlotOverrides::default();
+        let report = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };
+        assert!(overrides.record(SHOP, ShardId(1), &report) && !overrides.record(SHOP, ShardId(1), &report));
+        let now = |overrides: &SlotOverrides, map: &ClusterMap| {
+            let known = overrides.correct(map, SHOP, &map.databases[&SHOP]).into_owned();
             let versions = known.slots.shards().into_iter().map(|shard| known.version_on(shard)).collect();
             (known.slots, known.version, versions)
         };
-        assert_eq!(now(&told, &map(1)), (halves, 2, vec![2, 1]));
+        assert_eq!(now(&overrides, &map(1)), (halves, 2, vec![2, 1]));
         // It has gone on from there; the first shard does not know.
-        let word = SlotReport { changed: 3, absent: vec![away(second, 3, 3)] };
-        assert!(told.hear(SHOP, ShardId(2), &word));
-        let word = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };
-        assert!(!told.hear(SHOP, ShardId(1), &word));
-        assert_eq!(now(&told, &map(1)).0.shards(), [ShardId(1), ShardId(3)]);
-        told.follow(&map(3));
-        assert!(told.0.is_empty());
+        let report = SlotReport { changed: 3, absent: vec![away(second, 3, 3)] };
+        assert!(overrides.record(SHOP, ShardId(2), &report));
+        let report = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };
+        assert!(!overrides.record(SHOP, ShardId(1), &report));
+        assert_eq!(now(&overrides, &map(1)).0.shards(), [ShardId(1), ShardId(3)]);
+        overrides.follow(&map(3));
+        assert!(overrides.0.is_empty());
     }
 
     #[test]
     fn what_went_to_a_shard_that_the_map_lacks_stays() {
-        let mut told = SlotOverrides::default();
+        let mut overrides = SlotOverrides::default();
         let to = Whereabouts { shard: ShardId(9), version: 2 };
-        told.hear(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(all_slots(), to)] });
-        assert_eq!(told.correct(&map(1), SHOP, &map(1).databases[&SHOP]).slots.shards(), [ShardId(1)]);
+        overrides.record(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(all_slots(), to)] });
+        assert_eq!(overrides.correct(&map(1), SHOP, &map(1).databases[&SHOP]).slots.shards(), [ShardId(1)]);
     }
 }

@@ -152,9 +152,9 @@ impl Router {
         let here = self.local.as_ref().and_then(|(_, replicas)| replicas.hot_keys(request.clone()).report);
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let others = nodes.into_iter().filter(|node| self.node() != Some(*node));
-        let told = join_all(others.map(|node| self.hot_keys_of(node, request.clone()))).await;
-        let told = told.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(told.into_iter().chain([here]).flatten().collect())
+        let reports = join_all(others.map(|node| self.hot_keys_of(node, request.clone()))).await;
+        let reports = reports.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(reports.into_iter().chain([here]).flatten().collect())
     }
 
     async fn hot_keys_of(
@@ -224,10 +224,10 @@ impl Router {
 
 /// Asks a node, and from then on goes to it with commands for the shards that it leads.
 async fn ask_node(router: Arc<Router>, node: NodeId, now: Instant) {
-    let told = router.statistics_of(node).await;
-    let leads = told.iter().flatten().map(|shard| ShardId(shard.shard));
+    let reports = router.statistics_of(node).await;
+    let leads = reports.iter().flatten().map(|shard| ShardId(shard.shard));
     let news: Vec<ShardId> = leads.filter(|shard| router.leader(*shard) != Some(node)).collect();
-    router.shard_stats.end(node, now, told);
+    router.shard_stats.end(node, now, reports);
     if !news.is_empty() {
         // Nobody who wants to know what it holds has to wait for this.
         tokio::spawn(async move {

@@ -29,13 +29,13 @@ pub(crate) struct ShardStatsCache(Mutex<BTreeMap<NodeId, NodePoll>>);
 
 #[derive(Debug)]
 struct NodePoll {
-    under_way: u32,
+    in_flight: u32,
     /// The first question since the last answer.
     unanswered_since: Option<Instant>,
     /// How fast it answers when it is well.
     fastest: Option<Duration>,
     /// When the question was asked whose answer this is.
-    told: Option<(Instant, Vec<ShardStatistics>)>,
+    last_report: Option<(Instant, Vec<ShardStatistics>)>,
 }
 
 /// What to do about a node.
@@ -54,33 +54,33 @@ impl ShardStatsCache {
     pub(crate) fn begin(&self, node: NodeId, now: Instant) -> PollAction {
         let mut nodes = self.0.lock();
         let asked = nodes.entry(node).or_insert_with(|| NodePoll {
-            under_way: 0,
+            in_flight: 0,
             unanswered_since: None,
             fastest: None,
-            told: None,
+            last_report: None,
         });
         let late = asked.unanswered_since.is_some_and(|since| now >= since + REFRESH_TIMEOUT);
-        if late && asked.under_way > 0 {
+        if late && asked.in_flight > 0 {
             return PollAction::Leave;
         }
-        asked.under_way += 1;
+        asked.in_flight += 1;
         asked.unanswered_since.get_or_insert(now);
         let far = asked.fastest.is_some_and(|fastest| fastest >= REFRESH_TIMEOUT);
         if late || far { PollAction::AskAside } else { PollAction::Ask }
     }
 
     /// Takes the answer to a question of [`ShardStatsCache::begin`]; `None` if there was none.
-    pub(crate) fn end(&self, node: NodeId, asked_at: Instant, told: Option<Vec<ShardStatistics>>) {
+    pub(crate) fn end(&self, node: NodeId, asked_at: Instant, last_report: Option<Vec<ShardStatistics>>) {
         let mut nodes = self.0.lock();
         let Some(asked) = nodes.get_mut(&node) else { return };
-        asked.under_way = asked.under_way.saturating_sub(1);
-        let Some(told) = told else { return };
+        asked.in_flight = asked.in_flight.saturating_sub(1);
+        let Some(last_report) = last_report else { return };
         let took = asked_at.elapsed();
         // A slow answer among fast ones says little of the way there.
         asked.fastest = Some(asked.fastest.map_or(took, |fastest| took.min(fastest * 2)));
         asked.unanswered_since = None;
-        if asked.told.as_ref().is_none_or(|(known, _)| *known <= asked_at) {
-            asked.told = Some((asked_at, told));
+        if asked.last_report.as_ref().is_none_or(|(known, _)| *known <= asked_at) {
+            asked.last_report = Some((asked_at, last_report));
         }
     }
 
@@ -101,8 +101,8 @@ impl ShardStatsCache {
     /// What the leader of every shard said last. `own` is what this process knows at first hand.
     pub(crate) fn shards(&self, own: Vec<ShardStatistics>, now: Instant) -> Vec<ShardStatistics> {
         let mut newest: BTreeMap<u32, (Instant, ShardStatistics)> = BTreeMap::new();
-        for (at, told) in self.0.lock().values().filter_map(|asked| asked.told.as_ref()) {
-            for shard in told {
+        for (at, last_report) in self.0.lock().values().filter_map(|asked| asked.last_report.as_ref()) {
+            for shard in last_report {
                 if newest.get(&shard.shard).is_none_or(|(known, _)| known < at) {
                     newest.insert(shard.shard, (*at, shard.clone()));
                 }

@@ -112,9 +112,9 @@ impl Served {
     }
 
     /// Takes what another process serves.
-    pub fn hear(&self, told: ServedDatabases) {
-        let Some(process) = told.usage.as_ref().map(|usage| usage.process) else { return };
-        self.others.insert(process, told);
+    pub fn hear(&self, report: ServedDatabases) {
+        let Some(process) = report.usage.as_ref().map(|usage| usage.process) else { return };
+        self.others.insert(process, report);
     }
 
     /// What this process serves, and those that have told it.

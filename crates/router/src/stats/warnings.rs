@@ -71,8 +71,8 @@ impl CrossSlot {
     }
 
     /// Takes what another process has refused since it started.
-    pub fn hear(&self, told: RefusedCommands) {
-        self.others.insert(told.process, told);
+    pub fn hear(&self, report: RefusedCommands) {
+        self.others.insert(report.process, report);
     }
 
     /// What this process has refused, and those that have told it.
@@ -126,14 +126,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_other_processes_tell_replaces_what_they_told_before() {
         let refused = CrossSlot::default();
-        let told = |process, count| RefusedCommands {
+        let report = |process, count| RefusedCommands {
             process,
             commands: vec![RefusedCommand { name: "EVAL".into(), count }],
             open: false,
         };
-        refused.hear(told(1, 1));
-        refused.hear(told(2, 1));
-        refused.hear(told(1, 5));
-        assert_eq!(refused.all(), [told(1, 5), told(2, 1)]);
+        refused.hear(report(1, 1));
+        refused.hear(report(2, 1));
+        refused.hear(report(1, 5));
+        assert_eq!(refused.all(), [report(1, 5), report(2, 1)]);
     }
 }

@@ -142,8 +142,8 @@ fn scans_and_scripts_are_told_the_slots_of_their_new_shard() {
         record(EngineCommand::Eval, &[b"!0-16383|what he may", b"return 1", b"1", b"b"]),
     ];
     let planned = replan(&commands.concat(), &table(2), SHOP).unwrap();
-    let told = vec!["SCAN 8191 0 COUNT 5".to_owned(), "EVAL !0-8191|what he may return 1 1 b".to_owned()];
-    assert_eq!(pieces(&planned), [(0, told)]);
+    let expected = vec!["SCAN 8191 0 COUNT 5".to_owned(), "EVAL !0-8191|what he may return 1 1 b".to_owned()];
+    assert_eq!(pieces(&planned), [(0, expected)]);
 }
 
 #[test]
