@@ -1,0 +1,141 @@
+//! Changes and lists databases.
+
+use std::{sync::Arc, time::Duration};
+
+use meridian_proto::{
+    admin::{ChangeDatabaseRequest, ListDatabasesRequest, ListNodesRequest, blocker::Subject},
+    convert::bytes_of_u128,
+};
+use meridian_rt::random;
+use meridian_topology::{ClusterMap, DatabaseChange, Format, ListedDatabase, ShardId};
+use tokio::sync::watch;
+
+use crate::{
+    AdminStub, Client, Error, NodeClient,
+    client::{Discovery, RPC_TIMEOUT, current, locate},
+    node_client::change_policy,
+};
+
+/// How long a client with seeds waits for all processes to confirm a change.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a change of format 5 is refused before.
+const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists and tokens of administrators need all nodes to run this version: `meridian status` names the others";
+
+impl Client {
+    /// Makes a change, and waits until every reachable process knows of it. Returns the names of the other processes.
+    ///
+    /// An attempt with an unknown outcome is retried only where the cluster's format honours request ids.
+    ///
+    /// # Errors
+    /// A [refusal](Error::is_refusal), or the cluster is unavailable. Only after [`Error::Unknown`] may the change still take
+    /// effect. Before format 5 a change may be several commands, and those before a refused one stay applied.
+    pub async fn change_database(&self, change: DatabaseChange) -> Result<Vec<String>, Error> {
+        match &self.discovery {
+            Discovery::Map(maps) => self.change_by_map(maps, change).await,
+            Discovery::Seeds(seeds) => self.change_by_seed(seeds, change).await,
+        }
+    }
+
+    async fn change_by_map(
+        &self,
+        maps: &watch::Receiver<Arc<ClusterMap>>,
+        change: DatabaseChange,
+    ) -> Result<Vec<String>, Error> {
+        let mut unconfirmed = Vec::new();
+        for (step, change) in commands(change, current(maps).format)?.into_iter().enumerate() {
+            let id = bytes_of_u128(random::next_u128());
+            let request = ChangeDatabaseRequest {
+                cluster: self.cluster_id(),
+                change: Some(change.into()),
+                request: id,
+            };
+            let call = |mut stub: AdminStub| {
+                let request = request.clone();
+                async move { stub.change_database(request).await }
+            };
+            let policy = change_policy(current(maps).format, RPC_TIMEOUT);
+            let answer =
+                self.call_any_node(maps, policy, call).await.map_err(|error| at_step(step, error))?;
+            if answer.conflict {
+                return Err(Error::Conflict);
+            }
+            // The change is committed even if this process gets the map late.
+            let mut updates = maps.clone();
+            let arrived = async { updates.wait_for(|map| map.epoch.0 >= answer.epoch).await.is_ok() };
+            let _ = tokio::time::timeout(RPC_TIMEOUT, arrived).await;
+            unconfirmed = self.propagate(&current(maps), answer.epoch).await;
+        }
+        Ok(unconfirmed)
+    }
+
+    async fn change_by_seed(
+        &self,
+        seeds: &[NodeClient],
+        change: DatabaseChange,
+    ) -> Result<Vec<String>, Error> {
+        // Before the change, which may revoke the credential of this client.
+        let (seed, map) = locate(seeds).await?;
+        let commands = commands(change, map.format)?;
+        let mut epoch = 0;
+        for (step, change) in commands.into_iter().enumerate() {
+            if let DatabaseChange::Users { database, changes } = &change {
+                map.check_users(*database, changes).map_err(Error::invalid)?;
+            }
+            let answer =
+                seed.send_change(change.into(), map.format).await.map_err(|error| at_step(step, error))?;
+            if answer.conflict {
+                return Err(Error::Conflict);
+            }
+            epoch = answer.epoch;
+        }
+        Ok(self.unconfirmed(&map, epoch, CONFIRM_TIMEOUT).await)
+    }
+
+    /// All databases, with their usage. With a name only that one, unless the meta leader is of an earlier version.
+    ///
+    /// # Errors
+    /// If the meta leader is unavailable.
+    pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, Error> {
+        let request =
+            ListDatabasesRequest { cluster: self.cluster_id(), name: name.unwrap_or_default().to_owned() };
+        let call = |mut stub: AdminStub| {
+            let request = request.clone();
+            async move { stub.list_databases(request).await }
+        };
+        self.query(call).await?.try_into().map_err(Error::malformed)
+    }
+
+    /// The shards that no node can serve, according to the meta leader.
+    ///
+    /// # Errors
+    /// If the meta leader is unavailable.
+    pub async fn shards_down(&self) -> Result<Vec<ShardId>, Error> {
+        let call = |mut stub: AdminStub| {
+            let request = ListNodesRequest { cluster: self.cluster_id() };
+            async move { stub.list_nodes(request).await }
+        };
+        let blockers = self.query(call).await?.review.unwrap_or_default().blockers;
+        let down = blockers.into_iter().filter_map(|blocker| match blocker.subject {
+            Some(Subject::Shard(shard)) if blocker.shard_is_down => Some(ShardId(shard)),
+            _ => None,
+        });
+        Ok(down.collect())
+    }
+}
+
+/// The change as commands that a cluster of this format knows.
+fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange>, Error> {
+    if change.needs_access_format() && format < Format::ACCESS {
+        return Err(Error::invalid(NEEDS_ACCESS_FORMAT));
+    }
+    Ok(change.for_format(format))
+}
+
+/// Once the first command of a change is applied, the change can no longer fail as "not applied".
+fn at_step(step: usize, error: Error) -> Error {
+    match error {
+        Error::NotApplied(message) if step > 0 => Error::Unknown(message),
+        error => error,
+    }
+}

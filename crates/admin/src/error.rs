@@ -1,0 +1,114 @@
+//! The errors of administration.
+
+use tonic::Status;
+
+use crate::error_kind::{ErrorKind, TransportFault};
+
+/// Why a request failed. The text of a variant is the complete message for the user.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The database or token that the request names does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// A database of that name exists already.
+    #[error("{0}")]
+    Exists(String),
+    /// The request was refused for any other reason.
+    #[error("{0}")]
+    Invalid(String),
+    /// The credential is missing, wrong or revoked, or lacks the role.
+    #[error("{0}")]
+    Denied(String),
+    /// A concurrent request changed the user or the database first. Nothing was applied.
+    #[error("it was changed by somebody else meanwhile: try again")]
+    Conflict,
+    /// Only one side uses TLS, or one side rejects the other's certificate.
+    #[error("{0}")]
+    Tls(String),
+    /// The node answered a query, but reaches no meta leader.
+    #[error("{0}")]
+    NoLeader(String),
+    /// The request did not reach the meta leader. It is safe to send again.
+    #[error("{0}")]
+    NotApplied(String),
+    /// No usable answer arrived. A change may or may not take effect.
+    #[error("{0}")]
+    Unknown(String),
+}
+
+impl Error {
+    /// Whether the cluster has rejected the request. Otherwise the cluster was unavailable.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Error::NotFound(_)
+            | Error::Exists(_)
+            | Error::Invalid(_)
+            | Error::Denied(_)
+            | Error::Conflict => true,
+            Error::Tls(_) | Error::NoLeader(_) | Error::NotApplied(_) | Error::Unknown(_) => false,
+        }
+    }
+
+    /// The error of a call to the process at `address`, which the user has named.
+    pub fn from_node(address: &str, status: &Status) -> Error {
+        let (kind, text) = (ErrorKind::of(status), status.message());
+        let message = match TransportFault::of(status) {
+            Some(TransportFault::NoListener) => format!("nobody answers at {address}"),
+            Some(TransportFault::Handshake) => return Error::Tls(format!("{address}: {text}")),
+            Some(TransportFault::TlsRequired) => {
+                return Error::Tls(format!(
+                    "{address} speaks TLS only: add --node-ca, --node-cert and --node-key, or set MERIDIAN_NODE_CA and so on"
+                ));
+            }
+            Some(TransportFault::OtherProtocol) => format!(
+                "{address}: {text}; if this is a port for Redis or HTTP clients, give the node's `listen` instead, by default port 7400"
+            ),
+            Some(TransportFault::Broken) | None => match kind {
+                ErrorKind::NotFound | ErrorKind::Exists | ErrorKind::Invalid | ErrorKind::WrongCluster => {
+                    text.to_owned()
+                }
+                _ => format!("{address}: {text}"),
+            },
+        };
+        Error::of_kind(kind, message)
+    }
+
+    /// The error of a call that any node of the cluster could have answered.
+    pub(crate) fn from_cluster(status: &Status) -> Error {
+        let (kind, text) = (ErrorKind::of(status), status.message());
+        match kind.is_refusal() {
+            true => Error::of_kind(kind, text.to_owned()),
+            false => Error::of_kind(kind, format!("the cluster does not answer in time: {text}")),
+        }
+    }
+
+    /// The error of a query that the process at `address` could not forward to a meta leader.
+    pub(crate) fn no_leader(address: &str, status: &Status) -> Error {
+        Error::NoLeader(match TransportFault::of(status) {
+            Some(TransportFault::NoListener | TransportFault::Broken) => {
+                "this node reaches no leader of the meta group".to_owned()
+            }
+            _ => Error::from_node(address, status).to_string(),
+        })
+    }
+
+    pub(crate) fn invalid(reason: impl std::fmt::Display) -> Error {
+        Error::Invalid(reason.to_string())
+    }
+
+    /// The error of an answer that cannot be decoded.
+    pub(crate) fn malformed(reason: impl std::fmt::Display) -> Error {
+        Error::Unknown(reason.to_string())
+    }
+
+    fn of_kind(kind: ErrorKind, message: String) -> Error {
+        match kind {
+            ErrorKind::NotFound => Error::NotFound(message),
+            ErrorKind::Exists => Error::Exists(message),
+            ErrorKind::Invalid => Error::Invalid(message),
+            ErrorKind::Denied | ErrorKind::Revoked => Error::Denied(message),
+            ErrorKind::WrongCluster | ErrorKind::NotApplied => Error::NotApplied(message),
+            ErrorKind::Unknown => Error::Unknown(message),
+        }
+    }
+}

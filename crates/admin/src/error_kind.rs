@@ -1,0 +1,172 @@
+//! The kind of a failed gRPC call. Nodes send it as metadata.
+//!
+//! This is the only module that reads the text of a status: older nodes send no kind, and tonic describes a failed
+//! connection in words only.
+
+use std::error::Error as _;
+
+use meridian_rt::net::tls::NO_TLS;
+use tonic::{Code, ConnectError, Status, metadata::MetadataValue};
+
+/// The metadata key. Older nodes ignore it, and keep it when they forward a status.
+const KIND_HEADER: &str = "meridian-error-kind";
+
+/// Why a gRPC call failed, and whether it may have taken effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The database that the request names does not exist.
+    NotFound,
+    /// A database of that name exists already.
+    Exists,
+    /// The request was refused for any other reason.
+    Invalid,
+    /// The credential is missing or wrong, or lacks the role.
+    Denied,
+    /// The credential may have been revoked.
+    Revoked,
+    /// The address belongs to a node of another cluster. Nothing was applied.
+    WrongCluster,
+    /// The request did not reach the leader. It is safe to send again.
+    NotApplied,
+    /// The request may or may not take effect.
+    Unknown,
+}
+
+impl ErrorKind {
+    const ALL: [ErrorKind; 8] = [
+        ErrorKind::NotFound,
+        ErrorKind::Exists,
+        ErrorKind::Invalid,
+        ErrorKind::Denied,
+        ErrorKind::Revoked,
+        ErrorKind::WrongCluster,
+        ErrorKind::NotApplied,
+        ErrorKind::Unknown,
+    ];
+
+    fn wire_name(self) -> &'static str {
+        match self {
+            ErrorKind::NotFound => "not-found",
+            ErrorKind::Exists => "exists",
+            ErrorKind::Invalid => "invalid",
+            ErrorKind::Denied => "denied",
+            ErrorKind::Revoked => "revoked",
+            ErrorKind::WrongCluster => "wrong-cluster",
+            ErrorKind::NotApplied => "not-applied",
+            ErrorKind::Unknown => "unknown",
+        }
+    }
+
+    /// Adds this kind to a status. Its code and text stay, because older clients read those.
+    pub fn attach(self, mut status: Status) -> Status {
+        status.metadata_mut().insert(KIND_HEADER, MetadataValue::from_static(self.wire_name()));
+        status
+    }
+
+    /// The kind that the node sent. Without one that this version knows, the kind is inferred from code and text.
+    pub fn of(status: &Status) -> ErrorKind {
+        let sent = status.metadata().get(KIND_HEADER).and_then(|name| name.to_str().ok());
+        let known = ErrorKind::ALL.into_iter().find(|kind| Some(kind.wire_name()) == sent);
+        known.unwrap_or_else(|| ErrorKind::infer(status))
+    }
+
+    /// Whether the cluster has rejected the request, so that a retry would fail in the same way.
+    pub fn is_refusal(self) -> bool {
+        !matches!(self, ErrorKind::WrongCluster | ErrorKind::NotApplied | ErrorKind::Unknown)
+    }
+
+    /// The texts are those of released versions: they do not follow later changes of the messages.
+    fn infer(status: &Status) -> ErrorKind {
+        const NO_LEADER: [&str; 3] = [
+            "this node does not lead the meta group",
+            "the meta group has no leader now",
+            "this process belongs to no cluster yet",
+        ];
+        let text = status.message();
+        match status.code() {
+            Code::FailedPrecondition if text.contains("belongs to the cluster") => ErrorKind::WrongCluster,
+            Code::FailedPrecondition if text.starts_with("there is no database \"") => ErrorKind::NotFound,
+            Code::FailedPrecondition if text.starts_with("there is a database \"") => ErrorKind::Exists,
+            Code::FailedPrecondition | Code::InvalidArgument => ErrorKind::Invalid,
+            Code::Unauthenticated if text.contains("revoked") => ErrorKind::Revoked,
+            Code::Unauthenticated => ErrorKind::Denied,
+            Code::Unavailable if NO_LEADER.contains(&text) || never_connected(status) => {
+                ErrorKind::NotApplied
+            }
+            _ => ErrorKind::Unknown,
+        }
+    }
+}
+
+/// Whether the caller, or the node that forwarded the call, could not connect.
+fn never_connected(status: &Status) -> bool {
+    let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
+    causes.any(|cause| cause.is::<ConnectError>()) || status.message().contains("tcp connect error")
+}
+
+/// A failure below gRPC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TransportFault {
+    /// Nothing listens at the address.
+    NoListener,
+    /// The TLS handshake failed.
+    Handshake,
+    /// The peer requires TLS, and the caller has no certificate.
+    TlsRequired,
+    /// The peer answered in RESP or JSON.
+    OtherProtocol,
+    /// The connection broke.
+    Broken,
+}
+
+impl TransportFault {
+    pub(crate) fn of(status: &Status) -> Option<TransportFault> {
+        const NOT_GRPC: [&str; 3] =
+            ["h2 protocol error", "invalid compression flag", "grpc-status header missing"];
+        let text = status.message();
+        Some(match status.code() {
+            Code::FailedPrecondition | Code::InvalidArgument => return None,
+            Code::Unavailable if text.contains("tcp connect error") || text.is_empty() => {
+                TransportFault::NoListener
+            }
+            Code::Unavailable if text.starts_with(NO_TLS) => TransportFault::Handshake,
+            // HTTP/2's INADEQUATE_SECURITY.
+            Code::PermissionDenied if text.contains("http2") => TransportFault::TlsRequired,
+            _ if NOT_GRPC.iter().any(|words| text.contains(words)) => TransportFault::OtherProtocol,
+            _ if text.contains("transport error") => TransportFault::Broken,
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kind_that_was_sent_overrides_the_text() {
+        for kind in ErrorKind::ALL {
+            let status = kind.attach(Status::failed_precondition("there is no database \"a\""));
+            assert_eq!(ErrorKind::of(&status), kind);
+            assert_eq!(status.code(), Code::FailedPrecondition);
+        }
+    }
+
+    #[test]
+    fn the_texts_of_older_nodes_are_understood() {
+        let refused = Status::failed_precondition;
+        for (status, kind) in [
+            (refused("there is no database \"a\""), ErrorKind::NotFound),
+            (refused("there is a database \"a\" already"), ErrorKind::Exists),
+            (refused("there is no node in the region \"sin\", only in fra"), ErrorKind::Invalid),
+            (refused("this process belongs to the cluster 7"), ErrorKind::WrongCluster),
+            (Status::unauthenticated("the certificate is revoked"), ErrorKind::Revoked),
+            (Status::unavailable("the meta group has no leader now"), ErrorKind::NotApplied),
+            (Status::unavailable("tcp connect error"), ErrorKind::NotApplied),
+            (Status::unavailable("the command was lost from sight"), ErrorKind::Unknown),
+            (Status::unknown("transport error"), ErrorKind::Unknown),
+        ] {
+            assert_eq!(ErrorKind::of(&status), kind, "{status}");
+        }
+    }
+}

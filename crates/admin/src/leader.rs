@@ -1,0 +1,170 @@
+//! Calls the leader of a Raft group, without knowing which node leads.
+
+use std::{fmt::Display, time::Duration};
+
+use meridian_rt::{Backoff, clock::Instant};
+use meridian_topology::{ClusterMap, NodeId, ShardId};
+use tonic::Status;
+
+use crate::ErrorKind;
+
+/// Whether a request may be sent again after an attempt with an unknown outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resend {
+    /// The request only reads, is idempotent, or has a request id that the cluster's format honours.
+    Always,
+    /// A second copy would count as a new request, so only attempts that were certainly not applied are followed by another.
+    IfNotApplied,
+}
+
+/// Further rounds through the candidates, to outlast an election.
+#[derive(Clone, Copy, Debug)]
+pub struct Retry {
+    /// The first attempt that fails after this time ends the call.
+    pub until: Instant,
+    /// The delays between rounds.
+    pub backoff: Backoff,
+}
+
+impl Retry {
+    /// Rounds that are at most `delay` apart.
+    pub fn every(delay: Duration, until: Instant) -> Retry {
+        Retry { until, backoff: Backoff::new(delay, delay) }
+    }
+}
+
+/// When [`call`] makes another attempt.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    /// Whether the request may arrive twice.
+    pub resend: Resend,
+    /// An attempt that takes longer ends the call. To try the next candidate instead, time out inside the attempt.
+    pub timeout: Option<Duration>,
+    /// `None`: every candidate is tried once.
+    pub retry: Option<Retry>,
+    /// Whether an error ends the call.
+    pub is_final: fn(&Status) -> bool,
+}
+
+impl Policy {
+    /// One round without a timeout, which a [refusal](ErrorKind::is_refusal) ends.
+    pub fn new(resend: Resend) -> Policy {
+        Policy { resend, timeout: None, retry: None, is_final: |status| ErrorKind::of(status).is_refusal() }
+    }
+}
+
+/// The replicas of a shard in the order to try them: `last_leader`, the map's leader hint, then the others.
+pub fn candidates(map: &ClusterMap, shard: ShardId, last_leader: Option<NodeId>) -> Vec<NodeId> {
+    let info = map.shards.get(&shard);
+    let replicas = info.into_iter().flat_map(|info| info.replicas.keys().copied());
+    distinct(last_leader.into_iter().chain(info.and_then(|info| info.leader_hint)).chain(replicas))
+}
+
+/// The first occurrence of each node, in order.
+pub(crate) fn distinct(nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+    let mut seen = std::collections::BTreeSet::new();
+    nodes.filter(|node| seen.insert(*node)).collect()
+}
+
+/// Makes `attempt` on one candidate after the other, and returns the first that succeeds with its answer.
+///
+/// `candidates` is called once per round, so that a retry sees a newer map.
+///
+/// # Errors
+/// The error of the last attempt. Its [`ErrorKind`] is `NotApplied` or `WrongCluster` only if no attempt can take effect.
+pub async fn call<N: Clone + Display, T, F>(
+    mut policy: Policy,
+    mut candidates: impl FnMut() -> Vec<N>,
+    mut attempt: impl FnMut(N) -> F,
+) -> Result<(N, T), Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let mut last = ErrorKind::NotApplied.attach(Status::unavailable("no node is known"));
+    let mut may_be_applied = false;
+    let is_late = |retry: Option<Retry>| retry.is_some_and(|retry| Instant::now() >= retry.until);
+    loop {
+        for node in candidates() {
+            let answer = attempt(node.clone());
+            let answer = match policy.timeout {
+                Some(timeout) => tokio::time::timeout(timeout, answer).await,
+                None => Ok(answer.await),
+            };
+            last = match answer {
+                Ok(Ok(answer)) => return Ok((node, answer)),
+                Ok(Err(status)) => status,
+                Err(_) => return Err(Status::deadline_exceeded(format!("node {node} is silent"))),
+            };
+            let kind = ErrorKind::of(&last);
+            may_be_applied |= kind == ErrorKind::Unknown;
+            if may_be_applied && !kind.is_refusal() {
+                last = ErrorKind::Unknown.attach(last);
+            }
+            let must_not_resend = may_be_applied && policy.resend == Resend::IfNotApplied;
+            if must_not_resend || (policy.is_final)(&last) || is_late(policy.retry) {
+                return Err(last);
+            }
+        }
+        match &mut policy.retry {
+            Some(retry) if Instant::now() < retry.until => retry.backoff.wait().await,
+            _ => return Err(last),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Calls the nodes 0, 1 and 2, whose attempts fail with these kinds and then succeed. Also returns the nodes that were tried.
+    async fn run(policy: Policy, failures: &[ErrorKind]) -> (Result<u8, ErrorKind>, Vec<u8>) {
+        let mut tried = Vec::new();
+        let attempt = |node| {
+            let failure = failures.get(tried.len()).map(|kind| kind.attach(Status::unavailable("failed")));
+            tried.push(node);
+            std::future::ready(failure.map_or(Ok(()), Err))
+        };
+        let result = call(policy, || vec![0, 1, 2], attempt).await;
+        (result.map(|(node, ())| node).map_err(|status| ErrorKind::of(&status)), tried)
+    }
+
+    #[tokio::test]
+    async fn an_unknown_outcome_is_resent_only_if_that_is_safe() {
+        let failures = [ErrorKind::NotApplied, ErrorKind::Unknown];
+        assert_eq!(run(Policy::new(Resend::Always), &failures).await, (Ok(2), vec![0, 1, 2]));
+        let once = run(Policy::new(Resend::IfNotApplied), &failures).await;
+        assert_eq!(once, (Err(ErrorKind::Unknown), vec![0, 1]));
+    }
+
+    #[tokio::test]
+    async fn a_refusal_ends_the_call() {
+        let refused = run(Policy::new(Resend::Always), &[ErrorKind::Exists]).await;
+        assert_eq!(refused, (Err(ErrorKind::Exists), vec![0]));
+    }
+
+    #[tokio::test]
+    async fn one_unknown_attempt_makes_the_outcome_unknown() {
+        let failures = [ErrorKind::Unknown, ErrorKind::NotApplied, ErrorKind::NotApplied];
+        assert_eq!(run(Policy::new(Resend::Always), &failures).await.0, Err(ErrorKind::Unknown));
+        let none = [ErrorKind::NotApplied; 3];
+        assert_eq!(run(Policy::new(Resend::Always), &none).await.0, Err(ErrorKind::NotApplied));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_are_repeated_until_the_deadline() {
+        let policy = || {
+            let retry = Retry::every(Duration::from_millis(200), Instant::now() + Duration::from_secs(1));
+            Policy { retry: Some(retry), ..Policy::new(Resend::IfNotApplied) }
+        };
+        assert_eq!(run(policy(), &[ErrorKind::NotApplied; 4]).await, (Ok(1), vec![0, 1, 2, 0, 1]));
+        assert_eq!(run(policy(), &[ErrorKind::NotApplied; 100]).await.0, Err(ErrorKind::NotApplied));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_ends_the_call_with_an_unknown_outcome() {
+        let policy = Policy { timeout: Some(Duration::from_secs(1)), ..Policy::new(Resend::Always) };
+        let silent = call(policy, || vec![1, 2], |_| std::future::pending::<Result<(), Status>>()).await;
+        let status = silent.unwrap_err();
+        assert_eq!((ErrorKind::of(&status), status.message()), (ErrorKind::Unknown, "node 1 is silent"));
+    }
+}

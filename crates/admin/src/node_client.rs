@@ -1,0 +1,199 @@
+//! The admin service of one process, chosen by its address.
+
+use std::{error::Error as _, time::Duration};
+
+use meridian_proto::{
+    admin::{
+        ChangeDatabaseRequest, ChangeDatabaseResponse, ListNodesRequest, StatusRequest, StatusResponse,
+        admin_service_client::AdminServiceClient, change_database_request::Change,
+    },
+    convert::bytes_of_u128,
+};
+use meridian_rt::{
+    clock::Instant,
+    net::{Bearer, Channel, Pool},
+    random,
+};
+use meridian_topology::{AdminRole, Format};
+use tonic::{Code, Response, Status};
+
+use crate::{
+    Error, Survey,
+    leader::{self, Policy, Resend, Retry},
+};
+
+/// Fits a map with thousands of shards or databases.
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
+/// How long a change may take, with all retries.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change is retried. The last attempt has the rest of [`CHANGE_TIMEOUT`].
+const CHANGE_RETRY_DEADLINE: Duration = Duration::from_secs(8);
+/// How long a query waits for the meta group to elect a leader.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Backoff while the meta group elects a leader.
+pub(crate) const ELECTION_BACKOFF: Duration = Duration::from_millis(200);
+
+/// The generated gRPC client of the admin service.
+pub type AdminStub = AdminServiceClient<Channel>;
+
+pub(crate) fn stub(channel: Channel) -> AdminStub {
+    AdminServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+/// Calls one process, which need not belong to a cluster yet. Errors name its address.
+#[derive(Clone, Debug)]
+pub struct NodeClient {
+    address: String,
+    pool: Pool,
+    stub: AdminStub,
+}
+
+impl NodeClient {
+    /// A client that connects on first use. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the address is not a `host:port`.
+    pub fn new(address: &str, pool: &Pool) -> Result<NodeClient, Error> {
+        let channel = pool.channel(address).map_err(|error| Error::Invalid(format!("{address}: {error}")))?;
+        Ok(NodeClient { address: address.to_owned(), pool: pool.clone(), stub: stub(channel) })
+    }
+
+    /// The `host:port` of the process.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// The pool, for connections to other processes with the same credentials.
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// The gRPC client, for callers that handle the status themselves.
+    pub fn stub(&self) -> AdminStub {
+        self.stub.clone()
+    }
+
+    /// Makes one call.
+    ///
+    /// # Errors
+    /// If the call fails or takes longer than `timeout`.
+    pub async fn call<T, F>(&self, timeout: Duration, call: impl FnOnce(AdminStub) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let answer = self.within(timeout, call(self.stub())).await?;
+        answer.map(Response::into_inner).map_err(|status| Error::from_node(&self.address, &status))
+    }
+
+    /// Makes a query that the node forwards to the meta leader, and retries it during an election.
+    ///
+    /// # Errors
+    /// As [`NodeClient::call`], and [`Error::NoLeader`] if the election does not end in time.
+    pub async fn query_leader<T, F>(
+        &self,
+        timeout: Duration,
+        call: impl Fn(AdminStub) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + FAILOVER_TIMEOUT.min(timeout / 2));
+        let policy = Policy {
+            retry: Some(retry),
+            is_final: |status| !lacks_leader(status),
+            ..Policy::new(Resend::Always)
+        };
+        let attempts = leader::call(policy, || vec![self.address.clone()], |_| call(self.stub()));
+        match self.within(timeout, attempts).await? {
+            Ok((_, answer)) => Ok(answer.into_inner()),
+            Err(status) if lacks_leader(&status) => Err(Error::no_leader(&self.address, &status)),
+            Err(status) => Err(Error::from_node(&self.address, &status)),
+        }
+    }
+
+    /// Sends a change to a cluster of this format. Does not wait for other processes to learn of it.
+    ///
+    /// # Errors
+    /// If the change is refused, or its outcome is not known in time. A conflict is part of the response.
+    pub async fn send_change(&self, change: Change, format: Format) -> Result<ChangeDatabaseResponse, Error> {
+        let id = bytes_of_u128(random::next_u128());
+        let request = ChangeDatabaseRequest { change: Some(change), request: id, ..Default::default() };
+        let policy = Policy {
+            is_final: |status| !is_transient(status),
+            ..change_policy(format, CHANGE_RETRY_DEADLINE)
+        };
+        let attempt = |_| {
+            let (mut stub, request) = (self.stub(), request.clone());
+            async move { stub.change_database(request).await }
+        };
+        let attempts = leader::call(policy, || vec![self.address.clone()], attempt);
+        let answer = self.within(CHANGE_TIMEOUT, attempts).await?;
+        answer
+            .map(|(_, answer)| answer.into_inner())
+            .map_err(|status| Error::from_node(&self.address, &status))
+    }
+
+    /// Checks that the client's credential has a role.
+    ///
+    /// # Errors
+    /// [`Error::Denied`] if it does not; otherwise as [`NodeClient::call`].
+    pub async fn require(&self, role: AdminRole, timeout: Duration) -> Result<(), Error> {
+        let mut request = tonic::Request::new(ListNodesRequest::default());
+        request.metadata_mut().insert(Bearer::ROLE_HEADER, role.to_string().parse().expect("it is a word"));
+        self.call(timeout, |mut stub| async move { stub.list_nodes(request).await }).await.map(drop)
+    }
+
+    /// The process's own status. Needs no meta leader.
+    ///
+    /// # Errors
+    /// As [`NodeClient::call`].
+    pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, Error> {
+        self.call(timeout, |mut stub| async move { stub.status(StatusRequest {}).await }).await
+    }
+
+    /// The cluster as the meta leader sees it.
+    ///
+    /// # Errors
+    /// As [`NodeClient::query_leader`].
+    pub async fn survey(&self, timeout: Duration) -> Result<Survey, Error> {
+        let list = |mut stub: AdminStub| async move { stub.list_nodes(ListNodesRequest::default()).await };
+        Survey::decode(self.query_leader(timeout, list).await?, &self.address)
+    }
+
+    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T, Error> {
+        let answer = tokio::time::timeout(timeout, work).await;
+        answer.map_err(|_| Error::Unknown(format!("{} does not answer", self.address)))
+    }
+}
+
+/// The policy of a change with a request id. Formats before [`Format::CONVERGENCE`] ignore the id, and would take a retry
+/// for a new request.
+pub(crate) fn change_policy(format: Format, retry_for: Duration) -> Policy {
+    if format < Format::CONVERGENCE {
+        return Policy::new(Resend::IfNotApplied);
+    }
+    let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + retry_for);
+    Policy { retry: Some(retry), ..Policy::new(Resend::Always) }
+}
+
+/// Whether an error may end with a failover.
+fn is_transient(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
+}
+
+/// Whether the node answered, but could not forward the call. A status with a source comes from this client's own connection.
+fn lacks_leader(status: &Status) -> bool {
+    is_transient(status) && status.source().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_resent_only_where_its_request_id_counts() {
+        let policy = |format| change_policy(format, CHANGE_RETRY_DEADLINE);
+        assert_eq!(policy(Format::REGIONS).resend, Resend::IfNotApplied);
+        assert_eq!(policy(Format::CONVERGENCE).resend, Resend::Always);
+    }
+}

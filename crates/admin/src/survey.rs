@@ -1,0 +1,57 @@
+//! The cluster as the meta leader sees it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_proto::admin::{ListNodesResponse, Review};
+use meridian_topology::{ClusterMap, NodeId};
+
+use crate::Error;
+
+/// The meta leader's map, and its view of the nodes.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The newest map.
+    pub map: ClusterMap,
+    /// One entry per node.
+    pub seen: Vec<NodeLiveness>,
+    /// Pending steps and blockers. `None` from a leader that is new, or of an earlier version.
+    pub review: Option<Review>,
+}
+
+/// Whether the meta leader hears from a node.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeLiveness {
+    /// The node.
+    pub node: NodeId,
+    /// Zero while its heartbeats arrive.
+    pub silent_for: Duration,
+    /// Calls to its advertised address fail.
+    pub unreached: bool,
+    /// It has been silent for so long that its replicas are replaced.
+    pub lost: bool,
+}
+
+impl Survey {
+    pub(crate) fn decode(answer: ListNodesResponse, address: &str) -> Result<Survey, Error> {
+        let map = answer
+            .map
+            .ok_or_else(|| Error::NotApplied(format!("{address} does not know the cluster yet")))?;
+        let seen = answer.nodes.into_iter().map(|node| NodeLiveness {
+            node: NodeId(node.node),
+            silent_for: Duration::from_millis(node.silent_ms),
+            unreached: node.unreached,
+            lost: node.lost,
+        });
+        Ok(Survey {
+            map: ClusterMap::try_from(map).map_err(Error::malformed)?,
+            seen: seen.collect(),
+            review: answer.review,
+        })
+    }
+
+    /// The nodes that report and can be called.
+    pub fn present(&self) -> BTreeSet<NodeId> {
+        let present = self.seen.iter().filter(|seen| seen.silent_for.is_zero() && !seen.unreached);
+        present.map(|seen| seen.node).collect()
+    }
+}

@@ -1,0 +1,135 @@
+//! Changes users for `ACL SETUSER` and `ACL DELUSER`.
+//!
+//! A change names the revisions that it expects, so a second copy can only conflict. That makes it safe to resend.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use meridian_proto::{
+    admin::{ChangeUsersRequest, ChangeUsersResponse},
+    convert::bytes_of_u128,
+    meta,
+};
+use meridian_rt::clock::Instant;
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, UserChange};
+use tonic::{Code, Response, Status};
+
+use crate::{
+    Client, ErrorKind,
+    client::{Discovery, current},
+    leader::{self, Policy, Resend, Retry},
+};
+
+/// How long the meta leader may take to answer.
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Backoff after a round in which no voter was the meta leader.
+const ROUND_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The outcome of a change of users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UsersChanged {
+    /// The change is in the map from this epoch on.
+    Made(u64),
+    /// A user did not have the expected revision.
+    Conflict {
+        /// An earlier attempt had an unknown outcome, so the conflict may be with this very change.
+        again: bool,
+        /// The map has the conflicting user from this epoch on.
+        epoch: u64,
+    },
+    /// The change is invalid, for this reason.
+    Refused(String),
+    /// The meta leader was not reached before the deadline.
+    Unreachable {
+        /// The change may still take effect.
+        sent: bool,
+    },
+}
+
+impl Client {
+    /// Changes users of a database, and retries until `deadline`. [`Client::spread`] then waits for the other processes.
+    pub async fn change_users(
+        &self,
+        database: DatabaseId,
+        changes: Vec<UserChange>,
+        deadline: Instant,
+    ) -> UsersChanged {
+        let first = match self.map().await {
+            Ok(map) => map,
+            Err(error) if error.is_refusal() => return UsersChanged::Refused(error.to_string()),
+            Err(_) => return UsersChanged::Unreachable { sent: false },
+        };
+        let map = || match &self.discovery {
+            Discovery::Map(maps) => current(maps),
+            Discovery::Seeds(_) => first.clone(),
+        };
+        let changes = changes.into_iter().map(meta::UserChange::from).collect();
+        let change = meta::ChangeUsers { database: database.0, changes };
+        let request = ChangeUsersRequest { cluster: bytes_of_u128(first.cluster.0), change: Some(change) };
+        let call = UsersCall { client: self, request, deadline, sent: AtomicBool::new(false) };
+        let policy = Policy {
+            retry: Some(Retry::every(ROUND_BACKOFF, deadline)),
+            is_final: is_refusal,
+            ..Policy::new(Resend::Always)
+        };
+        let attempt = |node| {
+            let (call, map) = (&call, map());
+            async move { call.attempt(&map, node).await }
+        };
+        let answer = leader::call(policy, || meta_voters(&map()), attempt).await;
+        let sent = call.sent.into_inner();
+        match answer {
+            Ok((_, answer)) if answer.accepted => UsersChanged::Made(answer.epoch),
+            Ok((_, answer)) => UsersChanged::Conflict { again: sent, epoch: answer.epoch },
+            Err(status) if is_refusal(&status) => UsersChanged::Refused(status.message().to_owned()),
+            Err(_) => UsersChanged::Unreachable { sent },
+        }
+    }
+}
+
+/// The attempts of one change.
+struct UsersCall<'c> {
+    client: &'c Client,
+    request: ChangeUsersRequest,
+    deadline: Instant,
+    /// An attempt has failed, and may take effect all the same.
+    sent: AtomicBool,
+}
+
+impl UsersCall<'_> {
+    /// Nodes do not forward this call. A follower names the leader instead, which is asked next.
+    async fn attempt(&self, map: &ClusterMap, node: NodeId) -> Result<ChangeUsersResponse, Status> {
+        let is_decided = |answer: &ChangeUsersResponse| answer.accepted || answer.conflict;
+        let mut answer = self.send(map, node).await?;
+        if !is_decided(&answer) && answer.leader != 0 && answer.leader != node.0 {
+            answer = self.send(map, NodeId(answer.leader)).await?;
+        }
+        if is_decided(&answer) { Ok(answer) } else { Err(Status::unavailable("no meta leader was found")) }
+    }
+
+    async fn send(&self, map: &ClusterMap, node: NodeId) -> Result<ChangeUsersResponse, Status> {
+        if Instant::now() >= self.deadline {
+            return Err(Status::deadline_exceeded("the deadline has passed"));
+        }
+        let mut stub = self.client.stub_of(map, node)?;
+        let answer = tokio::time::timeout(RPC_TIMEOUT, stub.change_users(self.request.clone())).await;
+        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+        answer.map(Response::into_inner).inspect_err(|status| {
+            tracing::debug!(%node, status = status.message(), "users were not changed here");
+            self.sent.store(true, Ordering::Relaxed);
+        })
+    }
+}
+
+/// Whether the meta leader has refused the change. A node of another cluster may have taken over an address.
+fn is_refusal(status: &Status) -> bool {
+    status.code() == Code::FailedPrecondition && ErrorKind::of(status).is_refusal()
+}
+
+/// The voters of the meta group, the presumed leader first.
+fn meta_voters(map: &ClusterMap) -> Vec<NodeId> {
+    let Some(meta) = map.shards.get(&ShardId::META) else { return Vec::new() };
+    leader::distinct(meta.leader_hint.into_iter().chain(meta.voters()))
+}
