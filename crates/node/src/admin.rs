@@ -7,6 +7,7 @@ mod recovery;
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt, stream};
+use meridian_admin::ErrorKind;
 use meridian_audit::{Audit, Event};
 use meridian_meta::{control, plan::Members, state::Refused};
 use meridian_proto::{
@@ -25,8 +26,8 @@ use meridian_proto::{
     meta::{self, command::Kind},
 };
 use meridian_rt::blocking;
-use meridian_topology::{ChangeUsersError, ClusterId, Epoch, NodeId, NodeInfo, ShardId};
-use tonic::{Request, Response, Status};
+use meridian_topology::{ChangeDatabaseError, ChangeUsersError, ClusterId, Epoch, NodeId, NodeInfo, ShardId};
+use tonic::{Code, Request, Response, Status};
 
 use crate::{
     InitError, access::Caller, dismissal, drills, member::Member, node::Process, regroup, report, status,
@@ -41,7 +42,9 @@ pub(crate) struct Admin(pub(crate) Arc<Process>);
 impl Admin {
     fn member(&self) -> Result<Arc<Member>, Status> {
         let member = self.0.member.borrow().clone();
-        member.ok_or_else(|| Status::unavailable("this process belongs to no cluster yet"))
+        member.ok_or_else(|| {
+            ErrorKind::NotApplied.attach(Status::unavailable("this process belongs to no cluster yet"))
+        })
     }
 
     /// Does something once the audit log says so, and has it say how that has ended.
@@ -78,16 +81,23 @@ fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
     if claimed == Some(member.cluster) {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!("this process belongs to the cluster {}", member.cluster)))
+    let status =
+        Status::failed_precondition(format!("this process belongs to the cluster {}", member.cluster));
+    Err(ErrorKind::WrongCluster.attach(status))
 }
 
 fn refused(error: control::Error) -> Status {
-    match error {
-        control::Error::NotLeader(_) | control::Error::Unknown => Status::unavailable(error.to_string()),
+    let kind = match &error {
+        control::Error::NotLeader(_) => ErrorKind::NotApplied,
+        control::Error::Unknown => ErrorKind::Unknown,
+        control::Error::Refused(Refused::Databases(ChangeDatabaseError::Unknown(_))) => ErrorKind::NotFound,
+        control::Error::Refused(Refused::Databases(ChangeDatabaseError::Exists(_))) => ErrorKind::Exists,
         control::Error::Refused(_) | control::Error::OlderNodes(_) | control::Error::NoQuorum(_) => {
-            Status::failed_precondition(error.to_string())
+            ErrorKind::Invalid
         }
-    }
+    };
+    let code = if kind.is_refusal() { Code::FailedPrecondition } else { Code::Unavailable };
+    kind.attach(Status::new(code, error.to_string()))
 }
 
 #[tonic::async_trait]

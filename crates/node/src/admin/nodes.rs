@@ -1,5 +1,6 @@
 //! What an administrator asks about nodes. The leader of the meta group answers; others pass it on.
 
+use meridian_admin::ErrorKind;
 use meridian_meta::control;
 use meridian_proto::{
     admin::{
@@ -92,7 +93,9 @@ impl Member {
     /// The node that leads the meta group, which is not this one.
     pub(crate) fn other_meta_leader(&self) -> Result<NodeId, Status> {
         let leader = self.meta_leader().filter(|leader| *leader != self.id);
-        leader.ok_or_else(|| Status::unavailable("the meta group has no leader now"))
+        leader.ok_or_else(|| {
+            ErrorKind::NotApplied.attach(Status::unavailable("the meta group has no leader now"))
+        })
     }
 }
 
