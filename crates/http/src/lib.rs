@@ -8,6 +8,7 @@ mod answer;
 pub mod credentials;
 mod encoding;
 mod events;
+pub mod fuzzing;
 mod hangup;
 mod health;
 mod json;

@@ -7,7 +7,10 @@ use meridian_proxy::Calls;
 use percent_encoding::percent_decode_str;
 use serde_json::value::RawValue;
 
-use crate::limits::{Answered, admit};
+use crate::{
+    encoding::without_bom,
+    limits::{Answered, admit},
+};
 
 /// What the first segment of a path chooses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,8 +116,28 @@ impl Commands {
         }
     }
 
+    /// The commands that a request for `endpoint` holds. For a stream of events, the command that begins it.
+    pub(crate) fn of(
+        endpoint: Endpoint,
+        query: &str,
+        body: &[u8],
+        largest_word: u64,
+    ) -> Result<Commands, Malformed> {
+        match endpoint {
+            Endpoint::Command(words) if words.is_empty() => Commands::one(without_bom(body), largest_word),
+            Endpoint::Command(words) => Ok(Commands::in_path(words, query, body, largest_word)),
+            Endpoint::Pipeline | Endpoint::Transaction => Commands::many(without_bom(body), largest_word),
+            Endpoint::Events(words) => {
+                let mut commands = Commands::default();
+                words.iter().for_each(|word| commands.calls.word(word));
+                commands.calls.end();
+                Ok(commands)
+            }
+        }
+    }
+
     /// One command of a path, a body that is its next argument, and options from the query.
-    pub(crate) fn in_path(words: Vec<Vec<u8>>, query: &str, body: &[u8], largest_word: u64) -> Commands {
+    fn in_path(words: Vec<Vec<u8>>, query: &str, body: &[u8], largest_word: u64) -> Commands {
         let mut words: Vec<Cow<'_, [u8]>> = words.into_iter().map(Cow::Owned).collect();
         if !body.is_empty() {
             words.push(Cow::Borrowed(body));
@@ -129,7 +152,7 @@ impl Commands {
     }
 
     /// One command: a JSON array.
-    pub(crate) fn one(body: &[u8], largest_word: u64) -> Result<Commands, Malformed> {
+    fn one(body: &[u8], largest_word: u64) -> Result<Commands, Malformed> {
         let words: Vec<&RawValue> =
             serde_json::from_slice(body).map_err(|error| Malformed::new(error, ONE))?;
         if words.is_empty() {
@@ -141,7 +164,7 @@ impl Commands {
     }
 
     /// Several commands: a JSON array of such arrays.
-    pub(crate) fn many(body: &[u8], largest_word: u64) -> Result<Commands, Malformed> {
+    fn many(body: &[u8], largest_word: u64) -> Result<Commands, Malformed> {
         let all: Vec<Vec<&RawValue>> =
             serde_json::from_slice(body).map_err(|error| Malformed::new(error, MANY))?;
         if all.is_empty() {

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::{
     answer::{self, Body, CONSISTENCY, SYNC_TOKEN},
-    encoding::{decoded, without_bom},
+    encoding::decoded,
     events::{self, Framing},
     health::Question,
     json::{self, Others, Results, Strings},
@@ -223,17 +223,16 @@ async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<An
         Some(key) => commands.put_under(key).map_err(|error| refuse(error.line())),
         None => Ok(()),
     };
-    let response = match Endpoint::of(head.uri.path()) {
-        Endpoint::Command(words) if words.is_empty() => {
-            let mut commands =
-                work(body.len(), || Commands::one(without_bom(&body), largest)).map_err(malformed)?;
-            under_key(&mut commands)?;
-            one(caller, &mut commands, format).await
-        }
-        Endpoint::Command(words) => {
-            let body: &[u8] = if has_body { &body } else { &[] };
-            let query = head.uri.query().unwrap_or_default();
-            let mut commands = Commands::in_path(words, query, body, largest);
+    let endpoint = Endpoint::of(head.uri.path());
+    let is_in_path = matches!(&endpoint, Endpoint::Command(words) if !words.is_empty());
+    let body: &[u8] = if is_in_path && !has_body { &[] } else { &body };
+    let query = head.uri.query().unwrap_or_default();
+    let json_bytes = if is_in_path { 0 } else { body.len() };
+    let parse =
+        |endpoint| work(json_bytes, || Commands::of(endpoint, query, body, largest)).map_err(malformed);
+    let response = match endpoint {
+        Endpoint::Command(_) => {
+            let mut commands = parse(endpoint)?;
             under_key(&mut commands)?;
             one(caller, &mut commands, format).await
         }
@@ -244,19 +243,17 @@ async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<An
             )));
         }
         Endpoint::Pipeline => {
-            let mut commands =
-                work(body.len(), || Commands::many(without_bom(&body), largest)).map_err(malformed)?;
+            let mut commands = parse(endpoint)?;
             under_key(&mut commands)?;
             pipeline(caller, commands, format).await
         }
         Endpoint::Transaction => {
-            let commands =
-                work(body.len(), || Commands::many(without_bom(&body), largest)).map_err(malformed)?;
+            let commands = parse(endpoint)?;
             // It is answered in JSON whatever was asked for.
             let strings = if let Format::Json(strings) = format { strings } else { Strings::Text };
             transaction(caller, commands, key, strings).await
         }
-        Endpoint::Events(words) => return begin_events(caller, &words).await.map(Answer::Events),
+        Endpoint::Events(_) => return begin_events(caller, parse(endpoint)?.calls).await.map(Answer::Events),
     };
     Ok(Answer::Response(response))
 }
@@ -485,10 +482,7 @@ fn outcome(replies: &Bytes, commands: Commands, strings: Strings) -> Response<Bo
 }
 
 /// Executes the command that begins a stream of events; its replies.
-async fn begin_events(caller: &mut Caller, words: &[Vec<u8>]) -> Result<Vec<u8>, Box<Response<Body>>> {
-    let mut calls = Calls::default();
-    words.iter().for_each(|word| calls.word(word));
-    calls.end();
+async fn begin_events(caller: &mut Caller, mut calls: Calls) -> Result<Vec<u8>, Box<Response<Body>>> {
     let replies = caller.call(&mut calls).await.map_err(|reason| Box::new(unanswered(reason)))?;
     match replies.strip_prefix(b"-").and_then(json::line) {
         Some((line, _)) => Err(refuse(line)),
