@@ -164,7 +164,7 @@ async fn measure(router: Arc<Router>, nodes: Vec<NodeId>) {
             for _ in 0..2 {
                 let begun = Instant::now();
                 let answer = router.call_replica(node, ExecRequest::default());
-                let answered = tokio::time::timeout(distance::SILENT, answer).await;
+                let answered = tokio::time::timeout(distance::PROBE_TIMEOUT, answer).await;
                 let round_trip = matches!(answered, Ok(Ok(_))).then(|| begun.elapsed());
                 router.distances.measured(node, round_trip);
             }

@@ -153,7 +153,7 @@ fn outcome_of(response: ExecResponse) -> Outcome {
             shard: ShardId(response.elsewhere),
             version: response.slot_version,
         }),
-        ExecStatus::TrackingEnded | ExecStatus::BlockedRequests => Outcome::NotLeader(None),
+        ExecStatus::TrackingEnded | ExecStatus::Behind => Outcome::NotLeader(None),
         ExecStatus::Unspecified | ExecStatus::Touched => Outcome::Malformed,
     }
 }

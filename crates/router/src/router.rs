@@ -340,6 +340,11 @@ impl Router {
         Ok(self.execute(link, call.for_client(client).planned_at(slot_version)).await?.0)
     }
 
+    /// A client for administration that shares this router's cluster map and connections.
+    pub fn admin(&self) -> meridian_admin::Client {
+        meridian_admin::Client::from_map(self.map.clone(), self.pool.clone())
+    }
+
     /// A channel to a node for calls that are not commands.
     pub fn channel(&self, node: NodeId) -> Option<Channel> {
         self.pool.channel(&self.address(node)?).ok()

@@ -152,7 +152,7 @@ impl Link {
             (Some((_, LinkTarget::Local(replica))), Some(here)) => replica.untrack(&here),
             // A stream that is broken ends it too.
             (Some((_, LinkTarget::Remote(peer))), _) if ticket != 0 => {
-                peer.send(self.asking(ticket, TrackingAsked::SliceOutcome));
+                peer.send(self.asking(ticket, TrackingAsked::End));
             }
             _ => {}
         }
