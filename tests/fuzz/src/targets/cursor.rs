@@ -1,11 +1,8 @@
 //! Any text where a cursor is wanted.
 
-#![no_main]
+use crate::{samples::texts, shard::Shard};
 
-use libfuzzer_sys::fuzz_target;
-use meridian_fuzz::Shard;
-
-fuzz_target!(|cursor: &[u8]| {
+pub(crate) fn run(cursor: &[u8]) {
     let mut shard = Shard::default();
     shard.call(&[b"HSET", b"h", b"a", b"1"]);
     shard.call(&[b"SADD", b"s", b"a"]);
@@ -15,4 +12,8 @@ fuzz_target!(|cursor: &[u8]| {
     shard.call(&[b"HSCAN", b"h", cursor]);
     shard.call(&[b"SSCAN", b"s", cursor]);
     shard.call(&[b"ZSCAN", b"z", cursor]);
-});
+}
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    texts(&["0", "17", "18446744073709551615"])
+}

@@ -1,9 +1,8 @@
 //! Any bytes on a connection, all at once and in two pieces.
 
-#![no_main]
+use meridian_resp::{Limits, Progress, RequestParser, write_command};
 
-use libfuzzer_sys::fuzz_target;
-use meridian_resp::{Limits, Progress, RequestParser};
+use crate::samples;
 
 /// Parses what is there; how many requests came of it.
 fn parse(parser: &mut RequestParser, buffer: &mut Vec<u8>) -> usize {
@@ -17,7 +16,7 @@ fn parse(parser: &mut RequestParser, buffer: &mut Vec<u8>) -> usize {
     count
 }
 
-fuzz_target!(|bytes: &[u8]| {
+pub(crate) fn run(bytes: &[u8]) {
     let whole = parse(&mut RequestParser::new(), &mut bytes.to_vec());
     let (first, second) = bytes.split_at(bytes.len() / 2);
     let (mut parser, mut buffer) = (RequestParser::new(), first.to_vec());
@@ -25,4 +24,12 @@ fuzz_target!(|bytes: &[u8]| {
     buffer.extend_from_slice(second);
     pieces += parse(&mut parser, &mut buffer);
     assert_eq!(whole, pieces);
-});
+}
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let mut pipeline = Vec::new();
+    for line in samples::VALUES.concat() {
+        write_command(&mut pipeline, samples::words(line).into_iter());
+    }
+    vec![pipeline, b"SET \"a\\x41\" 'b'\r\nPING\n".to_vec()]
+}

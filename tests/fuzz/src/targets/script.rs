@@ -1,9 +1,6 @@
 //! Any text as a script or a library, and any bytes as what a script hands to the libraries: the first byte says which.
 
-#![no_main]
-
-use libfuzzer_sys::fuzz_target;
-use meridian_fuzz::Shard;
+use crate::{samples::texts, shard::Shard};
 
 /// Every function that takes bytes, with all arguments as texts, and as numbers where they are numbers.
 const LIBRARIES: &[u8] = br#"
@@ -39,25 +36,34 @@ pcall(loadstring, a)
 return { redis.sha1hex(a), redis.pcall(a, b or '', c or ''), redis.status_reply(a), redis.error_reply(b or '') }
 "#;
 
-fuzz_target!(|bytes: &[u8]| {
+pub(crate) fn run(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
     let mut shard = Shard::default();
     // What a fuzzer writes loops often enough.
-    shard.call(&[b"SETTING", b"script-max-instructions", b"100000"]);
-    shard.call(&[b"SETTING", b"script-max-memory", b"16mb"]);
+    shard.set("script-max-instructions", "100000");
+    shard.set("script-max-memory", "16mb");
     let args: Vec<&[u8]> = rest.splitn(3, |byte| *byte == b'\n').collect();
-    match kind % 5 {
-        0 => run(&mut shard, rest, &[]),
-        1 => run(&mut shard, STRINGS, &args),
-        2 => run(&mut shard, LIBRARIES, &args),
+    let _reply = match kind % 5 {
+        0 => eval(&mut shard, rest, &[]),
+        1 => eval(&mut shard, STRINGS, &args),
+        2 => eval(&mut shard, LIBRARIES, &args),
         3 => shard.call(&[b"FUNCTION", b"LOAD", &[b"#!lua name=l\n", rest].concat()]),
         // Version 10, and no checksum.
         _ => shard.call(&[b"FUNCTION", b"RESTORE", &[rest, &[10, 0, 0, 0, 0, 0, 0, 0, 0, 0]].concat()]),
-    }
-});
+    };
+}
 
 /// As the proxy sends it: with the slots that the shard has.
-fn run(shard: &mut Shard, script: &[u8], args: &[&[u8]]) {
+fn eval(shard: &mut Shard, script: &[u8], args: &[&[u8]]) -> Vec<u8> {
     let call: [&[u8]; 5] = [b"EVAL", b"0-16383", script, b"1", b"key"];
-    shard.call(&[&call, args].concat());
+    shard.call(&[&call, args].concat())
+}
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    texts(&[
+        "\0return redis.call('SET', KEYS[1], cjson.encode({ 1, 2.5, { a = true } }))",
+        "\x01%5s(%d+)\n12\n3",
+        "\x02>I2s\n7\n{\"a\":[1,null]}",
+        "\x03redis.register_function('f', function(keys, args) return args end)",
+    ])
 }

@@ -1,0 +1,63 @@
+//! The table of targets. Each has a module of its name, by whose file `cargo xtask fuzz` finds it.
+
+mod acl_rules;
+mod cursor;
+mod engine_snapshot;
+mod glob;
+mod json_path;
+mod log_segment;
+mod rdb_file;
+mod request;
+mod restore;
+mod script;
+mod snapshot_file;
+mod stream_id;
+
+/// A parser with the properties that are checked on it.
+#[derive(Debug)]
+pub struct FuzzTarget {
+    /// The name of its module.
+    pub name: &'static str,
+    /// Runs one input, and panics if a property does not hold.
+    pub run: fn(&[u8]),
+    /// Valid inputs, from which the fuzzer starts.
+    pub seeds: fn() -> Vec<Vec<u8>>,
+}
+
+macro_rules! targets {
+    ($($name:ident),*) => {
+        &[$(FuzzTarget { name: stringify!($name), run: $name::run, seeds: $name::seeds }),*]
+    };
+}
+
+/// All targets.
+pub const TARGETS: &[FuzzTarget] = targets![
+    acl_rules,
+    cursor,
+    engine_snapshot,
+    glob,
+    json_path,
+    log_segment,
+    rdb_file,
+    request,
+    restore,
+    script,
+    snapshot_file,
+    stream_id
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_target_passes_its_seeds() {
+        for target in TARGETS {
+            let seeds = (target.seeds)();
+            assert!(!seeds.is_empty(), "{}", target.name);
+            eprintln!("{}", target.name);
+            seeds.iter().for_each(|seed| (target.run)(seed));
+            (target.run)(b"");
+        }
+    }
+}
