@@ -12,6 +12,8 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
+use crate::skip;
+
 /// How many networks there may be side by side: each takes one network of the range that is reserved for tests.
 const NETWORKS: u32 = 512;
 /// Whoever runs the tests has this number in every network.
@@ -29,7 +31,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// One with so many hosts. `None` if whoever runs the tests may not make it.
+    /// One with so many hosts. `None`, after a [`skip`], without the right to make namespaces.
     ///
     /// # Errors
     /// If `ip` is missing, or refuses something after it was allowed to begin.
@@ -41,7 +43,7 @@ impl Network {
                 continue;
             }
             if !run(&["netns", "add", &hub(number)])?.status.success() {
-                return Ok(None);
+                return skip("network namespaces cannot be made: that needs root").map(|()| None);
             }
             return Network { number, hosts: 0 }.wire(hosts).map(Some);
         }

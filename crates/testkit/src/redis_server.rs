@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
-use crate::{Addresses, Client, wait::until};
+use crate::{Addresses, Client, skip, wait::until};
 
 /// How long the server may take to answer its first command.
 const START_WITHIN: Duration = Duration::from_secs(20);
@@ -25,7 +25,7 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts a server with further arguments. `None` if there is no redis-server on `PATH`.
+    /// Starts a server with further arguments. `None`, after a [`skip`], if there is no redis-server on `PATH`.
     ///
     /// # Errors
     /// If there is one, but it does not start.
@@ -34,8 +34,16 @@ impl RedisServer {
     }
 
     /// The programs of real servers: redis-server, and those of `MERIDIAN_PEERS`, which is written like `PATH`.
+    ///
+    /// # Panics
+    /// If that lacks Redis or Valkey, and the test may not [`skip`] them.
     pub fn programs() -> Vec<String> {
         let peers = std::env::var("MERIDIAN_PEERS").unwrap_or_default();
+        for name in ["redis-server", "valkey-server"] {
+            if !peers.split(':').any(|peer| peer.ends_with(name)) {
+                skip(format!("MERIDIAN_PEERS names no {name}")).unwrap_or_else(|error| panic!("{error:#}"));
+            }
+        }
         ["redis-server"]
             .into_iter()
             .chain(peers.split(':').filter(|peer| !peer.is_empty()))
@@ -59,7 +67,9 @@ impl RedisServer {
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null());
         let process = match command.spawn() {
             Ok(process) => process,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return skip(format!("{program} is not installed")).map(|()| None);
+            }
             Err(error) => return Err(error).context("redis-server"),
         };
         let mut server = RedisServer { process, address, _addresses: addresses, _folder: folder };

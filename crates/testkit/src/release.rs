@@ -3,6 +3,7 @@
 use std::{
     env,
     fs::{self, File},
+    io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -11,18 +12,31 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
+use crate::skip;
+
 /// The binary of an earlier release. It goes with this.
 #[derive(Debug)]
 pub struct Release {
-    name: String,
     binary: PathBuf,
     _folder: TempDir,
 }
 
 impl Release {
-    /// Its version, or the commit that it was built from.
-    pub fn name(&self) -> &str {
-        &self.name
+    /// Unpacks `meridian-NAME-x86_64-linux.xz`, or the file for this kind of machine, from the folder that `MERIDIAN_RELEASES`
+    /// names or from below it. `None`, after a [`skip`], if there is no such file.
+    ///
+    /// # Errors
+    /// If the folder or the file cannot be read.
+    pub fn find(name: &str) -> Result<Option<Release>> {
+        let file = format!("meridian-{name}-{}-{}.xz", env::consts::ARCH, env::consts::OS);
+        let found = env::var_os("MERIDIAN_RELEASES").map(|folder| {
+            search(Path::new(&folder), &file)
+                .with_context(|| format!("MERIDIAN_RELEASES: {}", folder.display()))
+        });
+        match found.transpose()?.flatten() {
+            Some(path) => Release::unpack(&path).map(Some),
+            None => skip(format!("MERIDIAN_RELEASES names no folder with {file}")).map(|()| None),
+        }
     }
 
     /// What can be run.
@@ -30,39 +44,25 @@ impl Release {
         &self.binary
     }
 
-    fn unpack(path: &Path, name: &str) -> Result<Release> {
+    fn unpack(path: &Path) -> Result<Release> {
         let folder = tempfile::tempdir()?;
         let binary = folder.path().join("meridian");
         let mut xz = Command::new("xz");
         xz.args(["--decompress", "--stdout"]).arg(path).stdout(Stdio::from(File::create(&binary)?));
         ensure!(xz.status().context("cannot run xz")?.success(), "{} is no binary", path.display());
         fs::set_permissions(&binary, fs::Permissions::from_mode(0o755))?;
-        Ok(Release { name: name.to_owned(), binary, _folder: folder })
+        Ok(Release { binary, _folder: folder })
     }
 }
 
-/// The releases for this kind of machine in the folder that `MERIDIAN_RELEASES` names and below it, as `meridian-NAME-x86_64-linux.xz`.
-///
-/// # Errors
-/// If the folder or a file in it cannot be read.
-pub fn releases() -> Result<Vec<Release>> {
-    let Some(folder) = env::var_os("MERIDIAN_RELEASES") else { return Ok(Vec::new()) };
-    let ending = format!("-{}-{}.xz", env::consts::ARCH, env::consts::OS);
-    let mut found = Vec::new();
-    let mut paths = vec![PathBuf::from(&folder)];
-    while let Some(path) = paths.pop() {
-        if path.is_dir() || path == folder {
-            for entry in
-                fs::read_dir(&path).with_context(|| format!("MERIDIAN_RELEASES: {}", path.display()))?
-            {
-                paths.push(entry?.path());
-            }
-        }
-        let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if let Some(name) = file.strip_prefix("meridian-").and_then(|rest| rest.strip_suffix(&ending)) {
-            found.push(Release::unpack(&path, name)?);
+/// The first file with this name in a folder or below it.
+fn search(folder: &Path, file: &str) -> io::Result<Option<PathBuf>> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        let found = if path.is_dir() { search(&path, file)? } else { path.ends_with(file).then_some(path) };
+        if found.is_some() {
+            return Ok(found);
         }
     }
-    found.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(found)
+    Ok(None)
 }

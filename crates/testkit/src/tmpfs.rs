@@ -8,6 +8,8 @@ use std::{
 
 use anyhow::{Result, ensure};
 
+use crate::skip;
+
 /// A file system in memory, gone when this is dropped.
 #[derive(Debug)]
 pub struct Tmpfs {
@@ -15,7 +17,7 @@ pub struct Tmpfs {
 }
 
 impl Tmpfs {
-    /// Mounts one of so many bytes at `path`, which is made. `None` if whoever runs the tests may not.
+    /// Mounts one of so many bytes at `path`, which is made. `None`, after a [`skip`], without the right to mount.
     ///
     /// # Errors
     /// If the directory cannot be made, or `mount` is missing.
@@ -24,7 +26,10 @@ impl Tmpfs {
         let mut command = Command::new("mount");
         command.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "meridian-test"]).arg(path);
         let status = command.stdin(Stdio::null()).stderr(Stdio::null()).status()?;
-        Ok(status.success().then(|| Tmpfs { path: path.to_owned() }))
+        if !status.success() {
+            return skip("file systems cannot be mounted: that needs root").map(|()| None);
+        }
+        Ok(Some(Tmpfs { path: path.to_owned() }))
     }
 
     /// Where it is.

@@ -20,15 +20,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Redis(RedisServer);
 
 impl Redis {
-    /// Starts a server, or says on stderr that there is none on `PATH` and so nothing is compared.
+    /// Starts a server, or skips the test if there is none on `PATH`.
     ///
     /// # Panics
-    /// If there is one, but it does not start.
-    pub fn start(what: &str) -> Option<Redis> {
+    /// If it does not start, and the test may not be skipped.
+    pub fn start() -> Option<Redis> {
         let server = RedisServer::start(&["--enable-debug-command", "yes"]).expect("redis-server starts");
-        if server.is_none() {
-            eprintln!("redis-server is not on PATH: {what} was not compared with it");
-        }
         server.map(Redis)
     }
 

@@ -67,7 +67,7 @@ fn read_near(cluster: &Cluster, node: usize, key: &str) -> Result<Value> {
 
 fn corruptible() -> Option<Setup> {
     if !is_debug_build() {
-        eprintln!("SKIPPED: only a debug build corrupts replicas");
+        meridian_testkit::skip("only a debug build corrupts replicas").expect("the test may be skipped");
     }
     is_debug_build().then(|| Setup::new(3).shards(1).expect_error("meridian_node::consistency"))
 }

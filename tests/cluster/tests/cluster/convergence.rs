@@ -3,15 +3,13 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Setup, Value, WallClock, binary, until};
+use meridian_testkit::{Cluster, Release, Setup, Value, WallClock, binary, until};
 
 use crate::{
     WITHIN,
     consistency::{expect, number, run},
     databases::{Application, db},
-    read_back,
-    upgrade::release,
-    write,
+    read_back, write,
 };
 
 fn wait_strict(cluster: &Cluster, node: usize) -> Result<()> {
@@ -177,7 +175,7 @@ fn databases_that_have_lost_all_copies_are_restored_dropped_or_emptied() {
 
 #[test]
 fn a_shard_that_a_release_has_left_without_a_leader_gets_one_after_the_upgrade() -> Result<()> {
-    let (Some(release), new) = (release("0b414c3")?, binary()?) else { return Ok(()) };
+    let (Some(release), new) = (Release::find("0b414c3")?, binary()?) else { return Ok(()) };
     Setup::new(3).shards(1).regions(&["a", "b", "c"]).binary(release.binary().to_owned()).run(|cluster| {
         let meta = cluster.leaders()?[0];
         let (founder, home) = if meta == 2 { (1, "b") } else { (2, "c") };
@@ -210,7 +208,7 @@ fn a_shard_that_a_release_has_left_without_a_leader_gets_one_after_the_upgrade()
 
 #[test]
 fn a_cluster_that_a_wrong_clock_has_left_with_one_copy_gets_three_after_the_upgrade() -> Result<()> {
-    let (Some(release), new) = (release("0b414c3")?, binary()?) else { return Ok(()) };
+    let (Some(release), new) = (Release::find("0b414c3")?, binary()?) else { return Ok(()) };
     let folder = tempfile::tempdir()?;
     let clock = WallClock::new(folder.path(), 2)?;
     Setup::new(3).shards(1).binary(release.binary().to_owned()).run_unformed(|cluster| {

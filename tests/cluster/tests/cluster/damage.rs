@@ -19,9 +19,6 @@ const VALUE_BYTES: usize = 256 << 10;
 fn small_disk() -> Result<Option<(TempDir, Tmpfs)>> {
     let folder = tempfile::tempdir()?;
     let disk = Tmpfs::mount(&folder.path().join("disk"), DISK_BYTES)?;
-    if disk.is_none() {
-        eprintln!("SKIPPED: file systems cannot be mounted here");
-    }
     Ok(disk.map(|disk| (folder, disk)))
 }
 

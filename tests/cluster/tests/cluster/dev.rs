@@ -34,8 +34,7 @@ fn localhost_is_served_whichever_address_that_is() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
     let port = dev.said("clients")?.parse::<SocketAddr>()?.port();
     if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
-        eprintln!("SKIPPED: this machine has no IPv6");
-        return Ok(());
+        return meridian_testkit::skip("this machine has no IPv6");
     }
     let mut client = Client::connect((Ipv6Addr::LOCALHOST, port).into(), WITHIN)?;
     write(&mut client, "a", 1)?;

@@ -47,11 +47,7 @@ fn others(node: usize) -> impl Iterator<Item = usize> {
 
 /// A network of three hosts, if one may be made here.
 fn network() -> Result<Option<Arc<Network>>> {
-    let network = Network::new(3)?;
-    if network.is_none() {
-        eprintln!("SKIPPED: network namespaces cannot be made here");
-    }
-    Ok(network.map(Arc::new))
+    Ok(Network::new(3)?.map(Arc::new))
 }
 
 #[test]

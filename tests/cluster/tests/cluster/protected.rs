@@ -27,7 +27,6 @@ struct Machine {
 impl Machine {
     fn new() -> Result<Option<Machine>> {
         let Some(network) = Network::new(1)? else {
-            eprintln!("SKIPPED: network namespaces cannot be made here");
             return Ok(None);
         };
         let folder = tempfile::tempdir()?;

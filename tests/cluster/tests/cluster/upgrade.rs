@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Record, Release, Setup, Value, binary, releases, until};
+use meridian_testkit::{Cluster, Record, Release, Setup, Value, binary, until};
 
 use crate::{
     WITHIN,
@@ -27,17 +27,9 @@ fn a_cluster_is_upgraded_node_by_node_from_the_second_release() -> Result<()> {
 /// The formats of the releases, by the commits that name them.
 const RELEASES: [(&str, u64); 2] = [("ed043e0", 1), ("0b414c3", 4)];
 
-pub(crate) fn release(name: &str) -> Result<Option<Release>> {
-    let release = releases()?.into_iter().find(|release| release.name() == name);
-    if release.is_none() {
-        eprintln!("SKIPPED: MERIDIAN_RELEASES names no folder with the binary of {name}");
-    }
-    Ok(release)
-}
-
 fn upgrade_from(index: usize) -> Result<()> {
     let ((name, format), new) = (RELEASES[index], binary()?);
-    let Some(release) = release(name)? else { return Ok(()) };
+    let Some(release) = Release::find(name)? else { return Ok(()) };
     Setup::new(3)
         .binary(release.binary().to_owned())
         .run(|cluster| upgrade(cluster, (release.binary(), format), &new));

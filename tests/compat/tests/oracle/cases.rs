@@ -42,7 +42,7 @@ fn the_engine_answers_every_case() {
 
 #[test]
 fn redis_answers_every_case() {
-    let Some(redis) = Redis::start("the case files") else { return };
+    let Some(redis) = Redis::start() else { return };
     let bless = env::var_os("MERIDIAN_BLESS").is_some();
     let info = redis.connect().call(&[b"INFO", b"server"]);
     let info = String::from_utf8_lossy(&info);

@@ -86,7 +86,7 @@ fn without_nodes(told: &str) -> String {
 
 #[test]
 fn payloads_are_those_of_redis() {
-    let Some(redis) = Redis::start("DUMP and RESTORE") else { return };
+    let Some(redis) = Redis::start() else { return };
     let mut client = redis.connect();
     let mut bare = Bare::new(Protocol::Resp2, 1_790_000_000_000);
     for value in VALUES {

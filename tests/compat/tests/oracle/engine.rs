@@ -459,7 +459,7 @@ fn run(redis: &Redis, protocol: Protocol, seed: u64) {
 
 #[test]
 fn random_calls_are_answered_like_redis() {
-    let Some(redis) = Redis::start("the engine") else { return };
+    let Some(redis) = Redis::start() else { return };
     let seeds = seeds().unwrap_or(0..SEEDS);
     for seed in seeds {
         let protocol = if seed % 2 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };

@@ -91,7 +91,7 @@ fn events(client: &mut Client, subscriber: &mut Client) -> Vec<String> {
 
 #[test]
 fn redis_tells_the_same_events() {
-    let Some(redis) = Redis::start("keyspace events") else { return };
+    let Some(redis) = Redis::start() else { return };
     let mut differences = Vec::new();
     each(|spec, path, text| {
         if !redis_knows(spec) || !since(text).is_none_or(is_of_redis) {

@@ -46,7 +46,7 @@ fn elements(random: &mut StdRng) -> Vec<Vec<u8>> {
 
 #[test]
 fn hyperloglogs_are_those_of_redis_to_the_byte() {
-    let Some(redis) = Redis::start("HyperLogLogs") else { return };
+    let Some(redis) = Redis::start() else { return };
     let mut pair = Pair { bare: Bare::new(Protocol::Resp2, 1_790_000_000_000), redis: redis.connect() };
     let mut random = StdRng::seed_from_u64(5);
     for _ in 0..ROUNDS {

@@ -128,7 +128,7 @@ fn is_newer(arg: &Value) -> bool {
 
 #[test]
 fn rows_equal_those_of_redis() {
-    let Some(redis) = Redis::start("the command table") else { return };
+    let Some(redis) = Redis::start() else { return };
     let mut client = connect(&redis, Protocol::Resp3);
     let mut differences = Differences::default();
     for spec in compared() {
@@ -142,7 +142,7 @@ fn rows_equal_those_of_redis() {
 
 #[test]
 fn documentation_has_the_shape_of_redis() {
-    let Some(redis) = Redis::start("COMMAND DOCS") else { return };
+    let Some(redis) = Redis::start() else { return };
     let mut client = connect(&redis, Protocol::Resp3);
     let mut differences = Differences::default();
     for spec in compared() {
@@ -156,7 +156,7 @@ fn documentation_has_the_shape_of_redis() {
 
 #[test]
 fn calls_are_refused_with_the_words_of_redis() {
-    let Some(redis) = Redis::start("errors of names and arities") else { return };
+    let Some(redis) = Redis::start() else { return };
     let mut client = redis.connect();
     let mut differing = Vec::new();
     let mut check = |call: &[&[u8]]| {
@@ -248,7 +248,7 @@ const CALLS: [(&str, Writes, &[&str]); 4] = [
 
 #[test]
 fn commands_about_commands_answer_alike() {
-    let Some(redis) = Redis::start("COMMAND") else { return };
+    let Some(redis) = Redis::start() else { return };
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut client = connect(&redis, protocol);
         for (sub, write, lines) in CALLS {

@@ -3,20 +3,16 @@
 //! A script checks what it can by itself, then writes through one connection until it is told to stop by a file, and
 //! reads everything back. It exits with zero only if all is well.
 
-use std::{env, fs, path::Path, process::Command};
+use std::{fs, path::Path, process::Command};
 
-use anyhow::{Result, bail, ensure};
-use meridian_testkit::{Cluster, External, Setup, client_folder, until};
+use anyhow::{Result, ensure};
+use meridian_testkit::{Cluster, External, Setup, client_folder, skip, until};
 
 use crate::WITHIN;
 
 /// Says that a client is not there. Where the CI runs it must be.
 pub(crate) fn missing(name: &str) -> Result<()> {
-    if env::var_os("CI").is_some() {
-        bail!("{name} is not installed, although scripts/setup installs it");
-    }
-    eprintln!("SKIPPED: {name} is not installed; scripts/setup installs it");
-    Ok(())
+    skip(format!("{name} is not installed; scripts/setup installs it"))
 }
 
 #[test]
