@@ -6,8 +6,9 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::{
+    lint,
     process::{cargo, root, step},
-    tidy,
+    skipped, tidy,
 };
 
 /// Private items are documented too, so links to them lead somewhere. Examples are, because dependencies then have the
@@ -66,6 +67,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     step("format", &mut cargo(&["fmt", "--all", "--check"])?)?;
     step("format of the simulation", &mut in_sim(&["fmt", "--check"])?)?;
     tidy::run(true)?;
+    lint::run()?;
     step("clippy", &mut cargo(&LINT)?)?;
     step("doc", cargo(&DOC)?.env("RUSTDOCFLAGS", DOC_FLAGS))?;
     if options.no_tests {
@@ -96,7 +98,7 @@ pub(crate) fn fix() -> Result<()> {
 /// # Errors
 /// If something does not build or a test fails.
 pub(crate) fn test(args: &[String]) -> Result<()> {
-    step("tests", &mut runner(args)?)
+    skipped::step_with_report("tests", &mut runner(args)?)
 }
 
 /// Builds all tests and what they start; the test runner, ready to run those that the arguments choose.

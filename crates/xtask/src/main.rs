@@ -1,12 +1,15 @@
-//! The project's own tasks: `cargo xtask ci|fix|tidy|test|sim|soak|bench|release`.
+//! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|release`.
 //!
 //! `ci` is what the CI runs, and it never writes to a source file; `fix` is its writing twin. Everything here works
 //! without network once the dependencies are there.
 
 mod bench;
 mod ci;
+mod fuzz;
+mod lint;
 mod process;
 mod release;
+mod skipped;
 mod soak;
 mod tidy;
 
@@ -33,6 +36,8 @@ enum Task {
         #[arg(long)]
         verbose: bool,
     },
+    /// Lints and type-checks JavaScript, TypeScript, Python and shell files.
+    Lint,
     /// Builds the binary and runs the tests; further arguments go to the test runner.
     Test {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -40,6 +45,8 @@ enum Task {
     },
     /// Whole clusters in simulated time, one run per seed.
     Sim(ci::SimOptions),
+    /// Runs the fuzz targets of tests/fuzz.
+    Fuzz(fuzz::Options),
     /// Many seeds and long runs of the tests, for hours: before a release.
     Soak(soak::Options),
     /// How fast a cluster is, against a plain redis-server.
@@ -53,8 +60,10 @@ fn main() -> ExitCode {
         Task::Ci(options) => ci::run(&options),
         Task::Fix => ci::fix(),
         Task::Tidy { verbose } => tidy::run(verbose),
+        Task::Lint => lint::run(),
         Task::Test { args } => ci::test(&args),
         Task::Sim(options) => ci::sim(&options),
+        Task::Fuzz(options) => fuzz::run(&options),
         Task::Soak(options) => soak::run(&options),
         Task::Bench(options) => bench::run(&options),
         Task::Release(options) => release::run(&options),

@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Instant,
 };
@@ -20,6 +20,17 @@ pub(crate) fn root() -> Result<PathBuf> {
         .find(|folder| folder.join("crates/xtask/Cargo.toml").is_file())
         .map(PathBuf::from)
         .context("not inside a checkout of meridian")
+}
+
+/// The files of the checkout, new ones included, ignored ones not.
+///
+/// # Errors
+/// If git fails.
+pub(crate) fn files(root: &Path) -> Result<Vec<PathBuf>> {
+    let mut git = Command::new("git");
+    git.args(["ls-files", "--cached", "--others", "--exclude-standard", "-z"]).current_dir(root);
+    let names = output(&mut git)?;
+    Ok(names.split('\0').filter(|name| !name.is_empty()).map(PathBuf::from).collect())
 }
 
 /// Cargo itself, in the workspace's root.

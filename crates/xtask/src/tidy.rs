@@ -4,18 +4,18 @@
 //! listed. Nothing is written.
 
 mod layers;
+mod paths;
 mod source;
 mod text;
 
 use std::{
     fmt,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use anyhow::{Context, Result, bail};
 
-use crate::process::{cargo, output, root};
+use crate::process::{cargo, files, output, root};
 
 /// Longer files are refused.
 const LINES_MAX: usize = 1000;
@@ -32,6 +32,7 @@ const TOP: &[&str] = &[
     "README.md",
     "crates",
     "deploy",
+    "docs",
     "proto",
     "scripts",
     "tests",
@@ -89,6 +90,9 @@ pub(crate) fn run(verbose: bool) -> Result<()> {
         if path.extension().is_some_and(|ending| ending == "rs") {
             source::check(path, &content, &mut findings);
         }
+        if path.starts_with("crates") && path.ends_with("README.md") {
+            paths::check(path, &content, &|named| root.join(named).exists(), &mut findings);
+        }
     }
     let metadata = output(&mut cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"])?)?;
     layers::check(&serde_json::from_str(&metadata).context("cargo metadata")?, &mut findings)?;
@@ -100,14 +104,6 @@ pub(crate) fn run(verbose: bool) -> Result<()> {
     }
     eprintln!("=== tidy: ok, {} files", paths.len());
     Ok(())
-}
-
-/// The files of the checkout, new ones included, ignored ones not.
-fn files(root: &Path) -> Result<Vec<PathBuf>> {
-    let mut git = Command::new("git");
-    git.args(["ls-files", "--cached", "--others", "--exclude-standard", "-z"]).current_dir(root);
-    let names = output(&mut git)?;
-    Ok(names.split('\0').filter(|name| !name.is_empty()).map(PathBuf::from).collect())
 }
 
 /// The content of a text file; `None` for others and for those just removed.
@@ -149,7 +145,7 @@ mod tests {
             check_top(Path::new(path), &mut findings);
         }
         assert!(findings.is_empty());
-        check_top(Path::new("docs/a.md"), &mut findings);
+        check_top(Path::new("notes/a.md"), &mut findings);
         assert_eq!(findings.len(), 1);
     }
 

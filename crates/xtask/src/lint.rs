@@ -1,0 +1,161 @@
+//! Linters and type checkers for the files that are not Rust. `scripts/setup` installs them.
+//!
+//! Every JavaScript, TypeScript, Python and shell file is linted unless [`EXEMPT_LIST`] names it, and type-checked unless it is
+//! a test. Errors in an exempt file do not count when a checked file imports it.
+
+use std::{
+    fs::{self, File},
+    io::Read,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::process::{files, root, step, target_directory};
+
+const EXEMPT_LIST: &str = ".config/lint/exempt.txt";
+const TSC_FLAGS: &str = "--noEmit --allowJs --checkJs --strict --skipLibCheck --allowImportingTsExtensions \
+    --module nodenext --target es2023 --lib es2023 --types node";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Language {
+    /// TypeScript too.
+    JavaScript,
+    Python,
+    Shell,
+}
+
+struct SourceFile {
+    path: PathBuf,
+    language: Language,
+    is_exempt: bool,
+}
+
+/// Runs every tool that has files to check.
+///
+/// # Errors
+/// If a tool is not installed or has findings.
+pub(crate) fn run() -> Result<()> {
+    let (root, target) = (root()?, target_directory()?);
+    let (linters, clients) = (target.join("linters"), target.join("clients"));
+    ensure!(linters.join("node").exists(), "the linters are not installed: run scripts/setup");
+    let sources = sources(&root)?;
+    let check = |name: &str, command: &mut Command, language: Language, with_tests: bool| {
+        let chosen = sources.iter().filter(|file| file.language == language && !file.is_exempt);
+        let paths: Vec<&Path> =
+            chosen.map(|file| &*file.path).filter(|path| with_tests || !is_test(path)).collect();
+        if paths.is_empty() { Ok(()) } else { step(name, command.args(paths)) }
+    };
+    let tool = |program: &Path, folder: &Path| {
+        let mut command = Command::new(program);
+        command.current_dir(folder);
+        command
+    };
+
+    check("shellcheck", &mut tool(Path::new("shellcheck"), &root), Language::Shell, true)?;
+
+    let mut ruff = tool(&linters.join("python/bin/ruff"), &root);
+    ruff.args(["check", "--no-cache", "--config", ".config/lint/ruff.toml"]);
+    check("ruff", &mut ruff, Language::Python, true)?;
+    let mut mypy = tool(&linters.join("python/bin/mypy"), &root);
+    mypy.args(["--strict", "--follow-imports=silent", "--scripts-are-modules"]);
+    mypy.arg("--cache-dir").arg(linters.join("mypy-cache"));
+    mypy.arg("--python-executable").arg(clients.join("python/bin/python"));
+    check("mypy", &mut mypy, Language::Python, false)?;
+
+    let copy = linters.join("node/checkout");
+    copy_javascript(&root, &sources, &copy)?;
+    symlink(clients.join("node/node_modules"), copy.join("node_modules"))?;
+    let mut eslint = tool(&linters.join("node/node_modules/.bin/eslint"), &copy);
+    eslint.args(["--max-warnings", "0", "--config", ".config/lint/eslint.config.mjs"]);
+    check("eslint", &mut eslint, Language::JavaScript, true)?;
+    let mut tsc = tool(&linters.join("node/node_modules/.bin/tsc"), &copy);
+    check("tsc", tsc.args(TSC_FLAGS.split_whitespace()), Language::JavaScript, false)
+}
+
+fn sources(root: &Path) -> Result<Vec<SourceFile>> {
+    let list = fs::read_to_string(root.join(EXEMPT_LIST)).context(EXEMPT_LIST)?;
+    let exempt: Vec<&Path> = list.lines().filter(|line| !line.starts_with('#')).map(Path::new).collect();
+    for path in &exempt {
+        ensure!(root.join(path).is_file(), "{EXEMPT_LIST}: {} is gone: remove its line", path.display());
+    }
+    let mut sources = Vec::new();
+    for path in files(root)?.into_iter().filter(|path| root.join(path).is_file()) {
+        let mut start = Vec::new();
+        if path.extension().is_none() {
+            File::open(root.join(&path))?.take(100).read_to_end(&mut start)?;
+        }
+        if let Some(language) = language(&path, &String::from_utf8_lossy(&start)) {
+            sources.push(SourceFile { is_exempt: exempt.contains(&&*path), path, language });
+        }
+    }
+    Ok(sources)
+}
+
+/// By the extension, or else by the interpreter in the first line of `start`.
+fn language(path: &Path, start: &str) -> Option<Language> {
+    let interpreter =
+        || start.lines().next()?.strip_prefix("#!")?.rsplit(['/', ' ']).find(|word| !word.starts_with('-'));
+    match path.extension().map_or_else(interpreter, |extension| extension.to_str())? {
+        "js" | "mjs" | "cjs" | "ts" | "mts" | "cts" => Some(Language::JavaScript),
+        "py" | "python" | "python3" => Some(Language::Python),
+        "sh" | "bash" => Some(Language::Shell),
+        _ => None,
+    }
+}
+
+/// The example application is source code, although it lies among the tests.
+fn is_test(path: &Path) -> bool {
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    let is_among_tests = path.starts_with("tests") && !path.starts_with("tests/rest/app");
+    is_among_tests || stem.ends_with(".test") || stem.ends_with("_test") || stem.starts_with("test_")
+}
+
+/// Node.js looks for packages in the folders above a file, so its tools check a copy below the installed packages. There,
+/// exempt files are marked so that tsc infers their types and reports no errors in them.
+fn copy_javascript(root: &Path, sources: &[SourceFile], copy: &Path) -> Result<()> {
+    if copy.exists() {
+        fs::remove_dir_all(copy)?;
+    }
+    fs::create_dir_all(copy)?;
+    for path in files(root)?.into_iter().filter(|path| root.join(path).is_file()) {
+        let source = sources.iter().find(|file| file.path == path && file.language == Language::JavaScript);
+        if source.is_none() && !path.ends_with("package.json") {
+            continue;
+        }
+        let mark = if source.is_some_and(|file| file.is_exempt) { "// @ts-nocheck\n" } else { "" };
+        let to = copy.join(&path);
+        fs::create_dir_all(to.parent().unwrap_or(copy))?;
+        fs::write(to, mark.to_owned() + &fs::read_to_string(root.join(&path))?)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_extension_or_the_interpreter_gives_the_language() {
+        for (path, start, expected) in [
+            ("a.test.mjs", "", Some(Language::JavaScript)),
+            ("a.py", "", Some(Language::Python)),
+            ("run", "#!/usr/bin/env bash\nset -e", Some(Language::Shell)),
+            ("run", "#!/bin/sh -e\n", Some(Language::Shell)),
+            ("run", "#!/usr/bin/env python3\n", Some(Language::Python)),
+            ("LICENSE", "bash", None),
+            ("a.rs", "#!/bin/sh", None),
+        ] {
+            assert_eq!(language(Path::new(path), start), expected, "{path}: {start}");
+        }
+    }
+
+    #[test]
+    fn examples_are_type_checked_and_tests_are_not() {
+        let is = |path| is_test(Path::new(path));
+        assert!(is("tests/rest/app/a.test.js") && is("tests/cluster/clients/a.py") && is("deploy/test_a.py"));
+        assert!(!is("tests/rest/app/a.js") && !is("deploy/a.py"));
+    }
+}
