@@ -17,7 +17,7 @@ const LAYERS: &[&[&str]] = &[
     &["meridian-node", "meridian-proxy", "meridian-backup"],
     &["meridian-http"],
     &["meridian"],
-    &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "meridian-fuzz", "xtask"],
+    &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "xtask"],
 ];
 
 /// A foreign crate (or all with this prefix, before a `*`), who may name it, and why nobody else may.
