@@ -1,7 +1,7 @@
 //! The source paths that a README under `crates/` names in backticks must exist.
 //!
 //! A path may begin at the top of the tree, at the README's folder or its `src`, or with a crate's name and without `src/`
-//! (`proxy/gate.rs`). A bare file name may also lie beside a path that the same line has named before.
+//! (`proxy/gate.rs`). It may also begin beside a path that the README has named before.
 
 use std::path::{Path, PathBuf};
 
@@ -18,10 +18,10 @@ pub(super) fn check(
 ) {
     let folder = readme.parent().unwrap_or(Path::new(""));
     let bases = [PathBuf::new(), folder.to_owned(), folder.join("src"), PathBuf::from("crates")];
+    let mut siblings: Vec<PathBuf> = Vec::new();
     let mut is_in_block = false;
     for (index, line) in content.lines().enumerate() {
         is_in_block ^= line.trim_start().starts_with("```");
-        let mut siblings: Vec<PathBuf> = Vec::new();
         for span in line.split('`').skip(1).step_by(2).filter(|_| !is_in_block) {
             let named = span.strip_prefix('/').filter(|rest| rest.starts_with("proto/")).unwrap_or(span);
             if !is_source_path(named, &bases, exists) {
