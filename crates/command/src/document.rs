@@ -1,4 +1,4 @@
-//! The table as a page for people: `COMMANDS.md`, which a test keeps equal to what is rendered here.
+//! The table as a page for people: `docs/reference/commands.md`, which a test keeps equal to what is rendered here.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::{Access, CommandSpec, Route, introspect::syntax, table, table::rows};
 
 /// The whole page: first what differs from Redis, then every command.
 pub fn page() -> String {
-    let mut page = format!("{HEADER}\n{DIFFERENCES}\n{}\n{COLUMNS}", differences());
+    let mut page = format!("{HEADER}\n{}\n{COLUMNS}", differences());
     let mut groups: Vec<_> = rows().map(|spec| spec.group).collect();
     groups.sort_unstable();
     groups.dedup();
@@ -22,14 +22,12 @@ pub fn page() -> String {
 const HEADER: &str = "\
 # Commands
 
-This page is generated from the command table and `src/differences.md`: \
-`MERIDIAN_BLESS=1 cargo test -p meridian-command`.
+<!-- Generated from the command table; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian-command -->
 
 ## What differs from Redis
-";
 
-/// Differences that are not those of one command.
-const DIFFERENCES: &str = include_str!("differences.md");
+[Differences from Redis](differences.md) covers shards, scripts, client-side caching, replies and JSON.
+";
 
 const COLUMNS: &str = "\
 ## All commands
@@ -104,12 +102,12 @@ mod tests {
 
     #[test]
     fn the_page_is_that_of_the_table() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("COMMANDS.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
         let page = super::page();
         if env::var_os("MERIDIAN_BLESS").is_some() {
             fs::write(&path, &page).expect("the page can be written");
         }
         let written = fs::read_to_string(&path).unwrap_or_default();
-        assert!(written == page, "COMMANDS.md is out of date: run this test with MERIDIAN_BLESS=1");
+        assert!(written == page, "commands.md is out of date: run this test with MERIDIAN_BLESS=1");
     }
 }

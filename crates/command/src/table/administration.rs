@@ -259,7 +259,7 @@ pub(super) const ACL_SETUSER: Row = Row::local("ACL|SETUSER", Server, AtLeast(3)
     .doc("6.0.0", "Creates a user, or changes its permissions.", "O(1)")
     .differs(
         "The rule `reads=session` says how new what the user reads has to be, at [these \
-         levels](../../deploy/README.md#reads-near-the-client); `reads=` leaves that to the database.",
+         levels](../develop/follower-reads.md); `reads=` leaves that to the database.",
     );
 
 pub(super) const ACL_DELUSER: Row = Row::local("ACL|DELUSER", Server, AtLeast(3))
@@ -279,7 +279,7 @@ pub(super) const ACL_GENPASS: Row = Row::local("ACL|GENPASS", Server, AtLeast(2)
     .doc("6.0.0", "Generates a password.", "O(1)");
 
 /// What is not in Redis, but in Upstash's.
-const TOKENS: &str = "Redis does not have it. [Tokens](../http/README.md#tokens) are for clients over HTTP.";
+const TOKENS: &str = "Redis does not have it. [Tokens](http-api.md#authentication) are for clients over HTTP.";
 
 pub(super) const ACL_RESTTOKEN: Row = Row::local("ACL|RESTTOKEN", Server, Exactly(4))
     .flags(USERS.union(Flags::ADMIN))

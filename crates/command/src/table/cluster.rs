@@ -205,7 +205,7 @@ pub(super) const READONLY: Row = Row::local("READONLY", Cluster, Exactly(1))
     .flags(SHOWS)
     .doc("3.0.0", "Allows reads from replicas.", "O(1)")
     .differs(
-        "Reads of all keys may then be answered near the process, at [the level](../../deploy/README.md#reads-near-the-client) of \
+        "Reads of all keys may then be answered near the process, at [the level](../develop/follower-reads.md) of \
          the database, or at `session` if that is `linearizable` (`bounded` by a second for clients of Redis Cluster).",
     );
 

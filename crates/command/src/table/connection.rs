@@ -217,7 +217,7 @@ pub(super) const CLIENT_IDEMPOTENCY: Row = Row::local("CLIENT|IDEMPOTENCY", Conn
     .doc("none", "Has the next write executed once, however often it is sent under the same key.", "O(1)")
     .differs(
         "Redis does not have it. It is for commands that are sent again because the reply was lost, also over another \
-         connection: [what holds for the header `Idempotency-Key`](../http/README.md#sending-a-write-again) holds for the \
+         connection: [what holds for the header `Idempotency-Key`](../develop/retries.md) holds for the \
          command behind it, and for the transaction if that is `MULTI`.",
     );
 
@@ -235,7 +235,7 @@ pub(super) const CLIENT_CONSISTENCY: Row = Row::local("CLIENT|CONSISTENCY", Conn
     )])
     .doc("none", "Says how new what the connection reads has to be, and returns how new it was.", "O(1)")
     .differs(
-        "Redis does not have it. [The levels](../../deploy/README.md#reads-near-the-client) hold for all reads that follow on \
+        "Redis does not have it. [The levels](../develop/follower-reads.md) hold for all reads that follow on \
          the connection, and are answered with `OK`. `GET` answers a map (in RESP2 an array of names and values): `level`, \
          `age-ms` (what was read last was the newest so many milliseconds ago, at the latest) and `token`. The token says what \
          the connection has seen and written: given to `SESSION` on another connection, to any process, that one reads nothing \

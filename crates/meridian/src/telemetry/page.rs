@@ -7,9 +7,9 @@ use super::metrics::Metric;
 const HEADER: &str = "\
 # Metrics
 
-Made of the table in `src/telemetry/metrics.rs`; do not edit. `MERIDIAN_BLESS=1 cargo test -p meridian page` writes it anew.
+<!-- Generated from the table of metrics; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian page -->
 
-`/metrics` has these ([how to turn it on](../../deploy/README.md#metrics-and-health)). Series with the label `database` and without \
+`/metrics` has these ([how to turn it on](../operate/monitoring.md)). Series with the label `database` and without \
 `shard` are of the process (but for the limit): they count what clients have done there, since its start or since `CONFIG RESETSTAT`. Those with the label \
 `node` are of the node in the process. Those with `shard` and without `node` come from the leader of the shard alone (but for `meridian_shard_info`), as does \
 `meridian_follower_lag_entries`, so a sum over all processes counts everything once. The meta group is the shard `meta`.
@@ -30,6 +30,7 @@ fn page() -> String {
     page
 }
 
+const PAGE: &str = "../../docs/reference/metrics.md";
 const BOARDS: &str = "../../deploy/grafana/boards";
 
 fn read(name: &str) -> String {
@@ -40,9 +41,9 @@ fn read(name: &str) -> String {
 fn the_page_is_what_the_table_says() {
     let page = page();
     if std::env::var_os("MERIDIAN_BLESS").is_some() {
-        fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("METRICS.md"), &page).unwrap();
+        fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE), &page).unwrap();
     }
-    assert!(read("METRICS.md") == page, "METRICS.md is out of date: run this test with MERIDIAN_BLESS=1");
+    assert!(read(PAGE) == page, "metrics.md is out of date: run this test with MERIDIAN_BLESS=1");
 }
 
 #[test]
@@ -55,7 +56,7 @@ fn alerts_boards_and_the_manual_name_metrics_that_there_are() {
     for (board, _) in &boards {
         serde_json::from_str::<serde_json::Value>(&read(board)).expect(board);
     }
-    let others = [("../../deploy/alerts.yml".to_owned(), 8), ("../../deploy/README.md".to_owned(), 5)];
+    let others = [("../../deploy/alerts.yml".to_owned(), 8), ("../../docs/operate/monitoring.md".to_owned(), 5)];
     for (file, at_least) in boards.into_iter().chain(others) {
         let file = file.as_str();
         let text = read(file);

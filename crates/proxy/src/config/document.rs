@@ -1,4 +1,4 @@
-//! The settings as a page for people: `SETTINGS.md`, which a test keeps equal to what is rendered here.
+//! The settings as a page for people: `docs/reference/settings.md`, which a test keeps equal to what is rendered here.
 
 use std::fmt::Write;
 
@@ -13,10 +13,10 @@ use super::{
 const HEADER: &str = "\
 # Settings of `CONFIG`
 
-Written by the tables of settings; do not edit. `MERIDIAN_BLESS=1 cargo test -p meridian-proxy document` writes it anew.
+<!-- Generated from the tables of settings; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian-proxy document -->
 
 `CONFIG GET` knows every name that Redis 7.0 or 8.0 knows, and tells the value that is in force. What a process is started with \
-is another matter: `meridian start --help` lists that.
+is another matter: see [startup settings](startup-settings.md).
 
 ## The process that the client is connected to
 
@@ -88,12 +88,12 @@ mod tests {
 
     #[test]
     fn the_page_is_what_the_tables_say() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("SETTINGS.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");
         let page = super::page();
         if std::env::var_os("MERIDIAN_BLESS").is_some() {
             std::fs::write(&path, &page).expect("the page can be written");
         }
         let written = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(written == page, "SETTINGS.md is out of date: run this test with MERIDIAN_BLESS=1");
+        assert!(written == page, "settings.md is out of date: run this test with MERIDIAN_BLESS=1");
     }
 }
