@@ -6,12 +6,15 @@ import * as batches from "./patterns/batches.js";
 import * as cache from "./patterns/cache.js";
 import * as counters from "./patterns/counters.js";
 import * as hitRate from "./patterns/hit_rate.js";
+import * as inbox from "./patterns/inbox.js";
 import * as invalidation from "./patterns/invalidation.js";
 import * as leaderboard from "./patterns/leaderboard.js";
+import * as loginSessions from "./patterns/login_sessions.js";
 import * as notifications from "./patterns/notifications.js";
 import * as optimisticUpdates from "./patterns/optimistic_updates.js";
 import * as sessions from "./patterns/sessions.js";
 import * as slidingWindow from "./patterns/sliding_window.js";
+import * as tieredLimits from "./patterns/tiered_limits.js";
 import * as tokenBucket from "./patterns/token_bucket.js";
 import * as warming from "./patterns/warming.js";
 import { Refusal, on } from "./routing.js";
@@ -22,12 +25,15 @@ const patterns = {
   cache,
   counters,
   "hit rate": hitRate,
+  inbox,
   invalidation,
   leaderboard,
+  "login sessions": loginSessions,
   notifications,
   "optimistic updates": optimisticUpdates,
   sessions,
   "sliding window": slidingWindow,
+  "tiered limits": tieredLimits,
   "token bucket": tokenBucket,
   warming,
 };
@@ -65,6 +71,16 @@ async function limited(limiter, { user }) {
 on("sliding window", "POST /sliding-window/:user", {}, limited);
 on("token bucket", "POST /token-bucket/:user", {}, limited);
 
+// Stands in for the accounts of a real application.
+const tiers = new Map([["bob", "pro"]]);
+
+on("tiered limits", "POST /tiered/:user", { showsHeaders: true }, async (limiter, { user, response }) => {
+  const { allowed, headers } = await limiter.take(user, tiers.get(user) ?? "free");
+  for (const [name, value] of Object.entries(headers)) response.setHeader(name, value);
+  if (!allowed) throw new Refusal(429, "rate limit exceeded");
+  return "admitted";
+});
+
 on("sessions", "POST /sessions/:user", { body: { device: "phone" } }, (sessions, { user, body }) =>
   sessions.open(user, body),
 );
@@ -74,6 +90,34 @@ on("sessions", "GET /session", { needsToken: true }, async (sessions, { token })
   return session;
 });
 on("sessions", "DELETE /sessions/:user", {}, (sessions, { user }) => sessions.revokeAll(user));
+
+async function authenticated(sessions, { method, headers }) {
+  const result = await sessions.authenticate({ method, cookie: headers.cookie, csrfToken: headers["x-csrf-token"] });
+  if (result.status === 401) throw new Refusal(401, "not logged in");
+  if (result.status === 403) throw new Refusal(403, "missing or wrong CSRF token");
+  return result;
+}
+
+// A real application verifies the user's password first.
+on("login sessions", "POST /login/:user", { showsHeaders: true }, async (sessions, { user, request, response }) => {
+  const { setCookie, csrfToken } = await sessions.login(user, request.headers.cookie);
+  response.setHeader("set-cookie", setCookie);
+  return { csrfToken };
+});
+on("login sessions", "GET /me", { needsLogin: true }, async (sessions, { request }) => {
+  const { user } = await authenticated(sessions, request);
+  return { user };
+});
+on("login sessions", "POST /logout", { needsLogin: true }, async (sessions, { request, response }) => {
+  await authenticated(sessions, request);
+  const { setCookie } = await sessions.logout(request.headers.cookie);
+  response.setHeader("set-cookie", setCookie);
+});
+
+on("inbox", "POST /inbox/:user", { body: { text: "Hello" } }, (inbox, { user, body }) => inbox.send(user, body));
+on("inbox", "GET /inbox/:user", {}, (inbox, { user }) => inbox.list(user));
+on("inbox", "POST /inbox/:user/:id/read", {}, (inbox, { user, id }) => inbox.markRead(user, id));
+on("inbox", "GET /inbox/:user/unread", {}, (inbox, { user }) => inbox.unreadCount(user));
 
 on("notifications", "POST /notifications/:user", { body: { text: "Hello" } }, (notifications, { user, body }) =>
   notifications.send(user, body),

@@ -5,7 +5,8 @@ export const routes = [];
 
 /**
  * Adds a route for a pattern. `handle` gets the pattern and what the request says. `sample` is for trying it: a
- * `body`, `needsToken` for the token of a session, or `isStream` for an answer without an end.
+ * `body`, `needsToken` for the token of a session, `needsLogin` for a login cookie and its CSRF token, `showsHeaders`
+ * if the response headers matter, or `isStream` for an answer without an end.
  */
 export function on(pattern, methodAndPath, sample, handle) {
   const [method, path] = methodAndPath.split(" ");
@@ -49,11 +50,13 @@ const examples = { id: 7, site: "shop", page: "home", user: "ann" };
 export const examplePath = ({ path }) => path.replace(/:(\w+)/g, (_, name) => examples[name]);
 
 function exampleCommand(route, server) {
-  const { body, needsToken, isStream } = route.sample;
+  const { body, needsToken, needsLogin, showsHeaders, isStream } = route.sample;
   const options = [
     isStream && "-N",
+    showsHeaders && "-i",
     route.method !== "GET" && `-X ${route.method}`,
     needsToken && `-H "Authorization: Bearer $TOKEN"`,
+    needsLogin && `-H "Cookie: $COOKIE" -H "X-CSRF-Token: $CSRF_TOKEN"`,
     body && `-d '${JSON.stringify(body)}'`,
   ];
   return ["curl", ...options.filter(Boolean), `${server}/http${examplePath(route)}`].join(" ");

@@ -43,7 +43,7 @@ async function answer(request, response) {
   }
   const token = request.headers.authorization?.replace(/^Bearer /, "") ?? "";
   const pattern = applications[way][route.pattern];
-  const result = await route.handle(pattern, { ...parameters, body, token, response });
+  const result = await route.handle(pattern, { ...parameters, body, token, request, response });
   // A stream of events has answered by itself.
   if (!response.headersSent) send(response, 200, result ?? null);
 }

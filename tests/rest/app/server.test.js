@@ -19,10 +19,16 @@ before(async () => {
 
 after(() => child.kill());
 
-async function ask(method, path, { body, token } = {}) {
-  const headers = token ? { authorization: `Bearer ${token}` } : {};
+async function ask(method, path, { body, token, login } = {}) {
+  const headers = { ...login, ...(token && { authorization: `Bearer ${token}` }) };
   const response = await fetch(server + path, { method, headers, body: body && JSON.stringify(body) });
   return { status: response.status, headers: response.headers, value: await response.json() };
+}
+
+/** Logs in, and returns the headers that a page then sends with its requests. */
+async function logIn(way) {
+  const { headers, value } = await ask("POST", `/${way}/login/ann`);
+  return { cookie: headers.get("set-cookie").split(";")[0], "x-csrf-token": value.csrfToken };
 }
 
 for (const way of ["http", "resp"]) {
@@ -32,6 +38,7 @@ for (const way of ["http", "resp"]) {
       const { status, value } = await ask(route.method, `/${way}${examplePath(route)}`, {
         ...route.sample,
         token,
+        login: route.sample.needsLogin && (await logIn(way)),
       });
       assert.equal(status, 200, `${route.method} ${route.path}: ${JSON.stringify(value)}`);
     }
@@ -47,6 +54,25 @@ for (const way of ["http", "resp"]) {
       [429],
     );
     assert.match(refused[0].headers.get("retry-after"), /^\d+$/);
+  });
+
+  test(`tiered limits send their headers with successes and rejections, over ${way}`, async () => {
+    const path = `/${way}/tiered/${unique("ann")}`;
+    const answers = await Promise.all(Array.from({ length: 11 }, () => ask("POST", path)));
+    assert.ok(answers.every(({ headers }) => headers.get("x-ratelimit-limit") === "10"));
+    const rejected = answers.filter(({ headers }) => headers.has("retry-after"));
+    assert.deepEqual(
+      rejected.map(({ status }) => status),
+      [429],
+    );
+  });
+
+  test(`a logout needs the CSRF token, over ${way}`, async () => {
+    const login = await logIn(way);
+    assert.equal((await ask("POST", `/${way}/logout`, { login: { cookie: login.cookie } })).status, 403);
+    assert.deepEqual((await ask("GET", `/${way}/me`, { login })).value, { user: "ann" });
+    assert.equal((await ask("POST", `/${way}/logout`, { login })).status, 200);
+    assert.equal((await ask("GET", `/${way}/me`, { login })).status, 401);
   });
 
   test(`notifications are streamed, over ${way}`, async () => {
