@@ -21,7 +21,7 @@ use meridian_proto::{
         RemoveShards, command::Kind,
     },
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, Database, Epoch, Format, NodeId, NodeInfo, NodeState, ShardId};
 use tokio::{sync::watch, task::JoinSet};
 
@@ -38,8 +38,9 @@ pub(crate) use stalls::Overdue;
 /// Steps under way at once; more would only wait for the same disks.
 const STEPS_AT_ONCE: usize = 32;
 /// Pause after a failed step: first, and at most.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-const PAUSE_LAST: Duration = Duration::from_secs(10);
+const STEP_BACKOFF: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(10));
+/// The delay before the driver plans again after a failure.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// For so long a shard stays that no database uses any more: processes with an old map send commands there, and are told where
 /// their slots are.
 const UNUSED: Duration = Duration::from_secs(60);
@@ -102,7 +103,8 @@ struct Pending {
     /// Who will lead when the step is done, where it is about that.
     moving_to: Option<NodeId>,
     until: Instant,
-    failures: u32,
+    /// `None` unless the last step has failed.
+    backoff: Option<Backoff>,
     /// Why the last attempt has failed, unless it has only run out of time.
     error: Option<String>,
 }
@@ -128,7 +130,7 @@ impl Driver<'_> {
                 Ok(wake_at) => wake_at,
                 Err(error) => {
                     tracing::info!(%error, "a step of the control plane was not written down");
-                    Some(Instant::now() + PAUSE_FIRST)
+                    Some(Instant::now() + RETRY_DELAY)
                 }
             };
             tokio::select! {
@@ -151,12 +153,12 @@ impl Driver<'_> {
         let handover = self.handover.look(self.shared, now).await;
         if !self.shared.group.can_propose() {
             // This leader is handing over or cut off: it could record no outcome, and would take the same steps again.
-            return Ok(Some(now + PAUSE_FIRST));
+            return Ok(Some(now + RETRY_DELAY));
         }
         self.shards.retain(|shard, pending| {
             let arrived = pending.moving_to.is_some()
                 && map.shards.get(shard).is_some_and(|info| info.leader_hint == pending.moving_to);
-            pending.running || (pending.until > now && !arrived) || pending.failures > 0
+            pending.running || (pending.until > now && !arrived) || pending.backoff.is_some()
         });
         let waits = |pending: &&Pending| pending.running || pending.until > now;
         let busy: BTreeMap<_, _> = self
@@ -377,10 +379,10 @@ impl Driver<'_> {
             return;
         }
         let asked = ask(&*self.leaders);
-        let (failures, error) =
-            self.shards.remove(&shard).map_or((0, None), |pending| (pending.failures, pending.error));
+        let (backoff, error) =
+            self.shards.remove(&shard).map_or((None, None), |pending| (pending.backoff, pending.error));
         self.shards
-            .insert(shard, Pending { running: true, moving_to, until: Instant::now(), failures, error });
+            .insert(shard, Pending { running: true, moving_to, until: Instant::now(), backoff, error });
         self.jobs.spawn(async move { Done { shard, result: asked.await } });
     }
 
@@ -429,7 +431,7 @@ impl Pending {
     fn end(&mut self, shard: ShardId, outcome: Result<(), String>, now: Instant) {
         self.running = false;
         let Err(error) = outcome else {
-            (self.failures, self.error) = (0, None);
+            (self.backoff, self.error) = (None, None);
             if self.moving_to.is_some() {
                 self.until = now + SETTLE;
             }
@@ -438,11 +440,11 @@ impl Pending {
         self.moving_to = None;
         // A large replica takes several attempts to catch up.
         self.error = (now < self.until + CATCH_UP).then(|| error.clone());
-        let pause = PAUSE_FIRST.saturating_mul(1 << self.failures.min(10)).min(PAUSE_LAST);
+        let is_first_failure = self.backoff.is_none();
+        let pause = self.backoff.get_or_insert(STEP_BACKOFF).next_delay();
         self.until = now + pause;
-        self.failures += 1;
         // Said once: what cannot be done now is tried again and again.
-        if self.failures == 1 {
+        if is_first_failure {
             tracing::info!(%shard, error, "a step failed and will be planned anew");
         } else {
             tracing::debug!(%shard, error, ?pause, "a step failed again");
@@ -473,17 +475,18 @@ mod tests {
         let record =
             |term, voters| GroupRecord { shard: 1, leader: 1, term, voters, ..GroupRecord::default() };
         let now = Instant::now();
-        let mut pending = Pending { running: true, moving_to: None, until: now, failures: 0, error: None };
+        let mut pending = Pending { running: true, moving_to: None, until: now, backoff: None, error: None };
 
         let refused = Err(Error::NotLeader(None));
         pending.end(shard, check_recorded(&map, &record(5, vec![1, 2]), &refused), now);
-        assert_eq!(pending.until, now + PAUSE_FIRST);
+        let jittered = |delay: Duration| now + delay * 3 / 4..=now + delay;
+        assert!(jittered(RETRY_DELAY).contains(&pending.until));
         // The map ignores an earlier term without an error.
         pending.end(shard, check_recorded(&map, &record(4, vec![1, 2]), &Ok(())), now);
-        assert_eq!(pending.until, now + 2 * PAUSE_FIRST);
+        assert!(jittered(2 * RETRY_DELAY).contains(&pending.until));
         assert!(pending.error.is_some(), "it becomes a blocker if it lasts");
         // A report was faster.
         pending.end(shard, check_recorded(&map, &record(5, vec![1]), &refused), now);
-        assert_eq!((pending.failures, pending.error), (0, None));
+        assert_eq!((pending.backoff, pending.error), (None, None));
     }
 }

@@ -24,7 +24,7 @@ use std::{
 use meridian_audit::Audit;
 use meridian_proto::admin::ConsistencyStatus;
 use meridian_raft::GroupStatus;
-use meridian_rt::{clock::Instant, disk::Disk, net::Dialer};
+use meridian_rt::{Backoff, clock::Instant, disk::Disk, net::Dialer};
 use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::{
@@ -48,8 +48,7 @@ const ANSWER: Duration = Duration::from_secs(2);
 /// Routine checks that a node leads at once.
 const ROUTINE_CHECKS: usize = 2;
 /// Backoff after a step that has failed: first, and at most.
-const BACKOFF_FIRST: Duration = Duration::from_secs(1);
-const BACKOFF_LAST: Duration = Duration::from_secs(600);
+const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
 /// Runs the consistency checks of a node.
 pub struct Checker {
@@ -86,7 +85,8 @@ struct Progress {
     mismatches: u64,
     /// The kinds of steps that have a task.
     busy: BTreeSet<StepKind>,
-    failures: u32,
+    /// `None` unless the last step has failed.
+    backoff: Option<Backoff>,
     retry_at: Option<Instant>,
     meta: meta::Compared,
 }
@@ -208,11 +208,11 @@ impl Checker {
             let mut progress = tracked.progress.lock();
             progress.busy.remove(&kind);
             match done {
-                Ok(()) => (progress.failures, progress.retry_at) = (0, None),
+                Ok(()) => (progress.backoff, progress.retry_at) = (None, None),
                 Err(status) => {
                     tracing::debug!(shard = %shard.id(), ?kind, reason = status.message(), "a step of a consistency check has failed");
-                    let backoff = BACKOFF_FIRST.saturating_mul(1 << progress.failures.min(10)).min(BACKOFF_LAST);
-                    (progress.failures, progress.retry_at) = (progress.failures + 1, Some(Instant::now() + backoff));
+                    let delay = progress.backoff.get_or_insert(STEP_BACKOFF).next_delay();
+                    progress.retry_at = Some(Instant::now() + delay);
                 }
             }
         });

@@ -6,6 +6,7 @@ use meridian_proto::{
     admin::{WatchMapRequest, WatchMapResponse},
     convert::bytes_of_u128,
 };
+use meridian_rt::Backoff;
 use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
 use tonic::{Code, Status, Streaming};
 
@@ -15,8 +16,7 @@ use crate::{
 };
 
 /// Pause after every source has failed: first, and at most.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_LAST: Duration = Duration::from_secs(1);
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long a node may take to send its map.
 const FIRST_MAP: Duration = Duration::from_secs(2);
 
@@ -24,11 +24,11 @@ const FIRST_MAP: Duration = Duration::from_secs(2);
 ///
 /// `seeds` are asked when no node of the map can be reached.
 pub(crate) async fn follow(known: &Known, peers: &Peers, this: Option<NodeId>, seeds: &[String]) {
-    let (mut pause, mut has_warned) = (PAUSE_FIRST, false);
+    let (mut backoff, mut has_warned) = (RECONNECT_BACKOFF, false);
     loop {
         for source in sources(&known.map(), this, seeds) {
             match watch(known, peers, this, &source).await {
-                Ok(()) => pause = PAUSE_FIRST,
+                Ok(()) => backoff.reset(),
                 Err(status) if status.code() == Code::Unauthenticated && !has_warned => {
                     has_warned = true;
                     tracing::warn!(
@@ -42,8 +42,7 @@ pub(crate) async fn follow(known: &Known, peers: &Peers, this: Option<NodeId>, s
                 }
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_LAST);
+        backoff.wait().await;
     }
 }
 

@@ -19,7 +19,7 @@ use std::{
 use meridian_engine::{Arrival, MoveOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId, Format, Move, ShardId, slot_count};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -31,8 +31,7 @@ use crate::{
 use asking::Source;
 
 /// Pause after a step that failed: first, and at most. While a database is closed nobody serves it.
-const PAUSE_FIRST: Duration = Duration::from_millis(5);
-const PAUSE_LAST: Duration = Duration::from_millis(500);
+const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
 /// How often what a shard has to free is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 /// A copy takes no more of disks and networks.
@@ -137,11 +136,12 @@ async fn take_over(
         Taking { member, shard, database, under_way, joins, source, told: None, closes: 0, refusal: "" };
     let hosting = Arc::clone(&taking.member.hosting);
     let over = async {
-        let (mut pause, mut progress_at) = (PAUSE_FIRST, Instant::now());
+        let (mut backoff, mut progress_at) = (STEP_BACKOFF, Instant::now());
         while taking.goes_on() {
             match taking.step().await {
                 Ok(()) => {
-                    (pause, progress_at) = (PAUSE_FIRST, Instant::now());
+                    backoff.reset();
+                    progress_at = Instant::now();
                     hosting.stalled_moves.lock().remove(&database);
                 }
                 Err(status) => {
@@ -149,8 +149,7 @@ async fn take_over(
                         hosting.stalled_moves.lock().insert(database, status.message().to_owned());
                     }
                     tracing::debug!(%database, version, reason = status.message(), "a step of a move has failed");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_LAST);
+                    backoff.wait().await;
                 }
             }
         }

@@ -26,7 +26,7 @@ use meridian_proto::{
 use meridian_raft::{SNAPSHOT_LOG_BYTES, Timing};
 use meridian_router::local::Replicas;
 use meridian_rt::{
-    blocking,
+    Backoff, blocking,
     clock::{self, Instant},
     disk::Disk,
     net::{self, Dialer, TcpListener, tls},
@@ -66,8 +66,7 @@ const ADMIN_PREFIX: &str = "/meridian.admin.v1.AdminService/";
 /// Path prefix of the service that executes commands.
 const EXEC_PREFIX: &str = "/meridian.exec.v1.ExecService/";
 /// Pause between attempts to join: first, and at most.
-const JOIN_FIRST: Duration = Duration::from_millis(50);
-const JOIN_LAST: Duration = Duration::from_millis(400);
+const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(400));
 /// How long the cluster may take to take a node in.
 const JOIN_ANSWER: Duration = Duration::from_secs(5);
 /// How long a new meta group may take to elect its only voter.
@@ -457,7 +456,7 @@ impl Process {
     /// Joins the cluster through any of the addresses, for as long as it takes, unless the process makes one itself.
     async fn join(&self) {
         let peers = Peers::new(Arc::new(Known::new(ClusterMap::default())), self.options.dialer.clone());
-        let mut pause = JOIN_FIRST;
+        let mut backoff = JOIN_BACKOFF;
         let mut told = String::new();
         let mut is_first_round = true;
         // One for all attempts: with another generation each of them would change the map.
@@ -481,8 +480,7 @@ impl Process {
             if std::mem::take(&mut is_first_round) {
                 tracing::info!("{}", self.waiting_for_init());
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(JOIN_LAST);
+            backoff.wait().await;
         }
     }
 

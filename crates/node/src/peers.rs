@@ -1,15 +1,14 @@
 //! Connections to the admin services of other nodes.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use meridian_proto::{
     admin::admin_service_client::AdminServiceClient, consistency::consistency_client::ConsistencyClient,
     slots::slots_client::SlotsClient,
 };
 use meridian_router::limits::MESSAGE_BYTES as LARGE_MESSAGE_BYTES;
-use meridian_rt::net::{Channel, Dialer};
+use meridian_rt::net::{Channel, Dialer, Pool};
 use meridian_topology::NodeId;
-use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::known::Known;
@@ -21,19 +20,18 @@ const MESSAGE_BYTES: usize = 64 << 20;
 #[derive(Debug)]
 pub(crate) struct Peers {
     known: Arc<Known>,
-    dialer: Dialer,
-    channels: Mutex<BTreeMap<String, Channel>>,
+    pool: Pool,
 }
 
 pub(crate) type Client = AdminServiceClient<Channel>;
 
 impl Peers {
     pub(crate) fn new(known: Arc<Known>, dialer: Dialer) -> Peers {
-        Peers { known, dialer, channels: Mutex::default() }
+        Peers { known, pool: Pool::new(dialer) }
     }
 
     pub(crate) fn dialer(&self) -> &Dialer {
-        &self.dialer
+        self.pool.dialer()
     }
 
     /// The admin service of a node.
@@ -48,13 +46,8 @@ impl Peers {
 
     /// The admin service at `host:port`, over a new connection: an old one tells nothing of a firewall that refuses new ones.
     pub(crate) fn anew(&self, address: &str) -> Result<Client, Status> {
-        Ok(AdminServiceClient::new(self.dial(address)?))
-    }
-
-    fn dial(&self, address: &str) -> Result<Channel, Status> {
-        self.dialer
-            .channel(address)
-            .map_err(|error| Status::invalid_argument(format!("address {address:?}: {error}")))
+        let channel = self.dialer().channel(address).map_err(|error| invalid_address(address, &error))?;
+        Ok(AdminServiceClient::new(channel))
     }
 
     /// Where a node is, as far as is known.
@@ -84,20 +77,12 @@ impl Peers {
     }
 
     fn channel(&self, address: &str) -> Result<Channel, Status> {
-        let mut channels = self.channels.lock();
-        let channel = match channels.get(address) {
-            Some(channel) => channel.clone(),
-            None => {
-                let channel = self.dial(address)?;
-                // Nodes that have moved leave their old address behind.
-                let map = self.known.map();
-                channels.retain(|address, _| map.nodes.values().any(|node| node.address == *address));
-                channels.insert(address.to_owned(), channel.clone());
-                channel
-            }
-        };
-        Ok(channel)
+        self.pool.channel(address).map_err(|error| invalid_address(address, &error))
     }
+}
+
+fn invalid_address(address: &str, error: &tonic::transport::Error) -> Status {
+    Status::invalid_argument(format!("address {address:?}: {error}"))
 }
 
 /// Waits for the answer to a call, but not for ever.

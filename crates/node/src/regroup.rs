@@ -16,7 +16,7 @@ use meridian_proto::{
     meta::GroupRecord,
 };
 use meridian_raft::{Group, GroupStatus, Leadership, MembershipError, Role};
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
@@ -40,8 +40,7 @@ const STRAGGLER: Duration = Duration::from_secs(5);
 /// A new replica becomes a voter when it lacks no more than so many entries, and has restored its state.
 const LAG_MAX: u64 = 256;
 /// How often a new replica's progress is looked at: first, and at most.
-const LOOK_FIRST: Duration = Duration::from_millis(1);
-const LOOK_LAST: Duration = Duration::from_millis(100);
+const CATCH_UP_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 /// Makes exactly these nodes the members of a group that this node leads.
 pub(crate) async fn change_voters(
@@ -107,7 +106,7 @@ impl Fences {
 
 /// Waits until every one of `voters` may vote. A straggler does not keep the others from becoming copies meanwhile.
 async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Status> {
-    let (mut pause, begun) = (LOOK_FIRST, Instant::now());
+    let (mut backoff, begun) = (CATCH_UP_POLL_BACKOFF, Instant::now());
     loop {
         let status = group.status();
         if status.role != Role::Leader {
@@ -130,8 +129,7 @@ async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Statu
                 "the replica on node {silent} does not answer the leader"
             )));
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LOOK_LAST);
+        backoff.wait().await;
     }
 }
 

@@ -11,21 +11,20 @@ use std::{
 };
 
 use meridian_raft::Group;
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::ShardId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Before the first new attempt, and at most.
-const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_LAST: Duration = Duration::from_secs(60);
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// A replica that has run for so long has no earlier failures.
 const SOUND: Duration = Duration::from_secs(600);
 
 /// Who has stopped, and how often.
 #[derive(Default)]
 pub(crate) struct Revivals {
-    failures: Mutex<BTreeMap<ShardId, u32>>,
+    backoffs: Mutex<BTreeMap<ShardId, Backoff>>,
     due: Mutex<BTreeSet<ShardId>>,
     changed: Notify,
 }
@@ -39,7 +38,7 @@ impl Revivals {
             if stopped.await.is_none() {
                 return;
             }
-            let pause = this.pause(shard, opened_at.elapsed());
+            let pause = this.next_delay(shard, opened_at.elapsed());
             tracing::warn!(%shard, ?pause, "the replica will be opened again");
             tokio::time::sleep(pause).await;
             this.due.lock().insert(shard);
@@ -57,15 +56,13 @@ impl Revivals {
         }
     }
 
-    fn pause(&self, shard: ShardId, ran_for: Duration) -> Duration {
-        let mut failures = self.failures.lock();
-        let earlier = failures.entry(shard).or_default();
+    fn next_delay(&self, shard: ShardId, ran_for: Duration) -> Duration {
+        let mut backoffs = self.backoffs.lock();
+        let backoff = backoffs.entry(shard).or_insert(RESTART_BACKOFF);
         if ran_for > SOUND {
-            *earlier = 0;
+            backoff.reset();
         }
-        let pause = PAUSE_FIRST.saturating_mul(1 << (*earlier).min(10)).min(PAUSE_LAST);
-        *earlier += 1;
-        pause
+        backoff.next_delay()
     }
 }
 
@@ -76,9 +73,15 @@ mod tests {
     #[test]
     fn pauses_grow_while_a_replica_goes_on_stopping() {
         let revivals = Revivals::default();
-        let pause = |ran_for| revivals.pause(ShardId(1), Duration::from_secs(ran_for)).as_secs();
-        assert_eq!([0; 8].map(pause), [1, 2, 4, 8, 16, 32, 60, 60]);
-        assert_eq!(revivals.pause(ShardId(2), Duration::ZERO), PAUSE_FIRST);
-        assert_eq!(pause(601), 1);
+        let check = |shard, ran_for, seconds| {
+            let delay = revivals.next_delay(ShardId(shard), Duration::from_secs(ran_for));
+            let full = Duration::from_secs(seconds);
+            assert!((full * 3 / 4..=full).contains(&delay), "{delay:?} for {full:?}");
+        };
+        for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
+            check(1, 0, seconds);
+        }
+        check(2, 0, 1);
+        check(1, 601, 1);
     }
 }

@@ -18,6 +18,7 @@ use std::{
 
 use meridian_proto::raft::{self as pb, raft_service_client::RaftServiceClient};
 use meridian_rt::{
+    Backoff,
     clock::Instant,
     net::{Channel, Dialer},
 };
@@ -33,8 +34,7 @@ use writer::{Outgoing, Writer};
 
 /// Nobody reconnects to a node for which there was no message for so long.
 const DEMAND: Duration = Duration::from_secs(30);
-const RECONNECT_MIN: Duration = Duration::from_millis(10);
-const RECONNECT_MAX: Duration = Duration::from_millis(250);
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 /// What one message between nodes may hold: a batch of about a MiB, and the frame around it.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// A peer has another half of [`Timing::receipt`] for every so many bytes of a message: a megabit a second.
@@ -329,7 +329,7 @@ async fn keep_up(links: Arc<Links>, peer: Arc<Peer>) {
     let stop = links.stop.clone();
     let work = async {
         let mut changed = links.addresses.changed();
-        let mut pause = RECONNECT_MIN;
+        let mut backoff = RECONNECT_BACKOFF;
         loop {
             peer.wanted().await;
             changed.mark_unchanged();
@@ -337,11 +337,13 @@ async fn keep_up(links: Arc<Links>, peer: Arc<Peer>) {
                 Some(channel) => live(&links, &peer, channel, &mut changed).await,
                 None => false,
             };
-            pause = if lived { RECONNECT_MIN } else { (pause * 2).min(RECONNECT_MAX) };
+            if lived {
+                backoff.reset();
+            }
             tokio::select! {
                 biased;
                 () = address_change(&mut changed) => {}
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
         }
     };

@@ -2,12 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId};
 
 /// First, and at most: an attempt may copy the whole database.
-const BACKOFF_FIRST: Duration = Duration::from_secs(1);
-const BACKOFF_LAST: Duration = Duration::from_secs(120);
+const MIGRATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
 /// The databases whose last move was refused.
 #[derive(Default)]
@@ -16,7 +15,7 @@ pub(super) struct Refusals(BTreeMap<DatabaseId, Refusal>);
 struct Refusal {
     /// Of the move.
     version: u64,
-    backoff: Duration,
+    backoff: Backoff,
     retry_at: Instant,
 }
 
@@ -25,12 +24,13 @@ impl Refusals {
     pub(super) fn backoffs(&mut self, map: &ClusterMap, now: Instant) -> BTreeMap<DatabaseId, Instant> {
         let refused = map.databases.iter().filter(|(_, database)| database.refusal.is_some());
         let refusals = refused.map(|(id, database)| {
-            let backoff = match self.0.remove(id) {
+            let mut backoff = match self.0.remove(id) {
                 Some(known) if known.version == database.version => return (*id, known),
-                Some(earlier) => (earlier.backoff * 2).min(BACKOFF_LAST),
-                None => BACKOFF_FIRST,
+                Some(earlier) => earlier.backoff,
+                None => MIGRATION_BACKOFF,
             };
-            (*id, Refusal { version: database.version, backoff, retry_at: now + backoff })
+            let retry_at = now + backoff.next_delay();
+            (*id, Refusal { version: database.version, backoff, retry_at })
         });
         self.0 = refusals.collect();
         self.0.iter().map(|(id, refusal)| (*id, refusal.retry_at)).filter(|(_, at)| *at > now).collect()

@@ -9,6 +9,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{self, AnnounceNode, command::Kind},
 };
+use meridian_rt::Backoff;
 use meridian_topology::{Format, NodeInfo};
 use tonic::Code;
 
@@ -16,8 +17,7 @@ use super::Member;
 use crate::peers::within;
 
 /// Pause between rounds of announcing something: first, and at most.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_LAST: Duration = Duration::from_secs(2);
+const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// How long a node may take to answer an announcement.
 const ANSWER: Duration = Duration::from_secs(2);
 
@@ -100,15 +100,14 @@ pub(super) async fn run(member: Arc<Member>, seeds: Vec<String>) {
 /// Tells everybody who may be there what is new, again and again, until the meta group has taken it down or nothing is. The node
 /// itself may not be known yet.
 async fn until_recorded(member: &Member, seeds: &[String], news: impl Fn() -> Option<Option<NodeInfo>>) {
-    let mut pause = PAUSE_FIRST;
+    let mut backoff = ANNOUNCE_BACKOFF;
     while let Some(node) = news() {
         if let Some(node) = node
             && tell(member, seeds, (&node).into()).await
         {
             return;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_LAST);
+        backoff.wait().await;
     }
 }
 

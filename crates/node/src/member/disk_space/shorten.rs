@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_raft::Group;
-use meridian_rt::{clock::Instant, random};
+use meridian_rt::{Backoff, clock::Instant, random};
 use meridian_topology::ShardId;
 
 use super::Member;
@@ -16,8 +16,7 @@ const LOG_BYTES_MIN: u64 = 256 << 10;
 const WAIT: Duration = Duration::from_secs(2);
 const WAIT_SPREAD_MS: u64 = 6000;
 /// Pause between records that let the log give up segments: first, and at most.
-const TIDY_FIRST: Duration = Duration::from_millis(200);
-const TIDY_LAST: Duration = Duration::from_secs(60);
+const TIDY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(60));
 
 /// Shortens the logs of a node, one after the other.
 pub(super) struct Shortener {
@@ -25,7 +24,9 @@ pub(super) struct Shortener {
     /// Segments of the log, and what matters in them, at the last look.
     log: (u64, u64),
     tidied_at: Instant,
-    pause: Duration,
+    /// The time from `tidied_at` to the next record.
+    delay: Duration,
+    backoff: Backoff,
 }
 
 /// A log that is being shortened.
@@ -38,7 +39,9 @@ struct UnderWay {
 
 impl Default for Shortener {
     fn default() -> Shortener {
-        Shortener { under_way: None, log: (0, 0), tidied_at: Instant::now(), pause: TIDY_FIRST }
+        let mut backoff = TIDY_BACKOFF;
+        let delay = backoff.next_delay();
+        Shortener { under_way: None, log: (0, 0), tidied_at: Instant::now(), delay, backoff }
     }
 }
 
@@ -75,12 +78,13 @@ impl Shortener {
         let log = (stats.segments, stats.live_bytes);
         if log != self.log {
             self.log = log;
-            self.pause = TIDY_FIRST;
+            self.backoff.reset();
+            self.delay = self.backoff.next_delay();
         }
-        if stats.segments > 1 && self.tidied_at.elapsed() >= self.pause {
+        if stats.segments > 1 && self.tidied_at.elapsed() >= self.delay {
             member.log.tidy();
             self.tidied_at = Instant::now();
-            self.pause = (self.pause * 2).min(TIDY_LAST);
+            self.delay = self.backoff.next_delay();
         }
     }
 }
