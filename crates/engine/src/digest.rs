@@ -128,7 +128,7 @@ impl Digest {
         match next {
             Some(next) => self.large = Some((record, next, hasher)),
             None => {
-                self.add((record.database(), record.numbered(), slot_of(&record.key)), &record.key, &hasher)
+                self.add(record.database(), record.numbered(), slot_of(&record.key), &record.key, &hasher)
             }
         }
         Ok(Some(piece.len()))
@@ -143,13 +143,13 @@ impl Digest {
                 let record = decode_record(&mut input)?;
                 let mut hasher = record_hasher(run.database, run.numbered);
                 hasher.write(&chunk[start..chunk.len() - input.len()]);
-                self.add((run.database, run.numbered, run.slot), record.key(), &hasher);
+                self.add(run.database, run.numbered, run.slot, record.key(), &hasher);
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, (database, numbered, slot): (u32, u8, Slot), key: &[u8], hasher: &SipHasher13) {
+    fn add(&mut self, database: u32, numbered: u8, slot: Slot, key: &[u8], hasher: &SipHasher13) {
         let (database, first) = (DatabaseId(database), slot.number() / RUN_SLOTS * RUN_SLOTS);
         let hash = hasher.finish128().as_u128();
         let sum = self.sums.entry(DigestPart::Slots { database, first }).or_default();

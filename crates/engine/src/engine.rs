@@ -390,8 +390,8 @@ impl Engine {
     /// Begins a snapshot of the state as it is now; one that was under way is abandoned.
     pub fn begin_snapshot(&mut self) {
         self.store.begin_snapshot();
-        let contents = (&self.store.databases, &self.store.shared);
-        let walk = Walk::begin(self.time_ms, self.index, contents, &self.sessions);
+        let walk =
+            Walk::begin(self.time_ms, self.index, &self.store.databases, &self.store.shared, &self.sessions);
         let walk = walk.in_pieces(self.store.shared.format >= FORMAT_OF_BUDGETS);
         self.store.shared.walks.begin_whole(walk);
     }

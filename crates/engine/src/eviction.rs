@@ -89,6 +89,16 @@ pub struct Evictor {
 /// A place in a keyspace, by slot and hash.
 type Hand = (Slot, u32);
 
+/// The numbered database from which eviction candidates are sampled, and how they are scored.
+#[derive(Clone, Copy)]
+struct Sampling<'a> {
+    store: &'a Store,
+    policy: Policy,
+    database: u32,
+    numbered: u8,
+    now_ms: u64,
+}
+
 impl Evictor {
     /// One that has not seen anything; `seed` is for its draws.
     pub fn new(seed: u64) -> Evictor {
@@ -221,7 +231,7 @@ impl Evictor {
         let table = keyspace(store, *database, *numbered)?.table(place.slot)?;
         let record = table.at(table.locate(place.hash, key).ok()?);
         let as_it_was =
-            may_go(record, policy) && score(store, policy, (*database, record), now_ms) >= candidate.score;
+            may_go(record, policy) && score(store, policy, *database, record, now_ms) >= candidate.score;
         as_it_was.then(|| size_of_key(store, record))
     }
 
@@ -248,26 +258,20 @@ impl Evictor {
                 self.hands.remove(&(database, numbered));
                 continue;
             }
+            let sampling = Sampling { store, policy, database, numbered, now_ms };
             let mut seen = 0;
             if able.saturating_mul(LOOKS_PER_SAMPLE) >= keyspace.keys() {
-                seen = self.look_around(store, policy, (database, numbered), keyspace, samples, now_ms);
+                seen = self.look_around(sampling, keyspace, samples);
             }
             if policy.volatile && seen < samples {
-                self.look_at_expiring(store, policy, (database, numbered), samples - seen, now_ms);
+                self.look_at_expiring(sampling, samples - seen);
             }
         }
     }
 
     /// Looks at keys where the hand is, and at a random slot. How many of them may go.
-    fn look_around(
-        &mut self,
-        store: &Store,
-        policy: Policy,
-        (database, numbered): (u32, u8),
-        keyspace: &Keyspace,
-        samples: usize,
-        now_ms: u64,
-    ) -> usize {
+    fn look_around(&mut self, sampling: Sampling<'_>, keyspace: &Keyspace, samples: usize) -> usize {
+        let Sampling { policy, database, numbered, .. } = sampling;
         let by_hand = samples.div_ceil(2);
         let random_slot = Slot::new(self.random.below(u64::from(SLOT_COUNT)) as u16).unwrap_or_default();
         let anywhere = (random_slot, self.random.next() as u32);
@@ -276,8 +280,7 @@ impl Evictor {
         let mut look = |from: Hand, wanted: usize| {
             let mut taken = 0;
             let next = walk(keyspace, from, wanted * LOOKS_PER_SAMPLE, |record| {
-                let counts =
-                    may_go(record, policy) && self.offer(store, policy, (database, numbered), record, now_ms);
+                let counts = may_go(record, policy) && self.offer(sampling, record);
                 taken += usize::from(counts);
                 taken < wanted
             });
@@ -291,14 +294,8 @@ impl Evictor {
     }
 
     /// Looks at keys that have an expiry, by the index.
-    fn look_at_expiring(
-        &mut self,
-        store: &Store,
-        policy: Policy,
-        (database, numbered): (u32, u8),
-        samples: usize,
-        now_ms: u64,
-    ) {
+    fn look_at_expiring(&mut self, sampling: Sampling<'_>, samples: usize) {
+        let Sampling { store, policy, database, numbered, .. } = sampling;
         let Some(keyspace) = keyspace(store, database, numbered) else { return };
         let share = self.random.next() as u32;
         let index = &store.shared.expiries[KEYS];
@@ -309,7 +306,7 @@ impl Evictor {
         for due in dues {
             let Some(table) = keyspace.table(due.place.slot) else { continue };
             for record in table.iter_equal(due.place.hash).filter(|record| may_go(record, policy)) {
-                seen += usize::from(self.offer(store, policy, (database, numbered), record, now_ms));
+                seen += usize::from(self.offer(sampling, record));
             }
             if seen >= samples {
                 return;
@@ -319,19 +316,13 @@ impl Evictor {
 
     /// Puts a key into the pool if it is better than the worst there. Whether it was one to look at: not chosen, and
     /// not in the pool already.
-    fn offer(
-        &mut self,
-        store: &Store,
-        policy: Policy,
-        (database, numbered): (u32, u8),
-        record: &Record,
-        now_ms: u64,
-    ) -> bool {
+    fn offer(&mut self, sampling: Sampling<'_>, record: &Record) -> bool {
+        let Sampling { store, policy, database, numbered, now_ms } = sampling;
         let hidden = store.databases.get(&database).map_or(&[][..], |database| database.home.hidden());
         if !hidden.is_empty() && have_slot(hidden, slot_of(record.key())) {
             return false;
         }
-        let score = score(store, policy, (database, record), now_ms);
+        let score = score(store, policy, database, record, now_ms);
         if self.pool.len() >= POOL_SIZE && self.pool.first().is_some_and(|worst| worst.score >= score) {
             return true;
         }
@@ -361,7 +352,7 @@ fn may_go(record: &Record, policy: Policy) -> bool {
 }
 
 /// The higher, the sooner the key goes.
-fn score(store: &Store, policy: Policy, (database, record): (u32, &Record), now_ms: u64) -> u64 {
+fn score(store: &Store, policy: Policy, database: u32, record: &Record, now_ms: u64) -> u64 {
     let access = store.access_of(database);
     match policy.order {
         Order::Lru => u64::from(access.idle_s(Local::of(store), record, now_ms).unwrap_or(0)),

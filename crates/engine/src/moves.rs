@@ -23,6 +23,6 @@ pub(crate) use home::{Hold, Home, Standing};
 pub(crate) use items::{Item, items};
 pub(crate) use lend::{Change, Lend};
 pub use lending::{Lent, NoSuchMove};
-pub(crate) use lending::{Rest, bytes_left, memory_left, put_rest};
+pub(crate) use lending::{Rest, bytes_left, encode_changes, memory_left};
 pub(crate) use order::empties;
 pub use order::{Answer, Order};

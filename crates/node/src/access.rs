@@ -115,7 +115,8 @@ impl Shown {
     pub(crate) fn check(
         &self,
         secrets: &Secrets,
-        (map, this): (&ClusterMap, Option<NodeId>),
+        map: &ClusterMap,
+        this: Option<NodeId>,
         now_ms: u64,
     ) -> Result<Caller, (Caller, String)> {
         let mut caller = Caller { rank: Rank::Node, name: "".into(), remote: self.remote.clone() };
@@ -262,7 +263,7 @@ mod tests {
                 authorization: authorization.to_owned(),
                 path: path.to_owned(),
             };
-            PATHS.iter().filter(|path| shown(path).check(&secrets, (&map, None), now_ms).is_ok()).count()
+            PATHS.iter().filter(|path| shown(path).check(&secrets, &map, None, now_ms).is_ok()).count()
         };
         let secret = Bearer::header_of_secret("secret");
         let by_header = ["", "Bearer view.y", "Bearer view.x", "Bearer backup.x", "Bearer admin.x", &secret];

@@ -63,7 +63,7 @@ impl Guard {
 
     fn check(&self, shown: &Shown) -> Result<Caller, Status> {
         let (map, this) = self.process.place();
-        shown.check(&self.process.options.secrets, (&map, this), clock::wall_ms()).map_err(
+        shown.check(&self.process.options.secrets, &map, this, clock::wall_ms()).map_err(
             |(caller, reason)| {
                 self.tell(&caller, &shown.path, &reason);
                 Status::unauthenticated(reason)

@@ -113,7 +113,7 @@ impl Member {
         let known = Arc::new(Known::new(map));
         let peers = Arc::new(Peers::new(Arc::clone(&known), options.dialer.clone()));
         let (log, snapshots) = open_storage(options, &saved, id).await?;
-        let raft = start_raft(options, (cluster, id), &known, (&log, &snapshots));
+        let raft = start_raft(options, cluster, id, &known, &log, &snapshots);
         let messenger = Arc::new(Messenger::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::default());
         let format = shards.format().clone();
@@ -327,9 +327,11 @@ fn begin_generation(options: &NodeOptions, id: NodeId, map: &mut ClusterMap) -> 
 
 fn start_raft(
     options: &NodeOptions,
-    (cluster, id): (ClusterId, NodeId),
+    cluster: ClusterId,
+    id: NodeId,
     known: &Arc<Known>,
-    (log, snapshots): (&Log, &Snapshots),
+    log: &Log,
+    snapshots: &Snapshots,
 ) -> Arc<Host> {
     let addresses = Arc::new(Addresses(Arc::clone(known)));
     Host::new(HostOptions {

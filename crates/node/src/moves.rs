@@ -66,7 +66,7 @@ pub(crate) async fn run(member: Weak<Member>) {
             let next = moves.find(|(_, next)| next.to == shard.id());
             if let Some((database, next)) = next.filter(|_| !busy.contains_key(&shard.id())) {
                 let (id, joins) = (shard.id(), map.databases[&database].joins(&next));
-                let task = under_way.spawn(take_over(Weak::clone(&member), shard, database, (next, joins)));
+                let task = under_way.spawn(take_over(Weak::clone(&member), shard, database, next, joins));
                 busy.insert(id, task.id());
             }
         }
@@ -124,7 +124,8 @@ async fn take_over(
     member: Weak<Member>,
     shard: Arc<Shard>,
     database: DatabaseId,
-    (under_way, joins): (Move, bool),
+    under_way: Move,
+    joins: bool,
 ) {
     let Some(member) = member.upgrade() else { return };
     let (version, from, to) = (under_way.version, under_way.from, under_way.to);

@@ -104,8 +104,14 @@ impl Shard {
         hub: Arc<Hub>,
         format: WrittenFormat,
     ) -> Arc<Shard> {
-        let events = (Arc::clone(&hub), format.clone());
-        let proposer = Arc::new(Proposer::spawn((id, node), Arc::clone(&state), group.clone(), events));
+        let proposer = Arc::new(Proposer::spawn(
+            id,
+            node,
+            Arc::clone(&state),
+            group.clone(),
+            Arc::clone(&hub),
+            format.clone(),
+        ));
         let leadership = group.leadership();
         let shard = Arc::new(Shard {
             id,
@@ -235,7 +241,7 @@ impl Replica for Shard {
         }
         let start = replies.len();
         let answer =
-            match self.state.read((database, slot_version), Moment::Now(clock.now_ms()), commands, replies) {
+            match self.state.read(database, slot_version, Moment::Now(clock.now_ms()), commands, replies) {
                 // A paused process may wake up here: what was read counts only if the lease still holds.
                 Read::Answered(Ok(looked)) if self.group.can_read() => {
                     notify::publish(&self.hub, &looked.effects);

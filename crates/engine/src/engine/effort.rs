@@ -53,9 +53,9 @@ impl Engine {
             return Effort::Short;
         }
         let (random, meter) = (Random::new(0), Meter::unlimited());
-        let database = (database.0, self.store.databases.get(&database.0));
+        let (id, database) = (database.0, self.store.databases.get(&database.0));
         let mut reader =
-            Reader::new(database, &self.store.shared, &random, &meter, self.time_ms, self.time_ms);
+            Reader::new(id, database, &self.store.shared, &random, &meter, self.time_ms, self.time_ms);
         most(Local::of(&self.store), &mut reader, commands)
     }
 }

@@ -124,7 +124,7 @@ impl Engine {
         let limits = self.store.shared.limits(database);
         let meter = Meter::new(limits.within(mode.allowance), None);
         let mut reader =
-            Reader::new((id, database), &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));
+            Reader::new(id, database, &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));
         if moment == Moment::LastEntry {
             reader.in_place_of_log();
         }

@@ -53,7 +53,7 @@ fn reply_item(item: Option<Item<'_>>, reply: &mut ReplyWriter<'_>) {
 }
 
 /// Writes an index and what stands there.
-fn reply_pair((index, item): (u64, Item<'_>), reply: &mut ReplyWriter<'_>) {
+fn reply_pair(index: u64, item: Item<'_>, reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply.unsigned(index);
     reply.bulk(&item.text());

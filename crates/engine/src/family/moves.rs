@@ -47,7 +47,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
             check_runs(&runs)?;
             lend(writer.home(), Whereabouts { shard: to, version }, runs, have)?;
         }
-        Order::Close { version, have } => return close(writer, (version, have), reply),
+        Order::Close { version, have } => return close(writer, version, have, reply),
         Order::Reopen { version } => reopen(writer, version)?,
         Order::Drop { version, keeps } => drop_slots(writer, version, keeps)?,
         Order::Sweep { runs } if !runs.is_empty() && runs == writer.home().settled_away() => {
@@ -221,7 +221,7 @@ fn lend(home: &mut Home, to: Whereabouts, runs: Vec<SlotRange>, have: u64) -> Ou
     Ok(())
 }
 
-fn close(writer: &mut Writer<'_>, (version, have): (u64, u64), reply: &mut ReplyWriter<'_>) -> Outcome {
+fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (left, now_ms) = (writer.bytes_left(have, CLOSE_BYTES), writer.time_ms());
     let home = writer.home();
     let lends = matches!(&home.standing, Standing::Lent(lend) if lend.to.version == version);

@@ -59,7 +59,8 @@ const RANDOM_TRIES: usize = 100;
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(
-        (id, database): (u32, Option<&'a Database>),
+        id: u32,
+        database: Option<&'a Database>,
         shared: &'a Shared,
         random: &'a Random,
         meter: &'a Meter,
@@ -124,7 +125,8 @@ impl<'a> Reader<'a> {
     /// A reader of the same state that may go to other numbered databases.
     pub(crate) fn again(&self) -> Reader<'a> {
         let mut again = Reader::new(
-            (self.id, self.database),
+            self.id,
+            self.database,
             self.shared,
             self.random,
             self.meter,

@@ -33,7 +33,7 @@ impl Store {
                 look_at(due.iter().filter_map(|due| Some((keyspace(due)?, due.place))));
                 for due in due {
                     let done = match self.databases.get_mut(&due.database) {
-                        Some(database) => drop_due(database, &mut self.shared, (kind, due), now_ms, left),
+                        Some(database) => drop_due(database, &mut self.shared, kind, due, now_ms, left),
                         None => {
                             self.shared.expiries[kind].remove(due);
                             1
@@ -51,16 +51,17 @@ impl Store {
 pub(super) fn drop_due(
     database: &mut Database,
     shared: &mut Shared,
-    due: (usize, Due),
+    kind: usize,
+    due: Due,
     now_ms: u64,
     parts_max: usize,
 ) -> usize {
-    if !database.home.hides(due.1.place.slot) {
-        return take_due(database, shared, due, now_ms, parts_max);
+    if !database.home.hides(due.place.slot) {
+        return take_due(database, shared, kind, due, now_ms, parts_max);
     }
     let (expired, expired_parts) = (database.counts.expired, database.counts.expired_parts);
     shared.effects.mute(true);
-    let done = take_due(database, shared, due, now_ms, parts_max);
+    let done = take_due(database, shared, kind, due, now_ms, parts_max);
     shared.effects.mute(false);
     (database.counts.expired, database.counts.expired_parts) = (expired, expired_parts);
     done
@@ -69,7 +70,8 @@ pub(super) fn drop_due(
 fn take_due(
     database: &mut Database,
     shared: &mut Shared,
-    (kind, due): (usize, Due),
+    kind: usize,
+    due: Due,
     now_ms: u64,
     parts_max: usize,
 ) -> usize {
@@ -98,7 +100,7 @@ fn take_due(
             counts.expired += 1;
             done += 1;
         } else {
-            let (parts, is_over) = drop_parts((keyspace, counts), shared, due, position, now_ms, parts_max);
+            let (parts, is_over) = drop_parts(keyspace, counts, shared, due, position, now_ms, parts_max);
             done += parts;
             if !is_over {
                 return done;
@@ -122,7 +124,8 @@ fn drop_key(keyspace: &mut Keyspace, shared: &mut Shared, due: Due, position: Po
 /// Reclaims parts of a value, and its key if nothing is left of it. How many it were, and false if more is due at the
 /// same time.
 fn drop_parts(
-    (keyspace, counts): (&mut Keyspace, &mut Counts),
+    keyspace: &mut Keyspace,
+    counts: &mut Counts,
     shared: &mut Shared,
     due: Due,
     position: Position,

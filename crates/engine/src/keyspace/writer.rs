@@ -215,7 +215,8 @@ impl<'a> Writer<'a> {
     /// The same numbered database for reading.
     pub(crate) fn reader(&self) -> Reader<'_> {
         let mut reader = Reader::new(
-            (self.database.id, Some(self.database)),
+            self.database.id,
+            Some(self.database),
             self.shared,
             self.random,
             self.meter,
@@ -628,12 +629,12 @@ impl<'a> Writer<'a> {
             let Some(table) = table else { return Err(Position::default()) };
             let position = table.locate(key.place.hash, key.bytes)?;
             let due = dues(table.at(position)).map(|at_ms| at_ms.filter(|at_ms| *at_ms <= self.time_ms));
-            let due = match due {
+            let (kind, due) = match due {
                 [Some(at_ms), _] => (KEYS, self.due(key.place, at_ms)),
                 [None, Some(at_ms)] => (PARTS, self.due(key.place, at_ms)),
                 [None, None] => return Ok(position),
             };
-            drop_due(self.database, self.shared, due, self.time_ms, usize::MAX);
+            drop_due(self.database, self.shared, kind, due, self.time_ms, usize::MAX);
         }
     }
 

@@ -97,7 +97,8 @@ impl Coming {
     }
 
     pub(super) fn decode(
-        (joins, runs): (bool, Vec<SlotRange>),
+        joins: bool,
+        runs: Vec<SlotRange>,
         input: &mut Input<'_>,
     ) -> Result<Coming, CorruptSnapshot> {
         Ok(Coming {

@@ -336,7 +336,7 @@ impl Home {
             HERE => Standing::Here,
             LENT => Standing::Lent(Box::new(Lend::decode(in_runs, input)?)),
             CLOSED => Standing::Closed(Box::new(Lend::decode(in_runs, input)?)),
-            COMING => Standing::Coming(Box::new(Coming::decode((joins, in_runs), input)?)),
+            COMING => Standing::Coming(Box::new(Coming::decode(joins, in_runs, input)?)),
             GONE => Standing::Gone(whereabouts(input)?),
             FREEING => Standing::Freeing(in_runs),
             _ => return Err(CorruptSnapshot::Malformed),

@@ -5,6 +5,7 @@ use meridian_topology::{Slot, SlotRange, have_slot};
 
 use super::{Change, Lend, Position, Standing, items};
 use crate::{
+    answers::Answers,
     keyspace::{Database, Keyspace, Place, Record, Store},
     local::{Footprint, Local},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
@@ -52,7 +53,7 @@ impl<'a> Rest<'a> {
         if input.is_empty() { Ok(rest) } else { Err(CorruptSnapshot::Malformed) }
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.items.len() + self.scripts.len() + 64);
         out.extend_from_slice(&self.time_ms.to_le_bytes());
         put_varint(&mut out, self.moment);
@@ -63,32 +64,27 @@ impl<'a> Rest<'a> {
     }
 }
 
-/// What has not arrived yet, with everything else that is to be known of the database.
-pub(crate) fn put_rest(
-    store: (&Database, &crate::answers::Answers),
-    lend: &Lend,
-    have: u64,
-    (time_ms, moment): (u64, u64),
-    (settings, scripts): (&[u8], &[u8]),
-) -> Vec<u8> {
+/// Encodes the changes after number `have`, which the target shard lacks.
+pub(crate) fn encode_changes(database: &Database, answers: &Answers, lend: &Lend, have: u64) -> Vec<u8> {
     let mut changed = Vec::new();
     for (_, change) in lend.since(have) {
         match change {
             Change::Space { numbered } => {
                 items::put_space(&mut changed, *numbered);
-                if let Some(keyspace) = store.0.keyspace(*numbered) {
-                    put_from(&mut changed, *numbered, (keyspace, &lend.runs), (0, 0), usize::MAX);
+                if let Some(keyspace) = database.keyspace(*numbered) {
+                    put_from(&mut changed, *numbered, keyspace, &lend.runs, 0, 0, usize::MAX);
                 }
             }
-            change => put_change(&mut changed, store, change),
+            change => put_change(&mut changed, database, answers, change),
         }
     }
-    Rest { time_ms, moment, settings, scripts, items: &changed }.encode()
+    changed
 }
 
 /// How many bytes that would be, counted until there are more than `enough`. Equal on all replicas.
 pub(crate) fn bytes_left(
-    store: (&Database, &crate::answers::Answers),
+    database: &Database,
+    answers: &Answers,
     lend: &Lend,
     have: u64,
     enough: usize,
@@ -99,18 +95,19 @@ pub(crate) fn bytes_left(
         match change {
             Change::Place { numbered, slot, hash } => {
                 // A large value is not encoded just to measure it.
-                let amounts = at(store.0, *numbered, *slot, *hash).map(|(_, record)| record.value().amount());
+                let amounts =
+                    at(database, *numbered, *slot, *hash).map(|(_, record)| record.value().amount());
                 match amounts.map(|amount| amount.bytes.max(amount.elements)).sum::<usize>() {
                     least if least > enough => left += least,
-                    _ => put_change(&mut encoded, store, change),
+                    _ => put_change(&mut encoded, database, answers, change),
                 }
             }
             Change::Space { numbered } => {
-                if let Some(keyspace) = store.0.keyspace(*numbered) {
-                    put_from(&mut encoded, *numbered, (keyspace, &lend.runs), (0, 0), enough + 1);
+                if let Some(keyspace) = database.keyspace(*numbered) {
+                    put_from(&mut encoded, *numbered, keyspace, &lend.runs, 0, 0, enough + 1);
                 }
             }
-            Change::Answer { .. } => put_change(&mut encoded, store, change),
+            Change::Answer { .. } => put_change(&mut encoded, database, answers, change),
         }
         left += encoded.len();
         if left > enough {
@@ -147,11 +144,7 @@ fn at(database: &Database, numbered: u8, slot: u16, hash: u32) -> impl Iterator<
 }
 
 /// Appends a change of a place or an answer, as it is now.
-fn put_change(
-    out: &mut Vec<u8>,
-    (database, answers): (&Database, &crate::answers::Answers),
-    change: &Change,
-) {
+fn put_change(out: &mut Vec<u8>, database: &Database, answers: &Answers, change: &Change) {
     match change {
         Change::Place { numbered, slot, hash } => {
             let place = Place { slot: Slot::new(*slot).unwrap_or_default(), hash: *hash };
@@ -172,8 +165,10 @@ fn put_change(
 fn put_from(
     out: &mut Vec<u8>,
     numbered: u8,
-    (keyspace, runs): (&Keyspace, &[SlotRange]),
-    (from, hash): (u16, u32),
+    keyspace: &Keyspace,
+    runs: &[SlotRange],
+    from: u16,
+    hash: u32,
     budget: usize,
 ) -> Option<(u16, u32)> {
     let tables = keyspace.tables_from(Slot::new(from)?);
@@ -218,9 +213,10 @@ impl Store {
                     // Something else may have come before.
                     items::put_space(&mut found, numbered);
                 }
-                let keyspace = database.keyspace(numbered).map(|keyspace| (keyspace, &lend.runs[..]));
-                let behind =
-                    keyspace.and_then(|keyspace| put_from(&mut found, numbered, keyspace, from, budget));
+                let keyspace = database.keyspace(numbered);
+                let behind = keyspace.and_then(|keyspace| {
+                    put_from(&mut found, numbered, keyspace, &lend.runs, from.0, from.1, budget)
+                });
                 next.spaces.extend(behind.map(|behind| (numbered, behind)));
             } else if let Some(after) = next.answers.take() {
                 for (name, answer) in self.shared.answers.behind(id, &after) {
@@ -234,7 +230,7 @@ impl Store {
                 if let Change::Space { numbered } = change {
                     next.spaces.insert(*numbered, (0, 0));
                 } else {
-                    put_change(&mut found, (database, &self.shared.answers), change);
+                    put_change(&mut found, database, &self.shared.answers, change);
                 }
                 next.changes = number + 1;
             } else {

@@ -104,7 +104,8 @@ impl Walk {
     pub(crate) fn begin(
         time_ms: u64,
         index: u64,
-        (databases, shared): (&BTreeMap<u32, Database>, &Shared),
+        databases: &BTreeMap<u32, Database>,
+        shared: &Shared,
         sessions: &Sessions,
     ) -> Walk {
         let mut ready = vec![HEAD];
@@ -326,9 +327,8 @@ impl Walk {
                 self.note(id.0, written);
                 Some(position)
             }
-            None => {
-                next_keyspace(databases, id).filter(|next| self.only.is_none_or(|only| only == next.database))
-            }
+            None => next_keyspace(databases, id.0, id.1)
+                .filter(|next| self.only.is_none_or(|only| only == next.database)),
         };
         let reached = self.position;
         while self.ahead.first().is_some_and(|spot| reached.is_none_or(|reached| *spot < reached)) {
@@ -339,7 +339,7 @@ impl Walk {
 }
 
 /// The beginning of the numbered database after this one.
-fn next_keyspace(databases: &BTreeMap<u32, Database>, (database, numbered): (u32, u8)) -> Option<Spot> {
+fn next_keyspace(databases: &BTreeMap<u32, Database>, database: u32, numbered: u8) -> Option<Spot> {
     if numbered + 1 < NUMBERED_COUNT {
         return Some(Spot::beginning(database, numbered + 1));
     }

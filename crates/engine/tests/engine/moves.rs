@@ -115,7 +115,8 @@ impl Shards {
 /// One command in the database, by a client that has planned it with a version; its reply as text.
 fn run(
     engine: &mut Engine,
-    (time_ms, version): (u64, u64),
+    time_ms: u64,
+    version: u64,
     numbered: u8,
     line: &[&[u8]],
 ) -> Result<String, Whereabouts> {
@@ -131,7 +132,7 @@ fn run(
 }
 
 fn say(engine: &mut Engine, time_ms: u64, line: &str) -> String {
-    run(engine, (time_ms, 0), 0, &words(line)).unwrap()
+    run(engine, time_ms, 0, 0, &words(line)).unwrap()
 }
 
 #[test]
@@ -153,9 +154,9 @@ fn everything_of_a_database_comes_along() {
     }
     let library: &[&[u8]] =
         &[b"FUNCTION", b"LOAD", b"#!lua name=lib\nredis.register_function('f', function() return 7 end)"];
-    run(&mut shards.from, (1000, 1), 0, library).unwrap();
-    run(&mut shards.from, (1000, 1), 0, &[b"SCRIPT", b"LOAD", b"return 8"]).unwrap();
-    run(&mut shards.from, (1000, 1), 5, &[b"SET", b"other", b"x"]).unwrap();
+    run(&mut shards.from, 1000, 1, 0, library).unwrap();
+    run(&mut shards.from, 1000, 1, 0, &[b"SCRIPT", b"LOAD", b"return 8"]).unwrap();
+    run(&mut shards.from, 1000, 1, 5, &[b"SET", b"other", b"x"]).unwrap();
     shards.begin(1000);
     while !shards.copy(1000, 40) {}
     // What changes beside the value of a key changes all the same.
@@ -169,11 +170,11 @@ fn everything_of_a_database_comes_along() {
     assert_eq!(say(to, 1200, "XPENDING s g"), "*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n");
     assert!(say(to, 1200, "XREADGROUP GROUP g me COUNT 9 STREAMS s >").contains("2-1"));
     assert_eq!(say(to, 1200, "ZRANGE z 0 -1"), "*2\r\n$3\r\none\r\n$3\r\ntwo\r\n");
-    assert_eq!(run(to, (1200, 2), 5, &[b"GET", b"other"]).unwrap(), "$1\r\nx\r\n");
-    let loaded = run(to, (1200, 2), 0, &[b"FUNCTION", b"LIST"]).unwrap();
+    assert_eq!(run(to, 1200, 2, 5, &[b"GET", b"other"]).unwrap(), "$1\r\nx\r\n");
+    let loaded = run(to, 1200, 2, 0, &[b"FUNCTION", b"LIST"]).unwrap();
     assert!(loaded.contains("lib"), "{loaded}");
     let sha = b"a9a9b7a7b7"; // A script that nobody knows.
-    assert!(run(to, (1200, 2), 0, &[b"SCRIPT", b"EXISTS", sha]).unwrap().contains(":0"));
+    assert!(run(to, 1200, 2, 0, &[b"SCRIPT", b"EXISTS", sha]).unwrap().contains(":0"));
 }
 
 #[test]
@@ -182,7 +183,7 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     say(&mut shards.from, 1, "SET n 1");
     shards.begin(1);
     let here = Whereabouts { shard: ShardId::META, version: 2 };
-    assert_eq!(run(&mut shards.to, (1, 1), 0, &[b"GET", b"n"]), Err(here), "it is still to come");
+    assert_eq!(run(&mut shards.to, 1, 1, 0, &[b"GET", b"n"]), Err(here), "it is still to come");
     let get = call(&[b"GET", b"n"]);
     assert_eq!(shards.to.read(DatabaseId(SHOP), 1, &get, &mut Vec::new()), Err(ReadError::Elsewhere));
     while !shards.copy(1, 100) {}
@@ -220,7 +221,7 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     assert_eq!(order(&mut shards.from, 1, &MoveOrder::Close { version, have: 0 }), Said::Refused);
     assert_eq!(order(&mut shards.to, 1, &MoveOrder::Open { version, rest: b"" }), Said::Done);
     assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), Arrival::Refused);
-    assert_eq!(run(&mut shards.to, (1, 1), 0, &[b"GET", b"n"]), Err(Whereabouts { shard: FROM, version: 2 }));
+    assert_eq!(run(&mut shards.to, 1, 1, 0, &[b"GET", b"n"]), Err(Whereabouts { shard: FROM, version: 2 }));
     assert!(!shards.to.holds(DatabaseId(SHOP)));
 }
 
@@ -275,7 +276,7 @@ fn a_database_is_not_closed_while_much_is_left() {
     let mut shards = Shards::new(Engine::new(SEED));
     shards.begin(1);
     while !shards.copy(1, 100) {}
-    run(&mut shards.from, (1, 1), 0, &[b"SET", b"large", &vec![b'x'; 2 << 20]]).unwrap();
+    run(&mut shards.from, 1, 1, 0, &[b"SET", b"large", &vec![b'x'; 2 << 20]]).unwrap();
     assert!(matches!(shards.close(1), Said::Left(2_000_000..)));
     assert_eq!(say(&mut shards.from, 1, "STRLEN large"), ":2097152\r\n", "it is still served");
     shards.finish(1, 1000);
@@ -324,16 +325,16 @@ fn slots_that_move_leave_the_others_in_service() {
     assert!(matches!(shards.close(1), Said::Rest(_)));
     // From here on it has the others alone, for all who know of it.
     let here = Whereabouts { shard: ShardId::META, version: 2 };
-    let old = run(&mut shards.from, (1, 1), 0, &[b"GET", staying[0].as_bytes()]);
+    let old = run(&mut shards.from, 1, 1, 0, &[b"GET", staying[0].as_bytes()]);
     assert_eq!(old, Err(here), "something sent before may have been refused");
-    assert_eq!(run(&mut shards.from, (1, 2), 0, &[b"GET", staying[0].as_bytes()]).unwrap(), "$1\r\n1\r\n");
+    assert_eq!(run(&mut shards.from, 1, 2, 0, &[b"GET", staying[0].as_bytes()]).unwrap(), "$1\r\n1\r\n");
     let there = Whereabouts { shard: TO, version: 2 };
-    assert_eq!(run(&mut shards.from, (1, 2), 0, &[b"SET", going[0].as_bytes(), b"2"]), Err(there));
-    assert_eq!(run(&mut shards.from, (1, 2), 0, &[b"DBSIZE"]).unwrap(), size(staying.len()));
-    let listed = run(&mut shards.from, (1, 2), 0, &[b"KEYS", b"*"]).unwrap();
+    assert_eq!(run(&mut shards.from, 1, 2, 0, &[b"SET", going[0].as_bytes(), b"2"]), Err(there));
+    assert_eq!(run(&mut shards.from, 1, 2, 0, &[b"DBSIZE"]).unwrap(), size(staying.len()));
+    let listed = run(&mut shards.from, 1, 2, 0, &[b"KEYS", b"*"]).unwrap();
     assert!(listed.starts_with(&format!("*{}\r\n", staying.len())), "{listed}");
     shards.finish(1, 100);
-    assert_eq!(run(&mut shards.to, (1, 2), 0, &[b"DBSIZE"]).unwrap(), size(going.len()));
+    assert_eq!(run(&mut shards.to, 1, 2, 0, &[b"DBSIZE"]).unwrap(), size(going.len()));
     assert_eq!(say(&mut shards.from, 1, "DBSIZE"), size(staying.len()));
     assert_eq!(shards.from.key_counts().0, staying.len(), "nothing is left of them");
     // Where the slots are is known for whoever asks with an old map.
@@ -351,16 +352,16 @@ fn slots_that_come_back_take_no_commands_from_before() {
     shards.begin(1);
     shards.finish(1, 100);
     let incr: &[&[u8]] = &[b"INCR", key.as_bytes()];
-    assert_eq!(run(&mut shards.to, (1, 2), 0, incr).unwrap(), ":2\r\n");
+    assert_eq!(run(&mut shards.to, 1, 2, 0, incr).unwrap(), ":2\r\n");
     std::mem::swap(&mut shards.from, &mut shards.to);
     (shards.version, shards.joins) = (3, true);
     shards.begin(1);
     shards.finish(1, 100);
     let again = Whereabouts { shard: ShardId::META, version: 3 };
-    assert_eq!(run(&mut shards.to, (1, 1), 0, incr), Err(again), "it was on its way all the time");
-    assert_eq!(run(&mut shards.to, (1, 3), 0, incr).unwrap(), ":3\r\n");
+    assert_eq!(run(&mut shards.to, 1, 1, 0, incr), Err(again), "it was on its way all the time");
+    assert_eq!(run(&mut shards.to, 1, 3, 0, incr).unwrap(), ":3\r\n");
     // What was planned between the moves was not for these slots, unless it is about all keys.
-    assert_eq!(run(&mut shards.to, (1, 2), 0, &[b"DBSIZE"]), Err(again));
+    assert_eq!(run(&mut shards.to, 1, 2, 0, &[b"DBSIZE"]), Err(again));
     let all = internal(EngineCommand::ExecuteAll, &[b"", &call(&[b"FLUSHDB"])]);
     let mut builder = Builder::new(Header { time_ms: 1, seed: 5 });
     let head =
@@ -452,7 +453,7 @@ fn line() -> impl Strategy<Value = String> {
 fn contents(engine: &mut Engine, time_ms: u64) -> Vec<String> {
     let mut all = Vec::new();
     for numbered in 0..2 {
-        let mut ask = |line: &[&[u8]]| run(engine, (time_ms, 0), numbered, line).unwrap();
+        let mut ask = |line: &[&[u8]]| run(engine, time_ms, 0, numbered, line).unwrap();
         let keys = ask(&[b"KEYS", b"*"]);
         let names = keys.split("\r\n").skip(2).step_by(2).filter(|name| !name.is_empty());
         for name in names {
@@ -603,7 +604,7 @@ fn a_shard_refuses_a_slot_that_it_has_handed_over_whatever_the_version() {
     shards.finish(1, 1000);
     for version in [0, 2, 3] {
         for line in ["INCR {a}goes", "MSET {b}stays 1 {a}goes 1"] {
-            let reply = run(&mut shards.from, (2, version), 0, &words(line));
+            let reply = run(&mut shards.from, 2, version, 0, &words(line));
             assert_eq!(reply, Err(Whereabouts { shard: TO, version: 2 }), "{line}");
             assert!(shards.from.sends_away(DatabaseId(SHOP), version, &call(&words(line))));
         }

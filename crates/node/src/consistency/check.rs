@@ -119,7 +119,7 @@ impl Checker {
             if node == self.node {
                 return self.salvage.save_runs(shard, runs).await;
             }
-            let runs = runs.iter().copied().map(run_to_wire).collect();
+            let runs = runs.iter().map(|&(database, first)| run_to_wire(database, first)).collect();
             let request = SaveRequest { cluster: bytes_of_u128(self.cluster.0), shard: shard.id().0, runs };
             Ok(self.peers.consistency(node)?.save(request).await?.into_inner().files)
         };

@@ -45,7 +45,7 @@ impl Checker {
             cluster: bytes_of_u128(self.cluster.0),
             shard: shard.id().0,
             id,
-            detail: detail.iter().copied().map(run_to_wire).collect(),
+            detail: detail.iter().map(|&(database, first)| run_to_wire(database, first)).collect(),
             bytes_per_second,
         };
         let others: Vec<NodeId> =
@@ -143,7 +143,7 @@ impl Digests {
     }
 }
 
-pub(super) fn run_to_wire((database, first): (DatabaseId, u16)) -> Run {
+pub(super) fn run_to_wire(database: DatabaseId, first: u16) -> Run {
     Run { database: database.0, first_slot: first.into() }
 }
 
@@ -154,7 +154,7 @@ pub(super) fn run_from_wire(run: Run) -> Option<(DatabaseId, u16)> {
 pub(super) fn part_to_wire(part: &DigestPart) -> Part {
     let kind = match part {
         DigestPart::Other(name) => Kind::Other(name.clone()),
-        DigestPart::Slots { database, first } => Kind::Run(run_to_wire((*database, *first))),
+        DigestPart::Slots { database, first } => Kind::Run(run_to_wire(*database, *first)),
         DigestPart::Key { database, numbered, key } => {
             Kind::Key(Key { database: database.0, numbered: (*numbered).into(), key: key.clone().into() })
         }

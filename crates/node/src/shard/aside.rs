@@ -71,8 +71,16 @@ impl LongRead {
     fn read(self) {
         let LongRead { batch, turn, now_ms, state, group, hub, needs_tick, proposer } = self;
         let mut replies = Vec::new();
-        let planned = (batch.database, batch.slot_version);
-        let read = |mode| turn.read(planned, Moment::Ahead(now_ms), mode, &batch.commands, &mut replies);
+        let read = |mode| {
+            turn.read(
+                batch.database,
+                batch.slot_version,
+                Moment::Ahead(now_ms),
+                mode,
+                &batch.commands,
+                &mut replies,
+            )
+        };
         let read =
             state.scripts().unless_given_up(|| state.fairness().read(batch.database, batch.lane != 0, read));
         drop(turn);

@@ -197,6 +197,7 @@ fn section(builder: &mut Builder, database: DatabaseId, count: usize, commands: 
 mod tests {
     use std::sync::Arc;
 
+    use meridian_command::wire::Replies;
     use meridian_engine::{SectionResult, entry::Header};
     use meridian_raft::StateMachine as _;
     use meridian_rt::clock;
@@ -232,7 +233,9 @@ mod tests {
             self.evictor.settled(evictions.victims);
             assert_eq!(applied.sections.len(), sections + 1);
             match applied.sections.last().unwrap() {
-                SectionResult::Done(replies) => String::from_utf8_lossy(&replies[4..]).into_owned(),
+                SectionResult::Done(replies) => {
+                    String::from_utf8_lossy(Replies::new(replies).next().unwrap()).into_owned()
+                }
                 other => panic!("{other:?}"),
             }
         }

@@ -85,7 +85,7 @@ impl Part {
     }
 
     /// Says what the replica holds now, and wakes those who make room if the node holds more than `limit`.
-    pub(super) fn set(&self, bytes: usize, (keys, expiring): (usize, usize), limit: Option<usize>) {
+    pub(super) fn set(&self, bytes: usize, keys: usize, expiring: usize, limit: Option<usize>) {
         let sum = replace(&self.node.bytes, &self.bytes, bytes);
         self.node.peak.fetch_max(sum, Ordering::Relaxed);
         replace(&self.node.keys, &self.keys, keys);
@@ -105,7 +105,7 @@ fn replace(sum: &AtomicUsize, part: &AtomicUsize, new: usize) -> usize {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        self.set(0, (0, 0), None);
+        self.set(0, 0, 0, None);
     }
 }
 
@@ -118,13 +118,13 @@ mod tests {
         let node = Arc::new(NodeMemory::default());
         let pressure = node.pressure();
         let (one, other) = (Part::new(Arc::clone(&node)), Part::new(Arc::clone(&node)));
-        one.set(100, (5, 2), Some(150));
-        other.set(50, (1, 1), Some(150));
+        one.set(100, 5, 2, Some(150));
+        other.set(50, 1, 1, Some(150));
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (150, 6, 3));
         assert!(!pressure.has_changed().unwrap());
-        one.set(101, (5, 2), Some(150));
+        one.set(101, 5, 2, Some(150));
         assert!(pressure.has_changed().unwrap());
-        one.set(20, (1, 0), None);
+        one.set(20, 1, 0, None);
         assert_eq!((node.bytes(), one.bytes(), node.keys(false), node.keys(true)), (70, 20, 2, 1));
         drop(other);
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (20, 1, 0));

@@ -67,7 +67,7 @@ impl Shard {
             return NearAnswer::Behind;
         }
         let start = replies.len();
-        match self.state.read((database, wanted.slot_version), self.moment(wanted, age), commands, replies) {
+        match self.state.read(database, wanted.slot_version, self.moment(wanted, age), commands, replies) {
             Read::Answered(Ok(looked)) => {
                 notify::publish(&self.hub, &looked.effects);
                 NearAnswer::Done(Shown { index: self.state.index(), age })
@@ -114,8 +114,7 @@ impl Shard {
         let state = Arc::clone(&self.state);
         let read = tokio::task::spawn_blocking(move || {
             let (mut replies, _permit) = (Vec::new(), permit);
-            let planned = (database, wanted.slot_version);
-            let read = |mode| turn.read(planned, moment, mode, &commands, &mut replies);
+            let read = |mode| turn.read(database, wanted.slot_version, moment, mode, &commands, &mut replies);
             let looked = state.fairness().read(database, true, read).ok()?;
             // Only the link to the leader sends a batch in slices.
             deferred::find(&replies).is_none().then_some((replies, looked))

@@ -171,10 +171,12 @@ impl Waiting {
 
 impl Proposer {
     pub(super) fn spawn(
-        replica: (ShardId, NodeId),
+        shard: ShardId,
+        node: NodeId,
         state: Arc<ShardState>,
         group: Group,
-        (hub, format): (Arc<Hub>, WrittenFormat),
+        hub: Arc<Hub>,
+        format: WrittenFormat,
     ) -> Proposer {
         let queue = Arc::new(Queue {
             waiting: Mutex::default(),
@@ -188,7 +190,7 @@ impl Proposer {
             format,
             times: WriteTimes::default(),
         });
-        tokio::spawn(run(replica, Arc::downgrade(&queue), Arc::clone(&state), group.clone()));
+        tokio::spawn(run(shard, node, Arc::downgrade(&queue), Arc::clone(&state), group.clone()));
         Proposer { queue, state, group }
     }
 
@@ -214,7 +216,7 @@ impl Proposer {
         }
         let Some(_turn) = queue.turn.try_lock() else { return false };
         let Some(drained) = queue.drain() else { return false };
-        propose_with(queue, &self.state, &self.group, drained, (admitted, Evictions::default()));
+        propose_with(queue, &self.state, &self.group, drained, admitted, Evictions::default());
         !queue.waiting.lock().is_waited_for()
     }
 
@@ -321,7 +323,7 @@ impl Drop for Proposer {
     }
 }
 
-async fn run((shard, node): (ShardId, NodeId), queue: Weak<Queue>, state: Arc<ShardState>, group: Group) {
+async fn run(shard: ShardId, node: NodeId, queue: Weak<Queue>, state: Arc<ShardState>, group: Group) {
     let mut pressure = state.memory().node().pressure();
     loop {
         let Some(queue) = queue.upgrade() else { return };
@@ -586,7 +588,7 @@ impl Queue {
     }
 
     /// An entry is applied, or has failed. `is_limited`: there may be more to evict now.
-    fn completed(&self, commands: usize, (took, is_applied): (Duration, bool), is_limited: bool) {
+    fn completed(&self, commands: usize, took: Duration, is_applied: bool, is_limited: bool) {
         let now = clock::Instant::now();
         let mut waiting = self.waiting.lock();
         if is_applied {
@@ -612,7 +614,7 @@ fn propose(queue: &Arc<Queue>, state: &Arc<ShardState>, group: &Group, batches: 
     if evictions.key_bytes() > VICTIMS_BESIDE_COMMANDS {
         propose_evictions(queue, state, group, mem::take(&mut evictions));
     }
-    propose_with(queue, state, group, batches, (admitted, evictions));
+    propose_with(queue, state, group, batches, admitted, evictions);
 }
 
 fn propose_with(
@@ -620,7 +622,8 @@ fn propose_with(
     state: &Arc<ShardState>,
     group: &Group,
     mut batches: Vec<Batch>,
-    (admitted, evictions): (u64, Evictions),
+    admitted: u64,
+    evictions: Evictions,
 ) {
     let commands = batches.iter().map(|batch| batch.count as usize).sum();
     let header = header(state);
@@ -658,7 +661,7 @@ fn propose_with(
             // The next entry may leave before the replies of this one are handed out.
             state.fairness().end_entry();
             queue.settled(evictions.victims);
-            queue.completed(commands, (took, result.is_ok()), state.is_limited());
+            queue.completed(commands, took, result.is_ok(), state.is_limited());
             if has_reads {
                 state.scripts().forget(header.seed);
             }

@@ -130,8 +130,7 @@ impl Scripts {
             }
             let (mut replies, begun) = (Vec::new(), Instant::now());
             // The log has let them in.
-            let planned = (database, 0);
-            let read = |mode| state.read(planned, Moment::LastEntry, mode, &commands, &mut replies);
+            let read = |mode| state.read(database, 0, Moment::LastEntry, mode, &commands, &mut replies);
             let read = AssertUnwindSafe(|| fairness.read(database, may_defer, read));
             let read = self.unless_given_up(|| catch_unwind(read));
             *took += begun.elapsed();

@@ -104,7 +104,8 @@ impl Replicated {
     /// Answers reads that were planned with a version of the database's slots.
     pub(super) fn read(
         &self,
-        (database, slot_version): (DatabaseId, u64),
+        database: DatabaseId,
+        slot_version: u64,
         moment: Moment,
         mode: ReadMode,
         commands: &[u8],
@@ -162,7 +163,8 @@ impl ShardState {
     /// Answers reads, if that does not take long.
     pub(super) fn read(
         &self,
-        (database, slot_version): (DatabaseId, u64),
+        database: DatabaseId,
+        slot_version: u64,
         moment: Moment,
         commands: &[u8],
         replies: &mut Vec<u8>,
@@ -174,7 +176,7 @@ impl ShardState {
         }
         let allowance = if blocking::has_threads() { Allowance::Quick } else { Allowance::Full };
         let mode = ReadMode { allowance, may_defer: false };
-        Read::Answered(state.read((database, slot_version), moment, mode, commands, replies))
+        Read::Answered(state.read(database, slot_version, moment, mode, commands, replies))
     }
 
     /// See [`Engine::observe`].
@@ -384,7 +386,8 @@ impl ShardState {
         };
         self.evictable.store(evictable as u8, Ordering::Relaxed);
         self.memory_limit.store(limit.unwrap_or(0), Ordering::Relaxed);
-        self.memory.set(engine.data_bytes(), engine.key_counts(), limit);
+        let (keys, expiring) = engine.key_counts();
+        self.memory.set(engine.data_bytes(), keys, expiring, limit);
     }
 
     /// When there is something to reclaim, in milliseconds since 1970.

@@ -53,7 +53,7 @@ pub(crate) async fn send(
     let blocks = opened
         .inspect_err(|error| replace_if_damaged(progress, error))
         .map_err(|error| unreachable(&format!("the snapshot cannot be read: {error}")))?;
-    let chunks = throttled((blocks, Arc::clone(progress)), offer, offset, bytes_per_second);
+    let chunks = throttled(blocks, Arc::clone(progress), offer, offset, bytes_per_second);
     let response = client.send_snapshot(chunks).await.map_err(refused)?;
     let vote = wire::vote_from_wire(response.into_inner().vote).map_err(|error| unreachable(error.0))?;
     Ok(SnapshotResponse::new(vote))
@@ -71,7 +71,8 @@ struct Sending {
 }
 
 fn throttled(
-    (blocks, progress): (SnapshotReader, Arc<Progress>),
+    blocks: SnapshotReader,
+    progress: Arc<Progress>,
     offer: pb::SnapshotOffer,
     offset: u64,
     bytes_per_second: u64,

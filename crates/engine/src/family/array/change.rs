@@ -14,7 +14,7 @@ pub(crate) fn arset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let (first, values) = (index(&args[1])?, args.from(2));
     let last = first.checked_add(values.len() as u64 - 1).filter(|last| *last <= INDEX_MAX);
     last.ok_or(ReplyError::ARRAY_INDEX_OVERFLOW)?;
-    set_all(writer, (&args[0], "arset"), values.iter().zip(first..), reply)
+    set_all(writer, &args[0], "arset", values.iter().zip(first..), reply)
 }
 
 pub(crate) fn armset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -23,13 +23,14 @@ pub(crate) fn armset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     };
     let pairs = pairs.iter().map(|[at, value]| Ok((*value, index(at)?)));
     let pairs = pairs.collect::<Result<Vec<_>, ReplyError>>()?;
-    set_all(writer, (&args[0], "armset"), pairs.into_iter(), reply)
+    set_all(writer, &args[0], "armset", pairs.into_iter(), reply)
 }
 
 /// Puts values in, each at its index, and answers how many indexes were empty.
 fn set_all<'v>(
     writer: &mut Writer<'_>,
-    (key, event): (&[u8], &'static str),
+    key: &[u8],
+    event: &'static str,
     elements: impl Iterator<Item = (&'v [u8], u64)>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
@@ -49,7 +50,7 @@ pub(crate) fn ardel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         let deleted = indexes.into_iter().filter(|index| array.remove(*index)).count() as u64;
         (deleted, deleted > 0)
     })?;
-    tell_deleted(writer, (key, "ardel"), deleted.unwrap_or(0), reply);
+    tell_deleted(writer, key, "ardel", deleted.unwrap_or(0), reply);
     Ok(())
 }
 
@@ -65,13 +66,14 @@ pub(crate) fn ardelrange(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
         let deleted = ranges.into_iter().map(delete).sum();
         (deleted, deleted > 0)
     })?;
-    tell_deleted(writer, (key, "ardelrange"), deleted.unwrap_or(0), reply);
+    tell_deleted(writer, key, "ardelrange", deleted.unwrap_or(0), reply);
     Ok(())
 }
 
 fn tell_deleted(
     writer: &mut Writer<'_>,
-    (key, event): (Key<'_>, &'static str),
+    key: Key<'_>,
+    event: &'static str,
     deleted: u64,
     reply: &mut ReplyWriter<'_>,
 ) {

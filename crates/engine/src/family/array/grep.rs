@@ -195,7 +195,7 @@ pub(crate) fn argrep(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     reply.array(found.len());
     for (index, item) in found {
         if search.with_values {
-            reply_pair((index, item), reply);
+            reply_pair(index, item, reply);
         } else {
             reply.unsigned(index);
         }

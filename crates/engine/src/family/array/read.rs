@@ -50,7 +50,7 @@ pub(crate) fn arscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     let elements = array.into_iter().flat_map(|array| between(array, start, end));
     let elements: Vec<_> = elements.take(limit).collect();
     reply.array(elements.len());
-    elements.into_iter().for_each(|element| reply_pair(element, reply));
+    elements.into_iter().for_each(|(index, item)| reply_pair(index, item, reply));
     Ok(())
 }
 

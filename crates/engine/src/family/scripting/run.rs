@@ -193,14 +193,15 @@ fn script(
     let read_only = admitted(flags, only_reads)?;
     let full = refusal(writer, flags)?;
     let call = Call { program, name: program.sha(), keys: parts.keys, args: parts.args, read_only };
-    in_log(writer, parts.bounds, (!read_only, full), |host, terms| run_script(host, terms, &call, reply))
+    in_log(writer, parts.bounds, !read_only, full, |host, terms| run_script(host, terms, &call, reply))
 }
 
 /// Runs something in the log, and leaves the writer where it was.
 fn in_log(
     writer: &mut Writer<'_>,
     Bounds { slots, grant, is_monitored }: Bounds,
-    (may_write, full): (bool, bool),
+    may_write: bool,
+    full: bool,
     run: impl FnOnce(&mut ShardHost<'_, '_>, &Terms) -> Outcome,
 ) -> Outcome {
     let terms = terms(&writer.reader(), writer.format(), writer.random().next());
@@ -247,7 +248,7 @@ fn function(
     let read_only = admitted_function(flags, only_reads, reply.is_lenient())?;
     let full = refusal(writer, flags)?;
     let call = Call { program: &program, name: &name, keys: parts.keys, args: parts.args, read_only };
-    in_log(writer, parts.bounds, (!read_only, full), |host, terms| call_function(host, terms, &call, reply))
+    in_log(writer, parts.bounds, !read_only, full, |host, terms| call_function(host, terms, &call, reply))
 }
 
 /// EVAL_RO outside the log: a script that is not known becomes so in it.

@@ -118,7 +118,8 @@ enum Claimed {
 /// Claims one entry and writes it.
 fn claim_one(
     stream: &mut Stream,
-    (group, owner): (&[u8], ConsumerId),
+    group: &[u8],
+    owner: ConsumerId,
     id: StreamId,
     claim: &Claim,
     now_ms: u64,
@@ -161,7 +162,7 @@ pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         reply_counted(reply, |reply| {
             let mut count = 0;
             for id in &ids {
-                match claim_one(stream, (group, owner), *id, &claim, now_ms, reply) {
+                match claim_one(stream, group, owner, *id, &claim, now_ms, reply) {
                     Claimed::Yes => {
                         (count, changed) = (count + 1, true);
                     }
@@ -206,17 +207,25 @@ pub(crate) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
         last_id: StreamId::MIN,
     };
     change_beside(writer, key, |stream| {
-        ((), claim_idle(stream, (group, owner), (start, count), &claim, now_ms, reply))
+        ((), claim_idle(stream, group, owner, IdleScan { start, count }, &claim, now_ms, reply))
     })?;
     Ok(())
+}
+
+/// The part of the pending entries that `XAUTOCLAIM` scans.
+struct IdleScan {
+    start: StreamId,
+    /// The most entries to claim.
+    count: usize,
 }
 
 /// Claims what has waited long enough, from an id on, and answers with where to go on, what was claimed, and what is no
 /// more. Says whether anything changed.
 fn claim_idle(
     stream: &mut Stream,
-    (group, owner): (&[u8], ConsumerId),
-    (start, count): (StreamId, usize),
+    group: &[u8],
+    owner: ConsumerId,
+    IdleScan { start, count }: IdleScan,
     claim: &Claim,
     now_ms: u64,
     reply: &mut ReplyWriter<'_>,
@@ -233,7 +242,7 @@ fn claim_idle(
         }
         looks -= 1;
         at = Bound::Excluded(id);
-        match claim_one(stream, (group, owner), id, claim, now_ms, &mut out) {
+        match claim_one(stream, group, owner, id, claim, now_ms, &mut out) {
             Claimed::Yes => claimed += 1,
             Claimed::Deleted => deleted.push(id),
             Claimed::No => {}

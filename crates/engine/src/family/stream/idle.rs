@@ -33,7 +33,8 @@ fn pending(stream: &mut Stream, group: &[u8]) -> impl Iterator<Item = (StreamId,
 pub(super) fn longest(
     stream: &mut Stream,
     group: &[u8],
-    (min_ms, now_ms): (u64, u64),
+    min_ms: u64,
+    now_ms: u64,
     count: usize,
 ) -> Vec<StreamId> {
     let is_idle = |(_, pending): &(StreamId, Pending)| pending.is_idle(min_ms, now_ms);
@@ -43,7 +44,8 @@ pub(super) fn longest(
 /// Hands a pending entry to a consumer, and writes it.
 pub(super) fn hand_over(
     stream: &mut Stream,
-    (group, consumer): (&[u8], ConsumerId),
+    group: &[u8],
+    consumer: ConsumerId,
     id: StreamId,
     now_ms: u64,
     reply: &mut ReplyWriter<'_>,

@@ -205,8 +205,8 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
     for (key, from) in wanted {
         let Some(consumer) = consumer(writer, writer.key(key), group, name)? else { continue };
         let answered = match from {
-            From::Behind(id) => again(writer, key, (group, consumer), id, &options, &mut out)?,
-            From::New | From::LastEntry => deliver(writer, key, (group, consumer), &options, &mut out)?,
+            From::Behind(id) => again(writer, key, group, consumer, id, &options, &mut out)?,
+            From::New | From::LastEntry => deliver(writer, key, group, consumer, &options, &mut out)?,
         };
         served += usize::from(answered);
     }
@@ -225,7 +225,8 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
 fn deliver(
     writer: &mut Writer<'_>,
     key: &[u8],
-    (group, consumer): (&[u8], ConsumerId),
+    group: &[u8],
+    consumer: ConsumerId,
     options: &Options<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<bool, ReplyError> {
@@ -233,7 +234,7 @@ fn deliver(
     let keep = (!options.no_ack).then_some(now_ms);
     let delivered = change_beside(writer, writer.key(key), |stream| {
         let claimed = match options.claim_ms {
-            Some(min_ms) => idle::longest(stream, group, (min_ms, now_ms), options.count),
+            Some(min_ms) => idle::longest(stream, group, min_ms, now_ms, options.count),
             None => Vec::new(),
         };
         let behind = stream.group(group).map_or(StreamId::MAX, |group| group.last_id);
@@ -244,7 +245,7 @@ fn deliver(
         super::reply_counted(reply, |reply| {
             let mut count = claimed.len();
             for id in claimed {
-                idle::hand_over(stream, (group, consumer), id, now_ms, reply);
+                idle::hand_over(stream, group, consumer, id, now_ms, reply);
             }
             stream.deliver(group, consumer, options.count - count, keep, |entry| {
                 match options.claim_ms {
@@ -264,7 +265,8 @@ fn deliver(
 fn again(
     writer: &mut Writer<'_>,
     key: &[u8],
-    (group, consumer): (&[u8], ConsumerId),
+    group: &[u8],
+    consumer: ConsumerId,
     behind: StreamId,
     options: &Options<'_>,
     reply: &mut ReplyWriter<'_>,

@@ -34,7 +34,7 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     let (now_ms, name) = (writer.time_ms(), Name::new(writer.database(), once.key));
     let has_results = writer.format() >= FORMAT_OF_CONSISTENCY || once.whole.is_some();
     if let Some(step) = by_key::step(&call).filter(|_| has_results) {
-        return execute_by_key(writer, (&call, step), (name, once), reply);
+        return execute_by_key(writer, &call, step, name, once, reply);
     }
     let fingerprint = fingerprint(&call, writer.format())?;
     if let Some(known) = writer.answers().get(&name, now_ms).cloned() {
@@ -62,8 +62,10 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
 /// The same for a command that is split by key, or a share of one: executes it for the keys that its record lacks.
 fn execute_by_key(
     writer: &mut Writer<'_>,
-    (call, step): (&Record<'_>, usize),
-    (name, once): (Name, Once<'_>),
+    call: &Record<'_>,
+    step: usize,
+    name: Name,
+    once: Once<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
     let now_ms = writer.time_ms();
@@ -79,7 +81,7 @@ fn execute_by_key(
     let missing = by_key::missing(call, step, &results);
     if !missing.is_empty() {
         admit(writer, call)?;
-        if let Err(error) = by_key::execute(writer, call, (&missing, step), &mut results) {
+        if let Err(error) = by_key::execute(writer, call, &missing, step, &mut results) {
             reply.raw(&error);
             return Ok(());
         }

@@ -8,7 +8,7 @@ use crate::{
     answers::{Answer, Name},
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
     keyspace::{Keyspace, NUMBERED_COUNT, OwnSettings},
-    moves::{Change, Home, Item, Rest, Standing, bytes_left, memory_left, put_rest},
+    moves::{Change, Home, Item, Rest, Standing, bytes_left, encode_changes, memory_left},
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -158,7 +158,7 @@ impl Writer<'_> {
             Standing::Lent(lend) if self.format() < FORMAT_OF_CONTENTS => {
                 memory_left(self.database, lend, have)
             }
-            Standing::Lent(lend) => bytes_left((self.database, &self.shared.answers), lend, have, enough),
+            Standing::Lent(lend) => bytes_left(self.database, &self.shared.answers, lend, have, enough),
             _ => 0,
         }
     }
@@ -177,8 +177,9 @@ impl Writer<'_> {
             self.database.own_settings().unwrap_or_default().encode(&mut settings);
         }
         self.shared.scripts.encode_of(id, &mut scripts);
-        let moments = (self.time_ms, self.shared.attention.watched.moment());
-        put_rest((self.database, &self.shared.answers), lend, have, moments, (&settings, &scripts))
+        let items = encode_changes(self.database, &self.shared.answers, lend, have);
+        let moment = self.shared.attention.watched.moment();
+        Rest { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
     }
 
     /// Takes over what [`Writer::rest`] wrote. Where other slots of the database are, its settings and functions are already, as

@@ -47,7 +47,8 @@ pub(super) fn missing<'a>(call: &'a Record<'_>, step: usize, results: &KeyResult
 pub(super) fn execute(
     writer: &mut Writer<'_>,
     call: &Record<'_>,
-    (args, step): (&[&[u8]], usize),
+    args: &[&[u8]],
+    step: usize,
     results: &mut KeyResults,
 ) -> Result<(), Bytes> {
     writer.select(call.head.numbered);
