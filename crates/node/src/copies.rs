@@ -8,19 +8,17 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream, stream::BoxStream};
 use meridian_audit::Audit;
-use meridian_proto::{
-    convert::u128_of_bytes,
-    copies::{
-        CopyRequest, CopyResponse,
-        copies_server::{Copies, CopiesServer},
-    },
+use meridian_proto::copies::{
+    CopyRequest, CopyResponse,
+    copies_server::{Copies, CopiesServer},
 };
-use meridian_topology::{ClusterId, DatabaseId, ShardId, Slot};
+use meridian_topology::{DatabaseId, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     access::Caller,
     admin::audited,
+    cluster_id::{self, OnMismatch},
     member::Member,
     shard::copies::{Copy, NotCopied},
 };
@@ -71,12 +69,7 @@ impl Copies for Service {
 
 async fn begin(member: &Member, request: CopyRequest) -> Result<Copy, Status> {
     let CopyRequest { cluster, database, shard, slot_version, runs } = request;
-    if u128_of_bytes(&cluster).map(ClusterId) != Some(member.cluster) {
-        return Err(Status::permission_denied(format!(
-            "this process belongs to the cluster {}",
-            member.cluster
-        )));
-    }
+    cluster_id::check(member.cluster, &cluster, OnMismatch::PermissionDenied)?;
     let numbers = runs.into_iter().flat_map(|run| run.first..=run.last);
     let slots: Option<BTreeSet<Slot>> =
         numbers.map(|number| u16::try_from(number).ok().and_then(Slot::new)).collect();

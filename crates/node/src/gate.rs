@@ -17,7 +17,7 @@ use tonic::{
     service::Routes,
 };
 
-use crate::guard::Guard;
+use crate::{cluster_id::OnMismatch, guard::Guard};
 
 /// Routes requests to services that come into being one after the other.
 #[derive(Clone)]
@@ -41,8 +41,11 @@ pub(crate) struct Door(Arc<OnceLock<Rest>>);
 
 struct Rest {
     routes: Routes,
-    /// The cluster that callers must mean, where their path begins so.
-    cluster: (&'static str, String),
+    /// Path prefix of the calls whose header must name `cluster`.
+    guarded: &'static str,
+    cluster: ClusterId,
+    /// `cluster` as callers write it in the header.
+    cluster_header: String,
 }
 
 impl Gate {
@@ -54,7 +57,7 @@ impl Gate {
 impl Door {
     /// Opens it, once. What begins with `guarded` is refused to callers who mean another cluster.
     pub(crate) fn open(&self, routes: Routes, guarded: &'static str, cluster: ClusterId) {
-        if self.0.set(Rest { routes, cluster: (guarded, cluster.to_string()) }).is_err() {
+        if self.0.set(Rest { routes, guarded, cluster, cluster_header: cluster.to_string() }).is_err() {
             unreachable!("a process becomes a node once");
         }
     }
@@ -91,12 +94,9 @@ impl Gate {
         let Some(rest) = self.rest.0.get() else {
             return Err(Status::unavailable("this process belongs to no cluster yet"));
         };
-        let (guarded, cluster) = &rest.cluster;
         let meant = request.headers().get(CLUSTER_HEADER).map(http::HeaderValue::as_bytes);
-        if path.starts_with(guarded) && meant != Some(cluster.as_bytes()) {
-            return Err(Status::failed_precondition(format!(
-                "this process belongs to the cluster {cluster}"
-            )));
+        if path.starts_with(rest.guarded) && meant != Some(rest.cluster_header.as_bytes()) {
+            return Err(OnMismatch::FailedPrecondition.status(rest.cluster));
         }
         Ok(rest.routes.clone())
     }

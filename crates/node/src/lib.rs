@@ -8,6 +8,7 @@ mod access;
 mod admin;
 mod cache;
 mod clock;
+mod cluster_id;
 mod conditions;
 mod consistency;
 mod copies;

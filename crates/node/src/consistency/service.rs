@@ -16,16 +16,21 @@ use meridian_proto::{
         HashesWanted, ReplaceRequest, ReplaceResponse, ReplicaHashes, SaveRequest, SaveResponse, Sum,
         consistency_server::{Consistency, ConsistencyServer},
     },
-    convert::{bytes_of_u128, u128_of_bytes},
+    convert::bytes_of_u128,
 };
-use meridian_topology::{ClusterId, ShardId};
+use meridian_topology::ShardId;
 use tonic::{Request, Response, Status};
 
 use super::{
     Checker,
     digests::{part_to_wire, run_from_wire},
 };
-use crate::{Shard, VERSION, access::Caller, admin::audited};
+use crate::{
+    Shard, VERSION,
+    access::Caller,
+    admin::audited,
+    cluster_id::{self, OnMismatch},
+};
 
 /// How often a replica says that it is at work.
 const KEEPALIVE: Duration = Duration::from_secs(1);
@@ -64,12 +69,7 @@ struct Service(Weak<Checker>);
 impl Service {
     fn checker(&self, cluster: &[u8]) -> Result<Arc<Checker>, Status> {
         let checker = self.0.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))?;
-        if u128_of_bytes(cluster).map(ClusterId) != Some(checker.cluster) {
-            return Err(Status::failed_precondition(format!(
-                "the process belongs to the cluster {}",
-                checker.cluster
-            )));
-        }
+        cluster_id::check(checker.cluster, cluster, OnMismatch::FailedPrecondition)?;
         Ok(checker)
     }
 }

@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use meridian_engine::MoveOrder;
 use meridian_meta::control;
 use meridian_proto::{
-    convert::u128_of_bytes,
     meta::{self, command::Kind},
     slots::{
         CloseRequest, CloseResponse, EndRequest, EndResponse, LendRequest, LendResponse, Moving, ReadRequest,
@@ -14,10 +13,11 @@ use meridian_proto::{
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
-use meridian_topology::{ClusterId, DatabaseId, Move, ShardId};
+use meridian_topology::{DatabaseId, Move, ShardId};
 use tonic::{Request, Response, Status};
 
 use crate::{
+    cluster_id::{self, OnMismatch},
     member::Member,
     shard::{
         Shard,
@@ -74,17 +74,10 @@ pub(super) fn status(refused: Refused) -> Status {
     }
 }
 
-fn check_cluster(member: &Member, moving: &Moving) -> Result<(), Status> {
-    if u128_of_bytes(&moving.cluster).map(ClusterId) == Some(member.cluster) {
-        return Ok(());
-    }
-    Err(Status::permission_denied(format!("this process belongs to the cluster {}", member.cluster)))
-}
-
 /// The shard that a move is from, if this node leads it.
 fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseId, u64), Status> {
     let moving = moving.ok_or_else(|| Status::invalid_argument("the request names no move"))?;
-    check_cluster(member, &moving)?;
+    cluster_id::check(member.cluster, &moving.cluster, OnMismatch::PermissionDenied)?;
     let shard = member.shards.get(ShardId(moving.shard)).filter(|shard| shard.leads().is_ok());
     let shard = shard.ok_or_else(|| Status::unavailable("this node does not lead the shard"))?;
     Ok((shard, DatabaseId(moving.database), moving.version))
@@ -130,7 +123,7 @@ pub(super) async fn reopen(member: &Member, request: ReopenRequest) -> Result<Re
 pub(super) async fn end(member: &Member, request: EndRequest) -> Result<EndResponse, Status> {
     let moving =
         request.r#move.as_ref().ok_or_else(|| Status::invalid_argument("the request names no move"))?;
-    check_cluster(member, moving)?;
+    cluster_id::check(member.cluster, &moving.cluster, OnMismatch::PermissionDenied)?;
     let (database, version) = (moving.database, moving.version);
     let over =
         meta::EndMove { database, version, arrived: request.arrived, refusal: request.refusal.clone() };
