@@ -10,7 +10,7 @@ use meridian_topology::ShardId;
 use parking_lot::Mutex;
 
 /// Replicas beyond this number have no mark.
-const PAIRS: usize = 1024;
+const MARKS_MAX: usize = 1024;
 
 /// The marks of all replicas of a node. The default one keeps none.
 #[derive(Clone, Default)]
@@ -25,27 +25,27 @@ impl Applying {
     /// # Errors
     /// If the disk fails.
     pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<(Applying, Vec<(ShardId, u64)>)> {
-        let Some((file, before)) = disk.scratch(path, 2 * PAIRS)? else { return Ok(Default::default()) };
+        let Some((file, before)) = disk.scratch(path, 2 * MARKS_MAX)? else { return Ok(Default::default()) };
         let pairs = before.chunks_exact(2).filter(|pair| pair[1] != 0);
         let interrupted = pairs.filter_map(|pair| Some((ShardId(u32::try_from(pair[0]).ok()?), pair[1])));
-        let free = Arc::new(Mutex::new((0..PAIRS).rev().collect()));
+        let free = Arc::new(Mutex::new((0..MARKS_MAX).rev().collect()));
         Ok((Applying { file: Some(file), free }, interrupted.collect()))
     }
 
-    pub(crate) fn mark(&self, shard: ShardId) -> Mark {
-        let mark = Mark { all: self.clone(), pair: self.free.lock().pop() };
+    pub(crate) fn mark(&self, shard: ShardId) -> ApplyMark {
+        let mark = ApplyMark { all: self.clone(), pair: self.free.lock().pop() };
         mark.set(0, shard.0.into());
         mark
     }
 }
 
 /// The mark of one replica.
-pub(crate) struct Mark {
+pub(crate) struct ApplyMark {
     all: Applying,
     pair: Option<usize>,
 }
 
-impl Mark {
+impl ApplyMark {
     /// Names the entry while `apply` runs.
     pub(crate) fn during<R>(&self, index: u64, apply: impl FnOnce() -> R) -> R {
         self.set(1, index);
@@ -61,7 +61,7 @@ impl Mark {
     }
 }
 
-impl Drop for Mark {
+impl Drop for ApplyMark {
     fn drop(&mut self) {
         self.all.free.lock().extend(self.pair);
     }

@@ -9,17 +9,17 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::{
     group::{Group, Leadership, leadership_of},
-    replica::{Replica, send_now},
+    replica::{RaftReplica, send_now},
     types::LogId,
 };
 
 /// How long a log may get.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limit {
+pub(crate) struct CompactionLimit {
     pub(crate) bytes: u64,
 }
 
-impl Limit {
+impl CompactionLimit {
     /// What of the log stays behind a snapshot.
     fn tail(self) -> u64 {
         self.bytes / 4
@@ -40,7 +40,7 @@ impl Group {
 }
 
 /// Runs until the replica is closed or has stopped.
-pub(crate) async fn look_after(replica: Arc<Replica>, limit: Limit) {
+pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit) {
     let mut server = replica.raft.server_metrics();
     let mut snapshots = replica.raft.watch_snapshot_progress();
     let not_restored = replica.progress.not_restored();
@@ -81,7 +81,7 @@ pub(crate) async fn look_after(replica: Arc<Replica>, limit: Limit) {
     publish(&replica, Leadership { term, leader: None, ready: false });
 }
 
-fn publish(replica: &Replica, now: Leadership) {
+fn publish(replica: &RaftReplica, now: Leadership) {
     replica.leadership.send_if_modified(|known| {
         if *known == now {
             return false;
@@ -93,7 +93,7 @@ fn publish(replica: &Replica, now: Leadership) {
 }
 
 /// Begins a snapshot, if the log is still long or is to go whatever its length. `latest` is what the last snapshot holds.
-fn shorten(replica: &Replica, limit: Limit, latest: Option<LogId>) {
+fn shorten(replica: &RaftReplica, limit: CompactionLimit, latest: Option<LogId>) {
     if replica.progress.without_tail.load(Ordering::Relaxed) {
         // If nothing was applied since, there will be no other.
         cut_off(replica, limit, latest);
@@ -108,7 +108,7 @@ fn shorten(replica: &Replica, limit: Limit, latest: Option<LogId>) {
 }
 
 /// Cuts off what a snapshot holds, but for a tail.
-fn cut_off(replica: &Replica, limit: Limit, snapshot: Option<LogId>) {
+fn cut_off(replica: &RaftReplica, limit: CompactionLimit, snapshot: Option<LogId>) {
     let Some(snapshot) = snapshot else {
         return;
     };
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_large_state_is_written_less_often() {
-        let limit = Limit { bytes: 1000 };
+        let limit = CompactionLimit { bytes: 1000 };
         assert_eq!(limit.next(0), 1000);
         assert_eq!(limit.next(1000), 1000);
         assert_eq!(limit.next(10_000), 5250);

@@ -21,8 +21,8 @@ use tokio::{runtime::Handle, sync::watch};
 use crate::{
     error::{BootstrapError, MembershipError, ProposeError, TransferError},
     machine::Reply,
-    replica::{Replica, send_now},
-    types::{Completion, Metrics, Proposal, Types},
+    replica::{RaftReplica, send_now},
+    types::{Metrics, Proposal, ProposalResponder, RaftTypeConfig},
     wire,
 };
 
@@ -112,7 +112,7 @@ pub type Done = Box<dyn FnOnce(Result<Reply, ProposeError>) + Send>;
 
 /// A replica of a shard on this node.
 #[derive(Clone)]
-pub struct Group(pub(crate) Arc<Replica>);
+pub struct Group(pub(crate) Arc<RaftReplica>);
 
 impl std::fmt::Debug for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -158,7 +158,7 @@ impl Group {
         thread_local! {
             static IS_PROPOSING: Cell<bool> = const { Cell::new(false) };
         }
-        let completion = Completion::new(move |outcome| {
+        let completion = ProposalResponder::new(move |outcome| {
             let outcome = conclude(outcome);
             if !IS_PROPOSING.get() {
                 done(outcome);
@@ -274,9 +274,9 @@ impl Group {
         })
     }
 
-    /// Sends what is held back for followers that no majority needs ([`crate::surplus`]). For who waits for more.
+    /// Sends what is held back for followers that no majority needs ([`crate::deferred_replication`]). For who waits for more.
     pub fn hurry(&self) {
-        self.0.pace.surplus.hurry();
+        self.0.timeouts.deferral.hurry();
     }
 
     /// Hands the leadership to another voter and waits until somebody else leads.
@@ -307,7 +307,7 @@ impl Group {
         let node = self.0.node;
         let elected =
             leadership.wait_for(|now| now.term > term && now.leader.is_some_and(|leader| leader != node));
-        match tokio::time::timeout(self.0.pace.timing().election_max * 2, elected).await {
+        match tokio::time::timeout(self.0.timeouts.timing().election_max * 2, elected).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(TransferError::Stopped("the replica was closed".to_owned())),
             Err(_) => Err(TransferError::TimedOut),
@@ -316,18 +316,18 @@ impl Group {
 
     /// Lets a voter have what was held back for it: with an older log than the others it would not be elected.
     async fn flush(&self, to: NodeId) {
-        let surplus = &self.0.pace.surplus;
-        if !surplus.is_on() {
+        let deferral = &self.0.timeouts.deferral;
+        if !deferral.is_on() {
             return;
         }
-        let patience = self.0.pace.timing().election_min;
-        surplus.rest(patience * 2);
+        let timeout = self.0.timeouts.timing().election_min;
+        deferral.rest(timeout * 2);
         let last = self.0.with_metrics(|metrics| metrics.last_log_index);
         let has_it = |metrics: &Metrics| {
             matched(metrics).any(|(node, index)| node == to.0 && Some(index) >= last)
                 || metrics.state != ServerState::Leader
         };
-        if self.0.raft.wait(Some(patience)).metrics(has_it, "the log of a new leader").await.is_err() {
+        if self.0.raft.wait(Some(timeout)).metrics(has_it, "the log of a new leader").await.is_err() {
             tracing::debug!(shard = %self.0.shard, %to, "handing over to a voter that is behind");
         }
     }
@@ -357,7 +357,7 @@ impl Group {
         // its replicas: what it had answered in its last life says nothing.
         let followed = replica.lease.followed_at(checked, to.0);
         let follows =
-            followed.is_some_and(|at| at >= up_since && at.elapsed() < replica.pace.timing().silence());
+            followed.is_some_and(|at| at >= up_since && at.elapsed() < replica.timeouts.timing().silence());
         match follows {
             false => Err(TransferError::Silent),
             true if replica.lease.is_restoring(to.0) => Err(TransferError::Restoring),
@@ -508,7 +508,7 @@ fn matched(metrics: &Metrics) -> impl Iterator<Item = (u64, u64)> + '_ {
     replication.map(|(node, matched)| (*node, matched.as_ref().map_or(0, |id| id.index())))
 }
 
-fn conclude(outcome: Option<ClientWriteResult<Types>>) -> Result<Reply, ProposeError> {
+fn conclude(outcome: Option<ClientWriteResult<RaftTypeConfig>>) -> Result<Reply, ProposeError> {
     match outcome {
         Some(Ok(response)) => Ok(response.data.into_reply()),
         Some(Err(ClientWriteError::ForwardToLeader(forward))) => {
@@ -521,7 +521,9 @@ fn conclude(outcome: Option<ClientWriteResult<Types>>) -> Result<Reply, ProposeE
     }
 }
 
-fn changed<T>(result: Result<T, RaftError<Types, ClientWriteError<Types>>>) -> Result<(), MembershipError> {
+fn changed<T>(
+    result: Result<T, RaftError<RaftTypeConfig, ClientWriteError<RaftTypeConfig>>>,
+) -> Result<(), MembershipError> {
     let error = match result {
         Ok(_) => return Ok(()),
         Err(RaftError::Fatal(fatal)) => return Err(MembershipError::Stopped(fatal.to_string())),
@@ -543,7 +545,7 @@ fn changed<T>(result: Result<T, RaftError<Types, ClientWriteError<Types>>>) -> R
     })
 }
 
-pub(crate) fn leadership_of(replica: &Replica) -> Leadership {
+pub(crate) fn leadership_of(replica: &RaftReplica) -> Leadership {
     let applied_term = replica.progress.term();
     replica.with_metrics(|metrics| {
         let leads = metrics.state == ServerState::Leader && metrics.running_state.is_ok();

@@ -23,29 +23,29 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    age::Age,
+    adaptive_timeout::AdaptiveTimeouts,
     applying::Applying,
-    candidacy::Candidacy,
-    compaction::{self, Limit},
+    compaction::{self, CompactionLimit},
+    deferred_replication::DeferredReplication,
     error::OpenError,
     group::{Group, Leadership},
-    lease::Lease,
-    link::{AddressBook, Links, MESSAGE_BYTES_MAX},
+    lease::LeaderLease,
+    link::{AddressBook, MESSAGE_BYTES_MAX, PeerLinks},
     log_store::LogStore,
     machine::{Applier, StateMachine},
-    network::Network,
-    pace::Pace,
-    progress::Progress,
-    pulse,
-    replica::{Heard, Replica, send_now},
-    service::{Service, Shared},
-    snapshot::Shelf,
-    surplus::Surplus,
+    network::ReplicaNetwork,
+    pre_vote::PreVote,
+    progress::ApplyProgress,
+    replica::{LeaderContact, RaftReplica, send_now},
+    rollback_detector::{self, RollbackDetector},
+    service::{Service, ServiceContext},
+    snapshot::SnapshotStore,
+    staleness::Staleness,
+    ticker,
     timing::Timing,
     tombstone,
     types::{Raft, Vote},
     vote_record::VoteRecord,
-    witness::{self, Witness},
 };
 
 /// The gRPC service that a node adds to its server.
@@ -56,9 +56,9 @@ pub const SNAPSHOT_LOG_BYTES: u64 = 128 << 20;
 /// How fast a snapshot is sent, unless told otherwise.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// How often a leader that is to hand over looks for somebody who can take it.
-const TARGET_LOOK: Duration = Duration::from_millis(5);
+const TRANSFER_TARGET_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long openraft waits after failures, each time longer.
-const BACKOFF: &str = "5ms 10ms 20ms ...250ms";
+const REPLICATION_BACKOFF: &str = "5ms 10ms 20ms ...250ms";
 
 /// What a [`Host`] is made of.
 pub struct HostOptions {
@@ -116,18 +116,18 @@ impl HostOptions {
 
 /// The open replicas of a node, by shard.
 #[derive(Default)]
-pub(crate) struct Groups {
-    replicas: RwLock<BTreeMap<u32, Arc<Replica>>>,
+pub(crate) struct OpenReplicas {
+    replicas: RwLock<BTreeMap<u32, Arc<RaftReplica>>>,
     pub(crate) changed: Notify,
 }
 
-impl Groups {
-    pub(crate) fn get(&self, shard: u32) -> Option<Arc<Replica>> {
+impl OpenReplicas {
+    pub(crate) fn get(&self, shard: u32) -> Option<Arc<RaftReplica>> {
         self.replicas.read().get(&shard).cloned()
     }
 
     /// In the order of their shards.
-    pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
+    pub(crate) fn all(&self) -> Vec<Arc<RaftReplica>> {
         self.replicas.read().values().cloned().collect()
     }
 
@@ -139,12 +139,12 @@ impl Groups {
         }
     }
 
-    fn insert(&self, replica: Arc<Replica>) {
+    fn insert(&self, replica: Arc<RaftReplica>) {
         self.replicas.write().insert(replica.shard.0, replica);
         self.changed.notify_one();
     }
 
-    fn remove(&self, shard: ShardId) -> Option<Arc<Replica>> {
+    fn remove(&self, shard: ShardId) -> Option<Arc<RaftReplica>> {
         self.replicas.write().remove(&shard.0)
     }
 }
@@ -156,16 +156,16 @@ pub struct Host {
     snapshots: Snapshots,
     timing: Timing,
     config: Arc<Config>,
-    limit: Limit,
+    limit: CompactionLimit,
     snapshot_bytes_per_second: u64,
     surplus_delay: Duration,
     began: Instant,
     skipped: BTreeSet<(ShardId, u64)>,
     applying: Applying,
-    groups: Arc<Groups>,
-    links: Arc<Links>,
+    groups: Arc<OpenReplicas>,
+    links: Arc<PeerLinks>,
     service: Service,
-    witness: Arc<Witness>,
+    rollback_detector: Arc<RollbackDetector>,
     /// Opening and closing a shard take turns; shards do not wait for each other.
     turns: Mutex<BTreeMap<u32, Arc<tokio::sync::Mutex<()>>>>,
     stop: CancellationToken,
@@ -175,10 +175,10 @@ impl Host {
     /// A host without replicas. Must be called in a runtime.
     pub fn new(options: HostOptions) -> Arc<Host> {
         let HostOptions { cluster, node, log, snapshots, addresses, dialer, timing, .. } = options;
-        let groups = Arc::new(Groups::default());
+        let groups = Arc::new(OpenReplicas::default());
         let stop = CancellationToken::new();
-        let witness = Arc::new(Witness::open(node.0, log.clone()));
-        let links = Arc::new(Links {
+        let rollback_detector = Arc::new(RollbackDetector::open(node.0, log.clone()));
+        let links = Arc::new(PeerLinks {
             cluster,
             node,
             addresses: Arc::clone(&addresses),
@@ -186,26 +186,30 @@ impl Host {
             peers: Mutex::default(),
             groups: Arc::clone(&groups),
             timing,
-            witness: Arc::clone(&witness),
+            rollback_detector: Arc::clone(&rollback_detector),
             stop: stop.clone(),
         });
-        let service = Service::new(Shared {
+        let service = Service::new(ServiceContext {
             cluster,
             node,
             groups: Arc::clone(&groups),
-            witness: Arc::clone(&witness),
+            rollback_detector: Arc::clone(&rollback_detector),
             addresses,
             stop: stop.clone(),
         });
-        tokio::spawn(pulse::run(Arc::clone(&groups), Arc::clone(&links), stop.clone()));
-        tokio::spawn(witness::look_after(Arc::clone(&witness), Arc::clone(&groups), stop.clone()));
+        tokio::spawn(ticker::run(Arc::clone(&groups), Arc::clone(&links), stop.clone()));
+        tokio::spawn(rollback_detector::supervise(
+            Arc::clone(&rollback_detector),
+            Arc::clone(&groups),
+            stop.clone(),
+        ));
         Arc::new(Host {
             node,
             log,
             snapshots,
             timing,
             config: Arc::new(config()),
-            limit: Limit { bytes: options.snapshot_log_bytes },
+            limit: CompactionLimit { bytes: options.snapshot_log_bytes },
             snapshot_bytes_per_second: options.snapshot_bytes_per_second.max(1),
             surplus_delay: options.surplus_delay,
             began: Instant::now(),
@@ -214,7 +218,7 @@ impl Host {
             groups,
             links,
             service,
-            witness,
+            rollback_detector,
             turns: Mutex::default(),
             stop,
         })
@@ -231,10 +235,10 @@ impl Host {
         machine: Arc<dyn StateMachine>,
     ) -> BoxFuture<'_, Result<Group, OpenError>> {
         // Openraft is compiled where this future is: with this crate, not with every one that opens a replica.
-        self.open_in_turn(shard, machine).boxed()
+        self.open_locked(shard, machine).boxed()
     }
 
-    async fn open_in_turn(&self, shard: ShardId, machine: Arc<dyn StateMachine>) -> Result<Group, OpenError> {
+    async fn open_locked(&self, shard: ShardId, machine: Arc<dyn StateMachine>) -> Result<Group, OpenError> {
         let turn = self.turn(shard);
         let _turn = turn.lock().await;
         if self.groups.get(shard.0).is_some() {
@@ -242,21 +246,25 @@ impl Host {
         }
         let failed = |error: std::io::Error| OpenError::Restore(error.to_string());
         let log = self.log.group(shard.0);
-        let snapshots = Shelf::new(self.snapshots.clone(), shard.0);
+        let snapshots = SnapshotStore::new(self.snapshots.clone(), shard.0);
         let (vote, record) = self.last_vote(shard, &snapshots).await?;
         let record = Arc::new(record);
-        let progress = Arc::new(Progress::new(log.clone(), self.limit.bytes));
-        let lease = Arc::new(Lease::default());
-        let pace = Arc::new(Pace::new(self.timing, Surplus::new(self.surplus_delay, self.began)));
-        let network = Network {
+        let progress = Arc::new(ApplyProgress::new(log.clone(), self.limit.bytes));
+        let lease = Arc::new(LeaderLease::default());
+        let timeouts = Arc::new(AdaptiveTimeouts::new(
+            self.timing,
+            DeferredReplication::new(self.surplus_delay, self.began),
+        ));
+        let network = ReplicaNetwork {
             shard: shard.0,
             links: Arc::clone(&self.links),
             lease: Arc::clone(&lease),
-            pace: Arc::clone(&pace),
+            timeouts: Arc::clone(&timeouts),
             progress: Arc::clone(&progress),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
         };
-        let store = LogStore::new(log.clone(), Arc::clone(&machine), Arc::clone(&record), Arc::clone(&pace));
+        let store =
+            LogStore::new(log.clone(), Arc::clone(&machine), Arc::clone(&record), Arc::clone(&timeouts));
         // Only what is in the log already: whoever proposes something new waits for its reply.
         let (last, mark) = (log.state().last.map_or(0, |last| last.index), self.applying.mark(shard));
         let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
@@ -264,7 +272,7 @@ impl Host {
         let opened = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier).await;
         let raft = restored(opened.map_err(|fatal| fatal.to_string()), &progress).await;
         let raft = raft.map_err(|why| not_restored(why, &progress, &log, &snapshots))?;
-        let replica = Arc::new(Replica {
+        let replica = Arc::new(RaftReplica {
             shard,
             node: self.node,
             metrics: raft.metrics(),
@@ -274,21 +282,21 @@ impl Host {
             snapshots,
             leadership: watch::Sender::new(Leadership::default()),
             links: Arc::clone(&self.links),
-            pace,
-            candidacy: Candidacy::default(),
+            timeouts,
+            pre_vote: PreVote::default(),
             at_home: RwLock::default(),
-            heard: Heard::new(),
-            age: Age::default(),
+            leader_contact: LeaderContact::new(),
+            age: Staleness::default(),
             held_back: AtomicU64::new(0),
             handed_over_in: 0.into(),
             reopened: vote.is_some(),
             was_empty: last == 0,
             record,
-            witness: Arc::clone(&self.witness),
+            rollback_detector: Arc::clone(&self.rollback_detector),
             failure: watch::Sender::new(None),
             stop: self.stop.child_token(),
         });
-        tokio::spawn(compaction::look_after(Arc::clone(&replica), self.limit));
+        tokio::spawn(compaction::supervise(Arc::clone(&replica), self.limit));
         self.groups.insert(Arc::clone(&replica));
         // A loss that was noticed since the record was read is in the log, or will be told to the replicas that are open.
         if VoteRecord::load(replica.log()).map_err(failed)?.1.is_forgetful() {
@@ -306,13 +314,13 @@ impl Host {
     async fn last_vote(
         &self,
         shard: ShardId,
-        snapshots: &Shelf,
+        snapshots: &SnapshotStore,
     ) -> Result<(Option<Vote>, VoteRecord), OpenError> {
         let (log, failed) =
             (self.log.group(shard.0), |error: std::io::Error| OpenError::Restore(error.to_string()));
         if VoteRecord::load(&log).map_err(failed)?.1.has_leftovers {
             // The process ended while an earlier replica was removed.
-            tombstone::bury(&self.log, snapshots, shard.0).await.map_err(failed)?;
+            tombstone::write_tombstone(&self.log, snapshots, shard.0).await.map_err(failed)?;
         }
         match self.snapshots.damage(shard.0) {
             Some(why) => Err(OpenError::Damaged(why)),
@@ -347,7 +355,11 @@ impl Host {
     /// How much of a node's log is durable, as far as this node knows: a position that only grows. `None`: it has not heard
     /// of that node.
     pub fn durable(&self, node: NodeId) -> Option<u64> {
-        let mark = if node == self.node { Some(self.witness.own()) } else { self.witness.known(node.0) };
+        let mark = if node == self.node {
+            Some(self.rollback_detector.own())
+        } else {
+            self.rollback_detector.known(node.0)
+        };
         mark.map(|mark| mark.durable)
     }
 
@@ -365,7 +377,8 @@ impl Host {
         if !remove_data {
             return Ok(());
         }
-        tombstone::bury(&self.log, &Shelf::new(self.snapshots.clone(), shard.0), shard.0).await
+        tombstone::write_tombstone(&self.log, &SnapshotStore::new(self.snapshots.clone(), shard.0), shard.0)
+            .await
     }
 
     /// The shards of which a replica has something on disk, be it only what a removal that was cut short has left.
@@ -375,7 +388,7 @@ impl Host {
     pub fn remains(&self) -> std::io::Result<Vec<ShardId>> {
         let mut shards: BTreeSet<u32> = self.snapshots.groups().into_iter().collect();
         for group in self.log.groups() {
-            if group != witness::GROUP && tombstone::has_remains(&self.log.group(group))? {
+            if group != rollback_detector::MARKS_GROUP && tombstone::has_tombstone(&self.log.group(group))? {
                 shards.insert(group);
             }
         }
@@ -419,7 +432,7 @@ impl Drop for Host {
 }
 
 /// Waits until a replica that was opened has its state.
-async fn restored(opened: Result<Raft, String>, progress: &Progress) -> Result<Raft, String> {
+async fn restored(opened: Result<Raft, String>, progress: &ApplyProgress) -> Result<Raft, String> {
     let raft = opened?;
     if let Err(why) = progress.restored().await {
         // It has applied nothing, and its own error says no more.
@@ -430,7 +443,12 @@ async fn restored(opened: Result<Raft, String>, progress: &Progress) -> Result<R
 }
 
 /// Tells a snapshot that is damaged or missing from failures that another attempt may not have.
-fn not_restored(why: String, progress: &Progress, log: &GroupLog, snapshots: &Shelf) -> OpenError {
+fn not_restored(
+    why: String,
+    progress: &ApplyProgress,
+    log: &GroupLog,
+    snapshots: &SnapshotStore,
+) -> OpenError {
     let is_missing = log.state().purged.is_some() && snapshots.latest().is_ok_and(|latest| latest.is_none());
     if is_missing {
         OpenError::Damaged("its file is missing".to_owned())
@@ -441,7 +459,7 @@ fn not_restored(why: String, progress: &Progress, log: &GroupLog, snapshots: &Sh
     }
 }
 
-fn halt(replica: &Replica) -> BoxFuture<'_, ()> {
+fn halt(replica: &RaftReplica) -> BoxFuture<'_, ()> {
     async {
         replica.stop.cancel();
         if let Err(error) = replica.raft.shutdown().await {
@@ -468,13 +486,13 @@ async fn hand_over(group: Group) {
 
 /// Whom to hand a leadership to. A voter that is there is heard with one of the next heartbeats.
 async fn wait_for_target(group: &Group) -> Option<NodeId> {
-    let give_up_at = Instant::now() + group.0.pace.timing().silence();
+    let give_up_at = Instant::now() + group.0.timeouts.timing().silence();
     loop {
         let target = group.transfer_target();
         if target.is_some() || !group.could_hand_over() || Instant::now() >= give_up_at {
             return target;
         }
-        tokio::time::sleep(TARGET_LOOK).await;
+        tokio::time::sleep(TRANSFER_TARGET_POLL_INTERVAL).await;
     }
 }
 
@@ -505,7 +523,7 @@ fn config() -> Config {
         // Logs are cut off by bytes, see `compaction`.
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
-        backoff: BACKOFF.to_owned(),
+        backoff: REPLICATION_BACKOFF.to_owned(),
         ..Config::default()
     };
     config.validate().expect("the times fit together whatever they are")

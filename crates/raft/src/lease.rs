@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 
 /// When each follower was last known to follow, in one term.
 #[derive(Default)]
-pub(crate) struct Lease(Mutex<Acknowledged>);
+pub(crate) struct LeaderLease(Mutex<LeaseAcks>);
 
 #[derive(Default)]
-struct Acknowledged {
+struct LeaseAcks {
     term: u64,
     /// And the lease that it was asked for.
     sent_at: BTreeMap<u64, (Moment, Duration)>,
@@ -26,7 +26,7 @@ struct Acknowledged {
     restoring: BTreeMap<u64, Instant>,
 }
 
-impl Lease {
+impl LeaderLease {
     /// `node` says whether it restores its state, in answer to what was sent at `sent_at`.
     pub(crate) fn restores(&self, node: u64, restores: bool, sent_at: Instant) {
         let restoring = &mut self.0.lock().restoring;
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_lease_is_a_majoritys() {
-        let lease = Lease::default();
+        let lease = LeaderLease::default();
         let start = Moment::now();
         let at = |ms| start + Duration::from_millis(ms);
         let quiet_for = || lease.quiet_for(7, &[set(&[1, 2, 3, 4, 5])], 1, &at(100));
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn acknowledgements_of_another_term_do_not_count() {
-        let lease = Lease::default();
+        let lease = LeaderLease::default();
         let now = Moment::now();
         let sets = [set(&[1, 2, 3])];
         lease.acknowledge(3, 2, now, LEASE);
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn during_a_joint_change_both_majorities_are_needed() {
-        let lease = Lease::default();
+        let lease = LeaderLease::default();
         let now = Moment::now();
         let sets = [set(&[1, 2, 3]), set(&[4, 5, 6])];
         lease.acknowledge(1, 2, now, LEASE);
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn only_an_answer_to_a_later_request_says_that_a_replica_has_restored_its_state() {
-        let lease = Lease::default();
+        let lease = LeaderLease::default();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         lease.restores(2, true, at(20));
@@ -177,13 +177,13 @@ mod tests {
     #[test]
     fn a_single_voter_always_holds_its_lease() {
         let now = Moment::now();
-        assert_eq!(Lease::default().quiet_for(1, &[set(&[1])], 1, &now), Some(Duration::ZERO));
-        assert_eq!(Lease::default().quiet_for(1, &[], 1, &now), None);
+        assert_eq!(LeaderLease::default().quiet_for(1, &[set(&[1])], 1, &now), Some(Duration::ZERO));
+        assert_eq!(LeaderLease::default().quiet_for(1, &[], 1, &now), None);
     }
 
     #[test]
     fn a_lease_holds_as_long_as_it_was_asked_for() {
-        let (lease, start, sets) = (Lease::default(), Moment::now(), [set(&[1, 2, 3])]);
+        let (lease, start, sets) = (LeaderLease::default(), Moment::now(), [set(&[1, 2, 3])]);
         let holds = |ms| lease.holds(1, &sets, 1, &(start + Duration::from_millis(ms)));
         assert!(!holds(0));
         lease.acknowledge(1, 2, start, Duration::from_millis(1000));

@@ -6,35 +6,35 @@
 //! Invariants: a proposal's outcome is reported exactly once, and *not leader* means that it was certainly not
 //! proposed; [`Group::can_read`] is never true on two nodes at once for one shard.
 
-mod age;
+mod adaptive_timeout;
 mod applying;
 mod bootstrap;
-mod candidacy;
 mod compaction;
+mod deferred_replication;
 mod error;
 mod group;
 mod host;
+mod leader_sync;
 mod lease;
 mod link;
 mod log_store;
 mod machine;
 mod network;
-mod own_sync;
-mod pace;
+mod pre_vote;
 mod progress;
-mod pulse;
 mod recover;
 mod replica;
+mod rollback_detector;
 mod runtime;
 mod service;
 mod snapshot;
-mod surplus;
+mod staleness;
+mod ticker;
 mod timing;
 mod tombstone;
 mod types;
 mod vote_record;
 mod wire;
-mod witness;
 
 pub use applying::Applying;
 pub use bootstrap::bootstrap_closed;

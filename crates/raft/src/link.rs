@@ -1,7 +1,7 @@
 //! Links to the other nodes: one stream each way carries the replication of all shards.
 //!
-//! A [`Peer`] keeps the stream to one node up as long as somebody wants it; a [`Link`] is one life of that stream.
-//! When it breaks, every [`session`](session::Session) on it fails at once, and openraft starts again.
+//! A [`RaftPeer`] keeps the stream to one node up as long as somebody wants it; a [`PeerLink`] is one life of that stream.
+//! When it breaks, every [`session`](session::ReplicationSession) on it fails at once, and openraft starts again.
 
 mod round_trip;
 pub(crate) mod session;
@@ -28,17 +28,17 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use crate::{host::Groups, timing::Timing, witness::Witness};
-use round_trip::RoundTrip;
-use writer::{Outgoing, Writer};
+use crate::{host::OpenReplicas, rollback_detector::RollbackDetector, timing::Timing};
+use round_trip::RoundTripEstimator;
+use writer::{LinkWriter, OutgoingAppend};
 
 /// Nobody reconnects to a node for which there was no message for so long.
-const DEMAND: Duration = Duration::from_secs(30);
+const LINK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 /// What one message between nodes may hold: a batch of about a MiB, and the frame around it.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// A peer has another half of [`Timing::receipt`] for every so many bytes of a message: a megabit a second.
-const SLOWEST_BYTES: usize = 64 << 10;
+const BYTES_PER_TIMEOUT_EXTENSION: usize = 64 << 10;
 
 /// Where nodes are reached. Addresses may change at any time; the identity stays.
 pub trait AddressBook: Send + Sync + 'static {
@@ -54,25 +54,25 @@ pub trait AddressBook: Send + Sync + 'static {
 }
 
 /// The links of a node, made when they are first asked for.
-pub(crate) struct Links {
+pub(crate) struct PeerLinks {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) addresses: Arc<dyn AddressBook>,
     pub(crate) dialer: Dialer,
-    pub(crate) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
-    pub(crate) groups: Arc<Groups>,
+    pub(crate) peers: Mutex<BTreeMap<u64, Arc<RaftPeer>>>,
+    pub(crate) groups: Arc<OpenReplicas>,
     pub(crate) timing: Timing,
-    pub(crate) witness: Arc<Witness>,
+    pub(crate) rollback_detector: Arc<RollbackDetector>,
     pub(crate) stop: CancellationToken,
 }
 
-impl Links {
+impl PeerLinks {
     /// The link to a node. It is wanted from now on.
-    pub(crate) fn peer(self: &Arc<Self>, node: u64) -> Arc<Peer> {
+    pub(crate) fn peer(self: &Arc<Self>, node: u64) -> Arc<RaftPeer> {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_insert_with(|| {
-            let peer = Arc::new(Peer::new(node));
-            tokio::spawn(keep_up(Arc::clone(self), Arc::clone(&peer)));
+            let peer = Arc::new(RaftPeer::new(node));
+            tokio::spawn(maintain_link(Arc::clone(self), Arc::clone(&peer)));
             peer
         });
         peer.want();
@@ -87,7 +87,7 @@ impl Links {
     /// The round-trip times to the nodes with which streams are up.
     pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         let peers = self.peers.lock();
-        let time = |(node, peer): (&u64, &Arc<Peer>)| {
+        let time = |(node, peer): (&u64, &Arc<RaftPeer>)| {
             let link = peer.link.lock().clone()?;
             let time = link.round_trip.lock().get()?;
             Some((NodeId(*node), time))
@@ -106,14 +106,14 @@ impl Links {
             cluster_low: self.cluster.0 as u64,
             from: self.node.0,
             to,
-            mark: Some(self.witness.own()),
-            known: self.witness.known(to),
+            mark: Some(self.rollback_detector.own()),
+            known: self.rollback_detector.known(to),
             format: Format::NEWEST.0,
         }
     }
 
     /// A channel to a node for calls that are not part of the stream; reused while the address stays.
-    pub(crate) fn channel(&self, peer: &Peer) -> Option<Channel> {
+    pub(crate) fn channel(&self, peer: &RaftPeer) -> Option<Channel> {
         let address = self.addresses.address(NodeId(peer.node))?;
         let mut current = peer.channel.lock();
         if let Some((known, channel)) = &*current
@@ -137,18 +137,18 @@ impl Links {
     }
 }
 
-pub(crate) type Client = RaftServiceClient<Channel>;
+pub(crate) type PeerClient = RaftServiceClient<Channel>;
 
-pub(crate) fn client(channel: Channel) -> Client {
+pub(crate) fn client(channel: Channel) -> PeerClient {
     RaftServiceClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Another node, as this one reaches it.
-pub(crate) struct Peer {
+pub(crate) struct RaftPeer {
     pub(crate) node: u64,
-    link: Mutex<Option<Arc<Link>>>,
+    link: Mutex<Option<Arc<PeerLink>>>,
     channel: Mutex<Option<(String, Channel)>>,
     demand: Notify,
     wanted_at: Mutex<Instant>,
@@ -157,9 +157,9 @@ pub(crate) struct Peer {
     refusal: Mutex<String>,
 }
 
-impl Peer {
+impl RaftPeer {
     fn new(node: u64) -> Self {
-        Peer {
+        RaftPeer {
             node,
             link: Mutex::default(),
             channel: Mutex::default(),
@@ -189,7 +189,7 @@ impl Peer {
     }
 
     /// The stream, if it is up; wanted from now on if it is not.
-    pub(crate) fn link(&self) -> Option<Arc<Link>> {
+    pub(crate) fn link(&self) -> Option<Arc<PeerLink>> {
         let link = self.link.lock().clone();
         if link.is_none() {
             self.want();
@@ -202,16 +202,16 @@ impl Peer {
     }
 
     async fn wanted(&self) {
-        while self.wanted_at.lock().elapsed() > DEMAND {
+        while self.wanted_at.lock().elapsed() > LINK_IDLE_TIMEOUT {
             self.demand.notified().await;
         }
     }
 }
 
 /// One life of the stream to a peer.
-pub(crate) struct Link {
+pub(crate) struct PeerLink {
     since: Instant,
-    queue: mpsc::UnboundedSender<Outgoing>,
+    queue: mpsc::UnboundedSender<OutgoingAppend>,
     /// Where the answers of each session go; gone when the link is down.
     routes: Mutex<Option<BTreeMap<u64, mpsc::UnboundedSender<pb::AppendAnswer>>>>,
     /// Messages that were sent, and those that the peer said it has received.
@@ -219,18 +219,18 @@ pub(crate) struct Link {
     received: AtomicU64,
     /// Bytes of the largest message that may not be received yet.
     largest: AtomicUsize,
-    /// The newest question of the peer, see [`crate::age`].
+    /// The newest question of the peer, see [`crate::staleness`].
     asked: AtomicU64,
     /// The shards whose replicas at the peer answer reads.
     reads: Mutex<BTreeSet<u32>>,
     /// The peer has a question and replicas that answer reads.
     question: Notify,
-    round_trip: Mutex<RoundTrip>,
+    round_trip: Mutex<RoundTripEstimator>,
 }
 
-impl Link {
-    fn new(queue: mpsc::UnboundedSender<Outgoing>) -> Self {
-        Link {
+impl PeerLink {
+    fn new(queue: mpsc::UnboundedSender<OutgoingAppend>) -> Self {
+        PeerLink {
             since: Instant::now(),
             queue,
             routes: Mutex::new(Some(BTreeMap::new())),
@@ -270,8 +270,8 @@ impl Link {
     }
 
     /// How many checks in a row may find that nothing more is received.
-    fn patience(&self) -> usize {
-        1 + self.largest.load(Ordering::Relaxed) / SLOWEST_BYTES
+    fn timeout_extensions(&self) -> usize {
+        1 + self.largest.load(Ordering::Relaxed) / BYTES_PER_TIMEOUT_EXTENSION
     }
 
     /// Where the answers of `session` will arrive; the channel ends when the link breaks.
@@ -288,7 +288,7 @@ impl Link {
         }
     }
 
-    fn send(&self, message: Outgoing) -> bool {
+    fn send(&self, message: OutgoingAppend) -> bool {
         self.queue.send(message).is_ok()
     }
 
@@ -325,7 +325,7 @@ impl Link {
 }
 
 /// Keeps the stream to a peer up, as long as it is wanted, until the node stops.
-async fn keep_up(links: Arc<Links>, peer: Arc<Peer>) {
+async fn maintain_link(links: Arc<PeerLinks>, peer: Arc<RaftPeer>) {
     let stop = links.stop.clone();
     let work = async {
         let mut changed = links.addresses.changed();
@@ -358,13 +358,18 @@ async fn keep_up(links: Arc<Links>, peer: Arc<Peer>) {
 }
 
 /// One life of the stream: from connecting until it breaks. Says whether it ever was up.
-async fn live(links: &Arc<Links>, peer: &Peer, channel: Channel, changed: &mut watch::Receiver<u64>) -> bool {
+async fn live(
+    links: &Arc<PeerLinks>,
+    peer: &RaftPeer,
+    channel: Channel,
+    changed: &mut watch::Receiver<u64>,
+) -> bool {
     let (queue, requests) = mpsc::unbounded_channel();
-    let link = Arc::new(Link::new(queue));
+    let link = Arc::new(PeerLink::new(queue));
     // Dropping the answers does not end the requests: hyper goes on pulling them. This does.
     let end = CancellationToken::new();
     let _end_with_us = end.clone().drop_guard();
-    let writer = Writer::new(requests, links, peer.node, Arc::clone(&link), end);
+    let writer = LinkWriter::new(requests, links, peer.node, Arc::clone(&link), end);
     let opened =
         tokio::time::timeout(links.timing.receipt, client(channel).replicate(writer.into_stream())).await;
     let mut answers = match opened {
@@ -390,9 +395,9 @@ async fn live(links: &Arc<Links>, peer: &Peer, channel: Channel, changed: &mut w
 
 /// Delivers answers until the stream is of no use any more, and says why.
 async fn carry(
-    links: &Links,
-    peer: &Peer,
-    link: &Link,
+    links: &PeerLinks,
+    peer: &RaftPeer,
+    link: &PeerLink,
     answers: &mut tonic::Streaming<pb::AppendAnswers>,
     changed: &mut watch::Receiver<u64>,
 ) -> &'static str {
@@ -404,7 +409,7 @@ async fn carry(
             biased;
             answer = answers.message() => match answer {
                 // Before anything in it counts.
-                Ok(Some(answer)) if !answer.mark.as_ref().is_none_or(|mark| links.witness.hear(mark)) => {
+                Ok(Some(answer)) if !answer.mark.as_ref().is_none_or(|mark| links.rollback_detector.observe(mark)) => {
                     return "the peer has lost what it had confirmed";
                 }
                 Ok(Some(answer)) => link.deliver(answer),
@@ -422,7 +427,7 @@ async fn carry(
             _ = check.tick() => {
                 let received = link.unreceived_after();
                 stalls = if received.is_some() && received == stalled_at { stalls + 1 } else { 0 };
-                if stalls >= link.patience() {
+                if stalls >= link.timeout_extensions() {
                     return "the peer does not receive";
                 }
                 stalled_at = received;

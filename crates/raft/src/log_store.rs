@@ -17,24 +17,24 @@ use openraft::{
 use tokio::sync::oneshot;
 
 use crate::{
+    adaptive_timeout::AdaptiveTimeouts,
     machine::StateMachine,
-    pace::Pace,
-    types::{Entry, LogId, Types, Vote},
+    types::{Entry, LogId, RaftTypeConfig, Vote},
     vote_record::VoteRecord,
     wire,
 };
 
 /// How much log is read in one go: what one message to a follower holds, or one step of applying.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES_MAX: usize = 1 << 20;
 /// Entries are appended together up to this size; a larger one by itself.
-const APPEND_BYTES: usize = 64 << 20;
+const APPEND_BYTES_MAX: usize = 64 << 20;
 /// How many entries may be committed before that is written down. Only a restart profits from it: entries up to the
 /// mark are applied at once, later ones when a leader confirms them.
-const COMMITTED_STEP: u64 = 64;
+const COMMIT_INDEX_SAVE_ENTRIES: u64 = 64;
 /// An entry that nobody waits for is written together with what is logged in the next moments, by any shard of the node:
 /// a sync of its own would keep the disk from those whose clients wait. Where 100,000 keys expire per second, such syncs add
 /// 5 to 7 ms to the 99th percentile of SET, and without them it is 1 ms.
-const PATIENCE: Duration = Duration::from_millis(10);
+const LAZY_SYNC_DELAY: Duration = Duration::from_millis(10);
 
 /// The log of one shard.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ pub(crate) struct LogStore {
     /// The last committed position that was written down.
     committed: u64,
     record: Arc<VoteRecord>,
-    pace: Arc<Pace>,
+    timeouts: Arc<AdaptiveTimeouts>,
 }
 
 impl LogStore {
@@ -52,13 +52,13 @@ impl LogStore {
         log: GroupLog,
         machine: Arc<dyn StateMachine>,
         record: Arc<VoteRecord>,
-        pace: Arc<Pace>,
+        timeouts: Arc<AdaptiveTimeouts>,
     ) -> Self {
-        LogStore { log, machine, committed: 0, record, pace }
+        LogStore { log, machine, committed: 0, record, timeouts }
     }
 
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.log.entries(start..end, READ_BYTES)?;
+        let entries = self.log.entries(start..end, READ_BYTES_MAX)?;
         entries.into_iter().map(|entry| Ok(wire::entry_from_log(entry)?)).collect()
     }
 
@@ -98,7 +98,7 @@ pub(crate) fn id_of(position: &LogPosition) -> LogId {
     wire::log_id(position.term, position.index)
 }
 
-impl RaftLogReader<Types> for LogStore {
+impl RaftLogReader<RaftTypeConfig> for LogStore {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
@@ -145,10 +145,10 @@ impl RaftLogReader<Types> for LogStore {
     }
 }
 
-impl RaftLogStorage<Types> for LogStore {
+impl RaftLogStorage<RaftTypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<RaftTypeConfig>> {
         let state = self.log.state();
         let purged = state.purged.as_ref().map(id_of);
         let last = state.last.as_ref().map(id_of).or(purged);
@@ -166,7 +166,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = committed
-            && committed.index() >= self.committed + COMMITTED_STEP
+            && committed.index() >= self.committed + COMMIT_INDEX_SAVE_ENTRIES
         {
             self.committed = committed.index();
             self.log.save_committed(wire::position_to_log(&committed));
@@ -178,7 +178,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.log.state().committed.map(|bytes| Ok(wire::position_from_log(&bytes)?)).transpose()
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<RaftTypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
@@ -191,21 +191,21 @@ impl RaftLogStorage<Types> for LogStore {
             let entry = wire::entry_to_log(entry);
             bytes += entry.data.len();
             // openraft hands over all that waits, which may be more than the log takes at once.
-            if bytes > APPEND_BYTES && !some.is_empty() {
+            if bytes > APPEND_BYTES_MAX && !some.is_empty() {
                 // The log that has refused one append refuses all that come later.
                 self.log.append(mem::take(&mut some), Box::new(|_| ()));
                 bytes = entry.data.len();
             }
             some.push(entry);
         }
-        let patience = if all_may_wait { PATIENCE } else { Duration::ZERO };
+        let sync_delay = if all_may_wait { LAZY_SYNC_DELAY } else { Duration::ZERO };
         let last = some.last().map_or((0, 0), |last| (last.term, last.index));
-        let pace = Arc::clone(&self.pace);
+        let timeouts = Arc::clone(&self.timeouts);
         let done = move |result: io::Result<()>| match result {
-            Ok(()) => pace.own_sync.done(last.0, last.1, callback),
+            Ok(()) => timeouts.leader_sync.done(last.0, last.1, callback),
             Err(_) => callback.io_completed(result),
         };
-        self.log.append_within(some, patience, Box::new(done));
+        self.log.append_within(some, sync_delay, Box::new(done));
         Ok(())
     }
 

@@ -24,14 +24,14 @@ use openraft::{
 };
 
 use crate::{
-    applying::Mark,
-    progress::{Progress, Restoring},
-    snapshot::{self, Builder},
-    types::{Answer, LogId, Snapshot, SnapshotMeta, StoredMembership, Types},
+    applying::ApplyMark,
+    progress::{ApplyProgress, RestoreStatus},
+    snapshot::{self, SnapshotBuilder},
+    types::{ApplyReply, LogId, RaftTypeConfig, Snapshot, SnapshotMeta, StoredMembership},
 };
 
 /// Other tasks get their turn after entries have been applied for so long.
-const RUN_TIME: Duration = Duration::from_millis(2);
+const APPLY_TIME_SLICE: Duration = Duration::from_millis(2);
 
 /// What the state machine answers to a proposal.
 pub type Reply = Box<dyn Any + Send>;
@@ -72,11 +72,11 @@ pub trait SnapshotSource: Send {
 /// Applies entries to a [`StateMachine`] for openraft and remembers how far it is.
 pub(crate) struct Applier {
     machine: Arc<dyn StateMachine>,
-    snapshots: snapshot::Shelf,
-    progress: Arc<Progress>,
+    snapshots: snapshot::SnapshotStore,
+    progress: Arc<ApplyProgress>,
     /// Entries that are passed over, as an operator has said.
     skipped: BTreeSet<u64>,
-    mark: Mark,
+    mark: ApplyMark,
     applied: Option<LogId>,
     membership: StoredMembership,
 }
@@ -84,10 +84,10 @@ pub(crate) struct Applier {
 impl Applier {
     pub(crate) fn new(
         machine: Arc<dyn StateMachine>,
-        snapshots: snapshot::Shelf,
-        progress: Arc<Progress>,
+        snapshots: snapshot::SnapshotStore,
+        progress: Arc<ApplyProgress>,
         skipped: BTreeSet<u64>,
-        mark: Mark,
+        mark: ApplyMark,
     ) -> Self {
         let membership = StoredMembership::default();
         Applier { machine, snapshots, progress, skipped, mark, applied: None, membership }
@@ -123,9 +123,9 @@ fn text_of(panic: &(dyn Any + Send)) -> &str {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a bug")
 }
 
-impl RaftStateMachine<Types> for Applier {
-    type SnapshotData = snapshot::Data;
-    type SnapshotBuilder = Builder;
+impl RaftStateMachine<RaftTypeConfig> for Applier {
+    type SnapshotData = snapshot::SnapshotHandle;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
@@ -133,7 +133,7 @@ impl RaftStateMachine<Types> for Applier {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+        S: Stream<Item = io::Result<EntryResponder<RaftTypeConfig>>> + Unpin + Send,
     {
         self.restored().await?;
         let mut running_since = Instant::now();
@@ -147,15 +147,15 @@ impl RaftStateMachine<Types> for Applier {
             }
             self.progress.begins(index);
             let answer = match entry.payload {
-                EntryPayload::Normal(proposal) => Answer::new(self.apply_proposal(index, &proposal.0)?),
+                EntryPayload::Normal(proposal) => ApplyReply::new(self.apply_proposal(index, &proposal.0)?),
                 EntryPayload::Blank => {
                     self.machine.applied_other(index);
-                    Answer::default()
+                    ApplyReply::default()
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);
                     self.machine.applied_other(index);
-                    Answer::default()
+                    ApplyReply::default()
                 }
             };
             self.progress.applied(&entry.log_id);
@@ -164,7 +164,7 @@ impl RaftStateMachine<Types> for Applier {
                 responder.send(answer);
             }
             // A long run of entries must not keep the thread from the other shards' tasks.
-            if running_since.elapsed() > RUN_TIME {
+            if running_since.elapsed() > APPLY_TIME_SLICE {
                 tokio::task::yield_now().await;
                 running_since = Instant::now();
             } else {
@@ -174,24 +174,28 @@ impl RaftStateMachine<Types> for Applier {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder> {
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
         // A replica whose state is not to be had ends by itself.
         self.restored().await.ok()?;
         Some(self.get_snapshot_builder().await)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        Builder::new(self.snapshots.clone(), meta, self.machine.begin_snapshot())
+        SnapshotBuilder::new(self.snapshots.clone(), meta, self.machine.begin_snapshot())
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: snapshot::Data) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: snapshot::SnapshotHandle,
+    ) -> io::Result<()> {
         self.restored().await?;
-        let shelf = self.snapshots.clone();
-        let kept = offload(move || shelf.keep(data)).await?;
+        let store = self.snapshots.clone();
+        let kept = offload(move || store.keep(data)).await?;
         let (machine, progress, last) =
             (Arc::clone(&self.machine), Arc::clone(&self.progress), meta.last_log_id);
-        progress.restoring(Restoring::UnderWay);
+        progress.restoring(RestoreStatus::UnderWay);
         tokio::spawn(async move {
             let restored = offload(move || {
                 let restore = AssertUnwindSafe(|| machine.restore(&mut kept.chunks()?));
@@ -200,12 +204,12 @@ impl RaftStateMachine<Types> for Applier {
             match (restored.await, last) {
                 (Err(error), _) => {
                     progress.is_damaged.store(error.kind() == io::ErrorKind::InvalidData, Ordering::Release);
-                    return progress.restoring(Restoring::Failed(error.to_string()));
+                    return progress.restoring(RestoreStatus::Failed(error.to_string()));
                 }
                 (Ok(()), Some(last)) => progress.applied(&last),
                 (Ok(()), None) => {}
             }
-            progress.restoring(Restoring::Done);
+            progress.restoring(RestoreStatus::Done);
         });
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -217,8 +221,8 @@ impl RaftStateMachine<Types> for Applier {
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
-    type SnapshotData = snapshot::Data;
+impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
+    type SnapshotData = snapshot::SnapshotHandle;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         Ok(self.build().await)

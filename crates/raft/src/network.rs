@@ -20,12 +20,14 @@ use openraft::{
 };
 
 use crate::{
-    lease::Lease,
-    link::{self, Links, Peer, session::Session},
-    pace::Pace,
-    progress::Progress,
+    adaptive_timeout::AdaptiveTimeouts,
+    lease::LeaderLease,
+    link::{self, PeerLinks, RaftPeer, session::ReplicationSession},
+    progress::ApplyProgress,
     snapshot,
-    types::{AppendRequest, AppendResult, RpcError, Snapshot, Types, Vote, VoteRequest, VoteResponse},
+    types::{
+        AppendRequest, AppendResult, RaftTypeConfig, RpcError, Snapshot, Vote, VoteRequest, VoteResponse,
+    },
     wire,
 };
 
@@ -37,61 +39,61 @@ fn refused(status: &tonic::Status) -> RpcError {
     unreachable(status.message())
 }
 
-fn malformed(error: wire::Malformed) -> RpcError {
+fn malformed(error: wire::MalformedMessage) -> RpcError {
     unreachable(error.0)
 }
 
 /// Makes the connections of one replica.
-pub(crate) struct Network {
+pub(crate) struct ReplicaNetwork {
     pub(crate) shard: u32,
-    pub(crate) links: Arc<Links>,
-    pub(crate) lease: Arc<Lease>,
-    pub(crate) pace: Arc<Pace>,
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) lease: Arc<LeaderLease>,
+    pub(crate) timeouts: Arc<AdaptiveTimeouts>,
+    pub(crate) progress: Arc<ApplyProgress>,
     pub(crate) snapshot_bytes_per_second: u64,
 }
 
-impl Network {
-    fn connection(&self, target: u64, heartbeat: bool) -> Connection {
-        Connection {
+impl ReplicaNetwork {
+    fn connection(&self, target: u64, heartbeat: bool) -> ReplicaConnection {
+        ReplicaConnection {
             shard: self.shard,
             heartbeat,
             peer: self.links.peer(target),
             links: Arc::clone(&self.links),
             lease: Arc::clone(&self.lease),
-            pace: Arc::clone(&self.pace),
+            timeouts: Arc::clone(&self.timeouts),
             progress: Arc::clone(&self.progress),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
         }
     }
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = Connection;
+impl RaftNetworkFactory<RaftTypeConfig> for ReplicaNetwork {
+    type Network = ReplicaConnection;
 
-    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Connection {
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> ReplicaConnection {
         self.connection(target, false)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, _: &EmptyNode) -> Connection {
+    async fn new_heartbeat_client(&mut self, target: u64, _: &EmptyNode) -> ReplicaConnection {
         self.connection(target, true)
     }
 }
 
 /// One replica's connection to one node.
-pub(crate) struct Connection {
+pub(crate) struct ReplicaConnection {
     shard: u32,
     heartbeat: bool,
-    peer: Arc<Peer>,
-    links: Arc<Links>,
-    lease: Arc<Lease>,
-    pace: Arc<Pace>,
-    progress: Arc<Progress>,
+    peer: Arc<RaftPeer>,
+    links: Arc<PeerLinks>,
+    lease: Arc<LeaderLease>,
+    timeouts: Arc<AdaptiveTimeouts>,
+    progress: Arc<ApplyProgress>,
     snapshot_bytes_per_second: u64,
 }
 
-impl Connection {
-    fn client(&self) -> Result<link::Client, RpcError> {
+impl ReplicaConnection {
+    fn client(&self) -> Result<link::PeerClient, RpcError> {
         let channel = self.links.channel(&self.peer).ok_or_else(|| unreachable("the node has no address"))?;
         Ok(link::client(channel))
     }
@@ -108,8 +110,8 @@ impl Connection {
 
 /// Asks a voter for its vote, or whether it would give it.
 pub(crate) async fn ask(
-    links: &Links,
-    peer: &Peer,
+    links: &PeerLinks,
+    peer: &RaftPeer,
     shard: u32,
     request: VoteRequest,
     preliminary: bool,
@@ -125,7 +127,7 @@ pub(crate) async fn ask(
         preliminary,
     };
     let response = in_time(limit, link::client(channel).vote(request)).await?;
-    if !links.witness.hear_all([response.mark, response.known]) {
+    if !links.rollback_detector.observe_all([response.mark, response.known]) {
         return Err(unreachable("the voter or this node has lost what it had confirmed"));
     }
     let vote = wire::vote_from_wire(response.vote).map_err(malformed)?;
@@ -143,15 +145,15 @@ async fn in_time<T>(
     }
 }
 
-impl RaftNetworkV2<Types> for Connection {
-    type SnapshotData = snapshot::Data;
+impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
+    type SnapshotData = snapshot::SnapshotHandle;
 
     /// Not used: openraft appends through [`RaftNetworkV2::stream_append`].
     async fn append_entries(
         &mut self,
         request: AppendRequest,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
+    ) -> Result<AppendEntriesResponse<RaftTypeConfig>, RpcError> {
         let requests = futures_util::stream::iter([request]);
         let mut results = self.stream_append(requests, option).await?;
         match futures_util::StreamExt::next(&mut results).await {
@@ -168,8 +170,9 @@ impl RaftNetworkV2<Types> for Connection {
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        let (peer, lease, pace) = (Arc::clone(&self.peer), Arc::clone(&self.lease), Arc::clone(&self.pace));
-        let session = Session::new(peer, lease, self.shard, pace, self.heartbeat, requests);
+        let (peer, lease, timeouts) =
+            (Arc::clone(&self.peer), Arc::clone(&self.lease), Arc::clone(&self.timeouts));
+        let session = ReplicationSession::new(peer, lease, self.shard, timeouts, self.heartbeat, requests);
         Box::pin(std::future::ready(Ok(Box::pin(session) as BoxStream<'s, _>)))
     }
 
@@ -187,7 +190,7 @@ impl RaftNetworkV2<Types> for Connection {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<RaftTypeConfig>, StreamingError<RaftTypeConfig>> {
         if self.progress.is_fenced(self.links.node) {
             return Err(unreachable("a fenced replica sends no snapshots").into());
         }
@@ -214,9 +217,9 @@ impl RaftNetworkV2<Types> for Connection {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<Types>,
+        request: TransferLeaderRequest<RaftTypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RpcError> {
+    ) -> Result<TransferLeaderResponse<RaftTypeConfig>, RpcError> {
         let call = pb::TransferRequest {
             envelope: Some(self.links.envelope(self.peer.node)),
             shard: self.shard,

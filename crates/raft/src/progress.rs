@@ -17,14 +17,14 @@ const SIZE_CHECK_ENTRIES: u64 = 32;
 
 /// Whether the state is that of the last snapshot that was installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Restoring {
+pub(crate) enum RestoreStatus {
     Done,
     UnderWay,
     Failed(String),
 }
 
 /// Written by the apply path only.
-pub(crate) struct Progress {
+pub(crate) struct ApplyProgress {
     log: GroupLog,
     term: AtomicU64,
     index: AtomicU64,
@@ -38,7 +38,7 @@ pub(crate) struct Progress {
     pub(crate) is_damaged: AtomicBool,
     /// The replicas whose state differs from that of the group.
     fenced: RwLock<BTreeSet<NodeId>>,
-    restoring: watch::Sender<Restoring>,
+    restoring: watch::Sender<RestoreStatus>,
     /// The next snapshot is to take the place of all log, with no tail left.
     pub(crate) without_tail: AtomicBool,
     /// An entry of a new term was applied.
@@ -47,9 +47,9 @@ pub(crate) struct Progress {
     pub(crate) log_is_long: Notify,
 }
 
-impl Progress {
+impl ApplyProgress {
     pub(crate) fn new(log: GroupLog, snapshot_at: u64) -> Self {
-        Progress {
+        ApplyProgress {
             log,
             term: AtomicU64::new(0),
             index: AtomicU64::new(0),
@@ -58,7 +58,7 @@ impl Progress {
             broken: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
             fenced: RwLock::default(),
-            restoring: watch::Sender::new(Restoring::Done),
+            restoring: watch::Sender::new(RestoreStatus::Done),
             without_tail: AtomicBool::new(false),
             new_term: Notify::new(),
             log_is_long: Notify::new(),
@@ -110,13 +110,13 @@ impl Progress {
         self.log_is_long.notify_one();
     }
 
-    pub(crate) fn restoring(&self, now: Restoring) {
+    pub(crate) fn restoring(&self, now: RestoreStatus) {
         self.restoring.send_replace(now);
     }
 
     /// Whether this replica could lead at once, if it was elected: its state is there.
     pub(crate) fn is_restored(&self) -> bool {
-        *self.restoring.borrow() == Restoring::Done
+        *self.restoring.borrow() == RestoreStatus::Done
     }
 
     /// Waits until the state is restored.
@@ -128,9 +128,9 @@ impl Progress {
             return Ok(());
         }
         let mut restoring = self.restoring.subscribe();
-        let ended = restoring.wait_for(|now| *now != Restoring::UnderWay).await;
+        let ended = restoring.wait_for(|now| *now != RestoreStatus::UnderWay).await;
         match ended.as_deref() {
-            Ok(Restoring::Failed(why)) => Err(why.clone()),
+            Ok(RestoreStatus::Failed(why)) => Err(why.clone()),
             _ => Ok(()),
         }
     }
@@ -139,7 +139,7 @@ impl Progress {
     pub(crate) async fn not_restored(&self) -> String {
         let mut restoring = self.restoring.subscribe();
         loop {
-            if let Restoring::Failed(why) = &*restoring.borrow_and_update() {
+            if let RestoreStatus::Failed(why) = &*restoring.borrow_and_update() {
                 return why.clone();
             }
             if restoring.changed().await.is_err() {

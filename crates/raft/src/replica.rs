@@ -20,36 +20,36 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    age::Age,
-    candidacy::Candidacy,
+    adaptive_timeout::AdaptiveTimeouts,
     group::Leadership,
-    lease::Lease,
-    link::Links,
-    pace::Pace,
-    progress::Progress,
-    snapshot::Shelf,
-    types::{Metrics, Raft, Types, VoteRequest, VoteResponse},
+    lease::LeaderLease,
+    link::PeerLinks,
+    pre_vote::PreVote,
+    progress::ApplyProgress,
+    rollback_detector::RollbackDetector,
+    snapshot::SnapshotStore,
+    staleness::Staleness,
+    types::{Metrics, Raft, RaftTypeConfig, VoteRequest, VoteResponse},
     vote_record::VoteRecord,
-    witness::Witness,
 };
 
 /// State of a replica, shared by [`crate::Group`], the service and the pulse.
-pub(crate) struct Replica {
+pub(crate) struct RaftReplica {
     pub(crate) shard: ShardId,
     pub(crate) node: NodeId,
     pub(crate) raft: Raft,
-    pub(crate) metrics: openraft::alias::WatchReceiverOf<Types, Metrics>,
-    pub(crate) progress: Arc<Progress>,
-    pub(crate) lease: Arc<Lease>,
-    pub(crate) snapshots: Shelf,
+    pub(crate) metrics: openraft::alias::WatchReceiverOf<RaftTypeConfig, Metrics>,
+    pub(crate) progress: Arc<ApplyProgress>,
+    pub(crate) lease: Arc<LeaderLease>,
+    pub(crate) snapshots: SnapshotStore,
     pub(crate) leadership: watch::Sender<Leadership>,
-    pub(crate) links: Arc<Links>,
-    pub(crate) pace: Arc<Pace>,
-    pub(crate) candidacy: Candidacy,
+    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) timeouts: Arc<AdaptiveTimeouts>,
+    pub(crate) pre_vote: PreVote,
     /// The voters of the region where the leader is to be: they stand for election first.
     pub(crate) at_home: RwLock<BTreeSet<u64>>,
-    pub(crate) heard: Heard,
-    pub(crate) age: Age,
+    pub(crate) leader_contact: LeaderContact,
+    pub(crate) age: Staleness,
     /// The last term in which this node has begun to hand over its leadership. It is not to be trusted with reads
     /// any more in that term, as the target is elected without regard to leases.
     pub(crate) handed_over_in: AtomicU64,
@@ -60,13 +60,13 @@ pub(crate) struct Replica {
     /// See [`crate::GroupStatus::held_back`].
     pub(crate) held_back: AtomicU64,
     pub(crate) record: Arc<VoteRecord>,
-    pub(crate) witness: Arc<Witness>,
+    pub(crate) rollback_detector: Arc<RollbackDetector>,
     /// Why the replica has stopped by itself.
     pub(crate) failure: watch::Sender<Option<String>>,
     pub(crate) stop: CancellationToken,
 }
 
-impl Replica {
+impl RaftReplica {
     pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
         read(&self.metrics.borrow_watched())
     }
@@ -78,19 +78,19 @@ impl Replica {
     /// Whether the leader may still count on this replica to elect nobody else: it has granted a lease that lasts, or may
     /// have done so before it was reopened.
     pub(crate) fn owes_a_lease(&self) -> bool {
-        let longest = self.record.longest_lease().max(self.pace.timing().election_max);
-        self.is_promised() || self.reopened && Instant::now() < self.heard.epoch + longest
+        let longest = self.record.longest_lease().max(self.timeouts.timing().election_max);
+        self.is_promised() || self.reopened && Instant::now() < self.leader_contact.epoch + longest
     }
 
     /// Whether it has granted a lease that lasts since it was opened.
     pub(crate) fn is_promised(&self) -> bool {
-        Instant::now() < self.heard.led_until()
+        Instant::now() < self.leader_contact.led_until()
     }
 
     /// How long the last leader may still count on this replica, if no longer than a candidate can wait for the answer.
     pub(crate) fn lease_left(&self) -> Option<Duration> {
-        let left = self.heard.led_until().saturating_duration_since(Instant::now());
-        (!left.is_zero() && left <= self.pace.timing().stagger).then_some(left)
+        let left = self.leader_contact.led_until().saturating_duration_since(Instant::now());
+        (!left.is_zero() && left <= self.timeouts.timing().stagger).then_some(left)
     }
 
     /// Has streams to the other voters up: whoever is elected needs them at once, and they take several round trips to make.
@@ -126,8 +126,8 @@ impl Replica {
         // Whoever leads no more is refused.
         if !lease.is_zero() && term >= self.with_metrics(|metrics| metrics.current_term) {
             self.record.ask_lease(lease);
-            self.heard.led_for(lease);
-            self.pace.follow(lease);
+            self.leader_contact.led_for(lease);
+            self.timeouts.follow(lease);
         }
     }
 
@@ -138,7 +138,7 @@ impl Replica {
 
     /// False: this replica has lost what it had confirmed, and is to be built anew.
     pub(crate) fn takes_part(&self) -> bool {
-        !self.record.is_forgetful() && !self.witness.has_lost()
+        !self.record.is_forgetful() && !self.rollback_detector.has_lost()
     }
 
     /// Whether this replica could lead, and knows at least what earlier ones of the shard on this node knew, see
@@ -148,7 +148,7 @@ impl Replica {
     }
 
     /// Takes the group's times from how long messages take to the nearest majority, and chooses whom it needs.
-    pub(crate) fn keep_pace(&self, round_trips: &BTreeMap<NodeId, Duration>) {
+    pub(crate) fn adapt_timeouts(&self, round_trips: &BTreeMap<NodeId, Duration>) {
         let time = |voter: &u64| round_trips.get(&NodeId(*voter)).copied().unwrap_or(Duration::MAX);
         let nearest = |voters: &BTreeSet<u64>| {
             let mut times: Vec<Duration> =
@@ -158,11 +158,11 @@ impl Replica {
         };
         let nearest = self.with_metrics(|metrics| {
             let sets = metrics.membership_config.membership().get_joint_config();
-            self.pace.surplus.choose(sets, self.node.0);
+            self.timeouts.deferral.choose(sets, self.node.0);
             sets.iter().filter_map(nearest).max()
         });
         if let Some(nearest) = nearest.filter(|time| *time < Duration::MAX) {
-            self.pace.measured(nearest);
+            self.timeouts.measured(nearest);
         }
     }
 
@@ -223,7 +223,7 @@ pub(crate) fn send_now<T, E>(send: impl Future<Output = Result<T, E>>) -> Option
 }
 
 /// When a leader was last heard.
-pub(crate) struct Heard {
+pub(crate) struct LeaderContact {
     epoch: Instant,
     /// Nanoseconds after the epoch.
     at: AtomicU64,
@@ -231,9 +231,9 @@ pub(crate) struct Heard {
     led_until: AtomicU64,
 }
 
-impl Heard {
+impl LeaderContact {
     pub(crate) fn new() -> Self {
-        Heard {
+        LeaderContact {
             epoch: Instant::now(),
             at: AtomicU64::new(0),
             quiet_until: AtomicU64::new(0),

@@ -11,15 +11,15 @@ use openraft_rt_tokio::TokioRuntime;
 use rand::{SeedableRng, rngs::StdRng};
 
 /// Tokio, with seedable randomness.
-pub(crate) struct Runtime(TokioRuntime);
+pub(crate) struct SeededRuntime(TokioRuntime);
 
-impl fmt::Debug for Runtime {
+impl fmt::Debug for SeededRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Runtime")
     }
 }
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for SeededRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -68,7 +68,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn new(threads: usize) -> Self {
-        Runtime(TokioRuntime::new(threads))
+        SeededRuntime(TokioRuntime::new(threads))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T

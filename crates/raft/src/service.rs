@@ -15,50 +15,50 @@ use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-pub(crate) use assembler::Assembler;
+pub(crate) use assembler::AppendAssembler;
 
 use crate::{
-    host::Groups,
+    host::OpenReplicas,
     link::AddressBook,
-    replica::Replica,
+    replica::RaftReplica,
+    rollback_detector::RollbackDetector,
     snapshot,
     types::{VoteRequest, VoteResponse},
     wire,
-    witness::Witness,
 };
 
 /// Answers the other nodes, for every replica of this one.
 #[derive(Clone)]
-pub struct Service(Arc<Shared>);
+pub struct Service(Arc<ServiceContext>);
 
-pub(crate) struct Shared {
+pub(crate) struct ServiceContext {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
-    pub(crate) groups: Arc<Groups>,
-    pub(crate) witness: Arc<Witness>,
+    pub(crate) groups: Arc<OpenReplicas>,
+    pub(crate) rollback_detector: Arc<RollbackDetector>,
     pub(crate) addresses: Arc<dyn AddressBook>,
     pub(crate) stop: CancellationToken,
 }
 
 impl Service {
-    pub(crate) fn new(shared: Shared) -> Self {
+    pub(crate) fn new(shared: ServiceContext) -> Self {
         Service(Arc::new(shared))
     }
 }
 
-impl Shared {
+impl ServiceContext {
     /// Says who speaks. Refuses what is meant for another node or another cluster, and whoever has lost what it had confirmed.
     fn sender(&self, envelope: Option<&pb::Envelope>) -> Result<u64, Status> {
         let sender = self.address(envelope)?;
-        match self.hear(envelope) {
+        match self.observe(envelope) {
             true => Ok(sender),
             false => Err(Status::failed_precondition("a node has lost what it had confirmed")),
         }
     }
 
-    /// Takes the marks of an envelope. False: the sender or this node has lost something, see [`Witness::hear`].
-    fn hear(&self, envelope: Option<&pb::Envelope>) -> bool {
-        envelope.is_none_or(|envelope| self.witness.hear_all([envelope.mark, envelope.known]))
+    /// Takes the marks of an envelope. False: the sender or this node has lost something, see [`RollbackDetector::observe`].
+    fn observe(&self, envelope: Option<&pb::Envelope>) -> bool {
+        envelope.is_none_or(|envelope| self.rollback_detector.observe_all([envelope.mark, envelope.known]))
     }
 
     /// Refuses what is meant for another node or another cluster, and says who speaks.
@@ -77,7 +77,7 @@ impl Shared {
         }
     }
 
-    fn replica(&self, shard: u32) -> Result<Arc<Replica>, Status> {
+    fn replica(&self, shard: u32) -> Result<Arc<RaftReplica>, Status> {
         let replica = self.groups.get(shard).ok_or_else(|| Status::not_found("no replica of the shard"))?;
         match replica.takes_part() {
             true => Ok(replica),
@@ -90,11 +90,11 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the replica has stopped: {error}"))
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ReplicateResponses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl RaftService for Service {
-    type ReplicateStream = Answers<pb::AppendAnswers>;
+    type ReplicateStream = ReplicateResponses<pb::AppendAnswers>;
 
     async fn replicate(
         &self,
@@ -107,9 +107,9 @@ impl RaftService for Service {
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let request = request.into_inner();
         let candidate = self.0.address(request.envelope.as_ref())?;
-        if !self.0.hear(request.envelope.as_ref()) {
+        if !self.0.observe(request.envelope.as_ref()) {
             // The candidate may hear it from nobody else.
-            let known = self.0.witness.known(candidate);
+            let known = self.0.rollback_detector.known(candidate);
             return Ok(Response::new(pb::VoteResponse { known, ..Default::default() }));
         }
         let replica = self.0.replica(request.shard)?;
@@ -142,18 +142,22 @@ impl RaftService for Service {
         response.vote_granted &= request.preliminary || !may_be_led();
         if response.vote_granted {
             // The candidate has to hear it, ask once more and be answered: two that ask at the same time elect nobody.
-            let timing = replica.pace.timing();
-            replica.heard.keep_quiet(if request.preliminary { timing.stagger * 2 } else { timing.retry(0) });
+            let timing = replica.timeouts.timing();
+            replica.leader_contact.keep_quiet(if request.preliminary {
+                timing.stagger * 2
+            } else {
+                timing.retry(0)
+            });
             if request.preliminary {
-                replica.candidacy.rival.store(candidate, Ordering::Release);
+                replica.pre_vote.rival.store(candidate, Ordering::Release);
             }
         }
         Ok(Response::new(pb::VoteResponse {
             vote: Some(wire::vote_to_wire(&response.vote)),
             granted: response.vote_granted,
             last: response.last_log_id.as_ref().map(wire::position_to_wire),
-            mark: Some(self.0.witness.own()),
-            known: self.0.witness.known(candidate),
+            mark: Some(self.0.rollback_detector.own()),
+            known: self.0.rollback_detector.known(candidate),
         }))
     }
 
@@ -170,7 +174,7 @@ impl RaftService for Service {
             return Err(Status::unavailable("the replica is not ready to lead"));
         }
         let transfer = TransferLeaderRequest::new(vote, request.target, last);
-        replica.heard.keep_quiet(replica.pace.timing().retry(0));
+        replica.leader_contact.keep_quiet(replica.timeouts.timing().retry(0));
         let mut response = pb::TransferResponse::default();
         match replica.raft.handle_transfer_leader(transfer).await.map_err(stopped)? {
             Ok(()) => response.set_status(pb::TransferStatus::Ok),

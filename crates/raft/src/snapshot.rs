@@ -7,12 +7,12 @@ mod build;
 mod frames;
 mod receive;
 mod send;
-mod shelf;
+mod store;
 
-pub(crate) use build::Builder;
+pub(crate) use build::SnapshotBuilder;
 pub(crate) use receive::{offered, receive};
 pub(crate) use send::send;
-pub(crate) use shelf::{Data, Shelf};
+pub(crate) use store::{SnapshotHandle, SnapshotStore};
 
 /// A file's data is in blocks of this size; one block is one message.
 const BLOCK_BYTES: usize = 256 << 10;

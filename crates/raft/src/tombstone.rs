@@ -4,7 +4,7 @@
 //! older than its own (Raft thesis, 3.6.1). A replica that comes back empty would have forgotten both. And while it catches
 //! up, its log passes through lists of voters that are long out of force, in the end perhaps one that names nobody but this
 //! node. So, until it knows what its predecessor knew, a replica neither votes for who knows less than that, nor stands for
-//! election ([`crate::replica::Replica::may_stand`]). To the others it is then like a replica that was never removed and has
+//! election ([`crate::replica::RaftReplica::may_stand`]). To the others it is then like a replica that was never removed and has
 //! only been slow: that is why elections stay safe.
 
 use std::io;
@@ -13,12 +13,12 @@ use meridian_storage::{GroupLog, Log};
 
 use crate::{
     log_store::{id_of, wait},
-    snapshot::Shelf,
+    snapshot::SnapshotStore,
     vote_record::VoteRecord,
 };
 
 /// Removes a replica's log and snapshots, but for a tombstone.
-pub(crate) async fn bury(log: &Log, snapshots: &Shelf, shard: u32) -> io::Result<()> {
+pub(crate) async fn write_tombstone(log: &Log, snapshots: &SnapshotStore, shard: u32) -> io::Result<()> {
     let group = log.group(shard);
     let (vote, record) = VoteRecord::load(&group)?;
     let Some(vote) = vote else {
@@ -35,6 +35,6 @@ pub(crate) async fn bury(log: &Log, snapshots: &Shelf, shard: u32) -> io::Result
 }
 
 /// Whether a group has anything on disk that a replica needs, or that is to be removed.
-pub(crate) fn has_remains(group: &GroupLog) -> io::Result<bool> {
+pub(crate) fn has_tombstone(group: &GroupLog) -> io::Result<bool> {
     Ok(group.state().last.is_some() || VoteRecord::load(group)?.1.has_leftovers)
 }

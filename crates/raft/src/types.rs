@@ -12,11 +12,11 @@ use crate::machine::Reply;
 
 /// Binds openraft's type parameters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
+pub(crate) struct RaftTypeConfig;
 
-impl openraft::RaftTypeConfig for Types {
+impl openraft::RaftTypeConfig for RaftTypeConfig {
     type D = Proposal;
-    type R = Answer;
+    type R = ApplyReply;
     type NodeId = u64;
     type Node = EmptyNode;
     type Term = u64;
@@ -24,9 +24,9 @@ impl openraft::RaftTypeConfig for Types {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Proposal, u64, EmptyNode>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = crate::runtime::Runtime;
+    type AsyncRuntime = crate::runtime::SeededRuntime;
     type Responder<T>
-        = Completion<T>
+        = ProposalResponder<T>
     where
         T: Send + 'static;
     type Batch<T>
@@ -36,20 +36,20 @@ impl openraft::RaftTypeConfig for Types {
     type ErrorSource = impls::BoxedErrorSource;
 }
 
-pub(crate) type Raft = openraft::Raft<Types, crate::machine::Applier>;
-pub(crate) type Vote = openraft::alias::VoteOf<Types>;
-pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
-pub(crate) type Entry = openraft::alias::EntryOf<Types>;
+pub(crate) type Raft = openraft::Raft<RaftTypeConfig, crate::machine::Applier>;
+pub(crate) type Vote = openraft::alias::VoteOf<RaftTypeConfig>;
+pub(crate) type LogId = openraft::alias::LogIdOf<RaftTypeConfig>;
+pub(crate) type Entry = openraft::alias::EntryOf<RaftTypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, EmptyNode>;
-pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
-pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<Types, crate::snapshot::Data>;
-pub(crate) type Metrics = openraft::RaftMetrics<Types>;
-pub(crate) type RpcError = openraft::errors::RPCError<Types>;
-pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
-pub(crate) type AppendResult = openraft::raft::StreamAppendResult<Types>;
-pub(crate) type VoteRequest = openraft::raft::VoteRequest<Types>;
-pub(crate) type VoteResponse = openraft::raft::VoteResponse<Types>;
+pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<RaftTypeConfig>;
+pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<RaftTypeConfig>;
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<RaftTypeConfig, crate::snapshot::SnapshotHandle>;
+pub(crate) type Metrics = openraft::RaftMetrics<RaftTypeConfig>;
+pub(crate) type RpcError = openraft::errors::RPCError<RaftTypeConfig>;
+pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<RaftTypeConfig>;
+pub(crate) type AppendResult = openraft::raft::StreamAppendResult<RaftTypeConfig>;
+pub(crate) type VoteRequest = openraft::raft::VoteRequest<RaftTypeConfig>;
+pub(crate) type VoteResponse = openraft::raft::VoteResponse<RaftTypeConfig>;
 
 /// What was proposed, as the proposer encoded it.
 #[derive(Clone, PartialEq, Eq)]
@@ -71,11 +71,11 @@ impl fmt::Display for Proposal {
 ///
 /// The lock is never contended: it only makes the type `Sync`, which openraft wants.
 #[derive(Default)]
-pub(crate) struct Answer(Mutex<Option<Reply>>);
+pub(crate) struct ApplyReply(Mutex<Option<Reply>>);
 
-impl Answer {
+impl ApplyReply {
     pub(crate) fn new(reply: Reply) -> Self {
-        Answer(Mutex::new(Some(reply)))
+        ApplyReply(Mutex::new(Some(reply)))
     }
 
     pub(crate) fn into_reply(self) -> Reply {
@@ -84,15 +84,15 @@ impl Answer {
 }
 
 /// Runs a closure with the outcome of an entry, on the apply path; with `None` if the outcome was lost.
-pub(crate) struct Completion<T: Send + 'static>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
+pub(crate) struct ProposalResponder<T: Send + 'static>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
-impl<T: Send + 'static> Completion<T> {
+impl<T: Send + 'static> ProposalResponder<T> {
     pub(crate) fn new(done: impl FnOnce(Option<T>) + Send + 'static) -> Self {
-        Completion(Some(Box::new(done)))
+        ProposalResponder(Some(Box::new(done)))
     }
 }
 
-impl<T: Send + 'static> Responder<Types, T> for Completion<T> {
+impl<T: Send + 'static> Responder<RaftTypeConfig, T> for ProposalResponder<T> {
     fn on_complete(mut self, outcome: T) {
         if let Some(done) = self.0.take() {
             done(Some(outcome));
@@ -100,10 +100,10 @@ impl<T: Send + 'static> Responder<Types, T> for Completion<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for Completion<T> {
+impl<T: Send + 'static> Drop for ProposalResponder<T> {
     fn drop(&mut self) {
         let Some(done) = self.0.take() else { return };
-        let lost = Lost(Some(done));
+        let lost = LostOutcomeGuard(Some(done));
         // Whoever proposes may hold what `done` wants to lock.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { drop(lost) });
@@ -112,9 +112,9 @@ impl<T: Send + 'static> Drop for Completion<T> {
 }
 
 /// Reports that the outcome is lost when it is dropped, as also happens to tasks that never run.
-struct Lost<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
+struct LostOutcomeGuard<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
-impl<T> Drop for Lost<T> {
+impl<T> Drop for LostOutcomeGuard<T> {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(None);
@@ -135,7 +135,7 @@ mod tests {
     fn a_dropped_completion_reports_that_the_outcome_was_lost() {
         let lost = Arc::new(AtomicU32::new(0));
         let seen = Arc::clone(&lost);
-        drop(Completion::<u8>::new(move |outcome| {
+        drop(ProposalResponder::<u8>::new(move |outcome| {
             assert_eq!(outcome, None);
             seen.fetch_add(1, Ordering::Relaxed);
         }));
@@ -146,7 +146,7 @@ mod tests {
     fn a_completion_runs_once() {
         let runs = Arc::new(AtomicU32::new(0));
         let seen = Arc::clone(&runs);
-        let completion = Completion::<u8>::new(move |outcome| {
+        let completion = ProposalResponder::<u8>::new(move |outcome| {
             assert_eq!(outcome, Some(7));
             seen.fetch_add(1, Ordering::Relaxed);
         });

@@ -25,7 +25,7 @@ pub(crate) struct VoteRecord {
     pub(crate) has_leftovers: bool,
     /// The longest lease that a leader has asked for, in milliseconds.
     lease_ms: AtomicU64,
-    /// See [`crate::witness`].
+    /// See [`crate::rollback_detector`].
     is_forgetful: AtomicBool,
 }
 

@@ -16,16 +16,16 @@ use crate::types::{AppendRequest, Entry, LogId, Membership, Proposal, SnapshotMe
 /// A message or record that no replica of this version writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed: {0}")]
-pub(crate) struct Malformed(pub(crate) &'static str);
+pub(crate) struct MalformedMessage(pub(crate) &'static str);
 
-impl From<Malformed> for std::io::Error {
-    fn from(error: Malformed) -> Self {
+impl From<MalformedMessage> for std::io::Error {
+    fn from(error: MalformedMessage) -> Self {
         std::io::Error::new(std::io::ErrorKind::InvalidData, error)
     }
 }
 
-impl From<Malformed> for tonic::Status {
-    fn from(error: Malformed) -> Self {
+impl From<MalformedMessage> for tonic::Status {
+    fn from(error: MalformedMessage) -> Self {
         tonic::Status::invalid_argument(error.to_string())
     }
 }
@@ -50,8 +50,8 @@ pub(crate) fn vote_to_wire(vote: &Vote) -> pb::Vote {
     pb::Vote { term: vote.leader_id.term, node: vote.leader_id.voted_for, committed: vote.is_committed() }
 }
 
-pub(crate) fn vote_from_wire(vote: Option<pb::Vote>) -> Result<Vote, Malformed> {
-    let vote = vote.ok_or(Malformed("a message without a vote"))?;
+pub(crate) fn vote_from_wire(vote: Option<pb::Vote>) -> Result<Vote, MalformedMessage> {
+    let vote = vote.ok_or(MalformedMessage("a message without a vote"))?;
     Ok(if vote.committed {
         Vote::new_committed(vote.term, vote.node)
     } else {
@@ -68,7 +68,7 @@ pub(crate) fn membership_to_wire(membership: &Membership) -> pb::Membership {
     pb::Membership { voter_sets, learners: membership.learner_ids().collect() }
 }
 
-pub(crate) fn membership_from_wire(membership: &pb::Membership) -> Result<Membership, Malformed> {
+pub(crate) fn membership_from_wire(membership: &pb::Membership) -> Result<Membership, MalformedMessage> {
     let sets: Vec<BTreeSet<u64>> =
         membership.voter_sets.iter().map(|set| set.voters.iter().copied().collect()).collect();
     let nodes: BTreeSet<u64> = sets.iter().flatten().chain(&membership.learners).copied().collect();
@@ -77,7 +77,7 @@ pub(crate) fn membership_from_wire(membership: &pb::Membership) -> Result<Member
     }
     let nodes: std::collections::BTreeMap<u64, EmptyNode> =
         nodes.into_iter().map(|node| (node, EmptyNode::new())).collect();
-    Membership::new(sets, nodes).map_err(|_| Malformed("a membership without voters"))
+    Membership::new(sets, nodes).map_err(|_| MalformedMessage("a membership without voters"))
 }
 
 /// Entries as they are sent: the proposal's bytes are shared, not copied.
@@ -93,14 +93,19 @@ pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
     pb::Entry { term, index, kind: kind.into(), data, partial: false }
 }
 
-fn entry_from_parts(term: u64, index: u64, kind: pb::EntryKind, data: Bytes) -> Result<Entry, Malformed> {
+fn entry_from_parts(
+    term: u64,
+    index: u64,
+    kind: pb::EntryKind,
+    data: Bytes,
+) -> Result<Entry, MalformedMessage> {
     let payload = match kind {
-        pb::EntryKind::Unspecified => return Err(Malformed("an entry of an unknown kind")),
+        pb::EntryKind::Unspecified => return Err(MalformedMessage("an entry of an unknown kind")),
         pb::EntryKind::Blank => EntryPayload::Blank,
         pb::EntryKind::Normal => EntryPayload::Normal(Proposal(data)),
         pb::EntryKind::Membership => {
-            let membership =
-                pb::Membership::decode(data).map_err(|_| Malformed("an entry without a membership"))?;
+            let membership = pb::Membership::decode(data)
+                .map_err(|_| MalformedMessage("an entry without a membership"))?;
             EntryPayload::Membership(membership_from_wire(&membership)?)
         }
     };
@@ -118,27 +123,27 @@ pub(crate) fn entry_to_log(entry: Entry) -> LogEntry {
     }
 }
 
-pub(crate) fn entry_from_log(entry: LogEntry) -> Result<Entry, Malformed> {
+pub(crate) fn entry_from_log(entry: LogEntry) -> Result<Entry, MalformedMessage> {
     let kind = pb::EntryKind::try_from(i32::from(entry.kind)).unwrap_or(pb::EntryKind::Unspecified);
     entry_from_parts(entry.term, entry.index, kind, entry.data)
 }
 
 /// A whole request, its parts put together again.
-pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendRequest, Malformed> {
+pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendRequest, MalformedMessage> {
     let vote = vote_from_wire(request.vote)?;
     if !vote.is_committed() {
-        return Err(Malformed("an append by a node that does not lead"));
+        return Err(MalformedMessage("an append by a node that does not lead"));
     }
     let previous = request.previous.map(position_from_wire);
     let mut last = previous;
     let mut entries = Vec::new();
     for entry in request.entries {
         if last.as_ref().map_or(0, |last| last.index() + 1) != entry.index {
-            return Err(Malformed("entries with a gap"));
+            return Err(MalformedMessage("entries with a gap"));
         }
         let next = log_id(entry.term, entry.index);
         if last.as_ref().is_some_and(|last| term_of(last) > entry.term) || entry.term > vote.leader_id.term {
-            return Err(Malformed("entries whose terms run back"));
+            return Err(MalformedMessage("entries whose terms run back"));
         }
         let kind = pb::EntryKind::try_from(entry.kind).unwrap_or(pb::EntryKind::Unspecified);
         entries.push(entry_from_parts(entry.term, entry.index, kind, entry.data)?);
@@ -160,9 +165,10 @@ pub(crate) fn snapshot_meta_to_wire(meta: &SnapshotMeta) -> Bytes {
     meta.encode_to_vec().into()
 }
 
-pub(crate) fn snapshot_meta_from_wire(bytes: &[u8]) -> Result<SnapshotMeta, Malformed> {
-    let meta = pb::SnapshotMeta::decode(bytes).map_err(|_| Malformed("a snapshot without a header"))?;
-    let membership = meta.membership.ok_or(Malformed("a snapshot without a membership"))?;
+pub(crate) fn snapshot_meta_from_wire(bytes: &[u8]) -> Result<SnapshotMeta, MalformedMessage> {
+    let meta =
+        pb::SnapshotMeta::decode(bytes).map_err(|_| MalformedMessage("a snapshot without a header"))?;
+    let membership = meta.membership.ok_or(MalformedMessage("a snapshot without a membership"))?;
     let members = membership_from_wire(&membership.membership.unwrap_or_default())?;
     Ok(SnapshotMeta {
         last_log_id: meta.last.map(position_from_wire),
@@ -171,11 +177,11 @@ pub(crate) fn snapshot_meta_from_wire(bytes: &[u8]) -> Result<SnapshotMeta, Malf
 }
 
 /// A vote as it is logged, with what is saved beside it.
-pub(crate) fn saved_vote_from_log(bytes: &[u8]) -> Result<pb::SavedVote, Malformed> {
-    pb::SavedVote::decode(bytes).map_err(|_| Malformed("a vote record"))
+pub(crate) fn saved_vote_from_log(bytes: &[u8]) -> Result<pb::SavedVote, MalformedMessage> {
+    pb::SavedVote::decode(bytes).map_err(|_| MalformedMessage("a vote record"))
 }
 
-pub(crate) fn vote_of_saved(saved: &pb::SavedVote) -> Result<Vote, Malformed> {
+pub(crate) fn vote_of_saved(saved: &pb::SavedVote) -> Result<Vote, MalformedMessage> {
     let pb::SavedVote { term, node, committed, .. } = *saved;
     vote_from_wire(Some(pb::Vote { term, node, committed }))
 }
@@ -184,8 +190,8 @@ pub(crate) fn position_to_log(id: &LogId) -> Bytes {
     position_to_wire(id).encode_to_vec().into()
 }
 
-pub(crate) fn position_from_log(bytes: &[u8]) -> Result<LogId, Malformed> {
-    let position = pb::LogPosition::decode(bytes).map_err(|_| Malformed("a log position record"))?;
+pub(crate) fn position_from_log(bytes: &[u8]) -> Result<LogId, MalformedMessage> {
+    let position = pb::LogPosition::decode(bytes).map_err(|_| MalformedMessage("a log position record"))?;
     Ok(position_from_wire(position))
 }
 

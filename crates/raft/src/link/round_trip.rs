@@ -8,17 +8,17 @@ use std::{collections::VecDeque, time::Duration};
 use meridian_rt::clock::Instant;
 
 /// So many measurements are looked at, one at a time at most.
-const SAMPLES: usize = 16;
+const ROUND_TRIP_SAMPLES: usize = 16;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct RoundTrip {
+pub(super) struct RoundTripEstimator {
     /// The message whose receipt is waited for, and when it left.
     waits: Option<(u64, Instant)>,
     samples: VecDeque<Duration>,
 }
 
-impl RoundTrip {
+impl RoundTripEstimator {
     /// A message leaves.
     pub(super) fn sent(&mut self, sequence: u64, now: Instant) {
         self.waits.get_or_insert((sequence, now));
@@ -27,7 +27,7 @@ impl RoundTrip {
     /// The peer says that it has all messages up to this one.
     pub(super) fn received(&mut self, sequence: u64, now: Instant) {
         if let Some((_, at)) = self.waits.take_if(|(waits, _)| *waits <= sequence) {
-            self.samples.truncate(SAMPLES - 1);
+            self.samples.truncate(ROUND_TRIP_SAMPLES - 1);
             self.samples.push_front(now.saturating_duration_since(at));
         }
     }
@@ -45,7 +45,7 @@ mod tests {
     #[test]
     fn the_shortest_of_the_last_counts() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
-        let mut way = RoundTrip::default();
+        let mut way = RoundTripEstimator::default();
         assert_eq!(way.get(), None);
         way.sent(1, start);
         way.sent(2, start + ms(5));

@@ -1,6 +1,6 @@
 //! One leader's stream of requests for one shard to one follower, over the link of the two nodes.
 //!
-//! openraft hands in a stream of requests and wants a stream of results. A [`Session`] is that stream of results: it
+//! openraft hands in a stream of requests and wants a stream of results. A [`ReplicationSession`] is that stream of results: it
 //! polls the requests and the answers in the same task, and has none of its own.
 
 use std::{
@@ -18,13 +18,13 @@ use openraft::raft::StreamAppendError;
 use tokio::sync::mpsc;
 
 use super::{
-    Link, Peer,
-    writer::{Outgoing, Urgency, entry_bytes},
+    PeerLink, RaftPeer,
+    writer::{AppendUrgency, OutgoingAppend, entry_bytes},
 };
 use crate::{
-    lease::Lease,
+    adaptive_timeout::AdaptiveTimeouts,
+    lease::LeaderLease,
     network::unreachable,
-    pace::Pace,
     types::{AppendRequest, AppendResult, LogId, RpcError},
     wire,
 };
@@ -35,7 +35,7 @@ const WINDOW_REQUESTS: usize = 256;
 const WINDOW_BYTES: usize = 8 << 20;
 
 /// A request that was not answered yet.
-struct Pending {
+struct InFlightAppend {
     sequence: u64,
     term: u64,
     previous: Option<LogId>,
@@ -47,31 +47,31 @@ struct Pending {
 }
 
 /// The session's end of the link.
-struct Attached {
-    link: Arc<Link>,
+struct AttachedLink {
+    link: Arc<PeerLink>,
     answers: mpsc::UnboundedReceiver<pb::AppendAnswer>,
     id: u64,
 }
 
-impl Drop for Attached {
+impl Drop for AttachedLink {
     fn drop(&mut self) {
         self.link.forget(self.id);
     }
 }
 
 /// A stream of results for a stream of requests.
-pub(crate) struct Session<S> {
-    peer: Arc<Peer>,
-    lease: Arc<Lease>,
+pub(crate) struct ReplicationSession<S> {
+    peer: Arc<RaftPeer>,
+    lease: Arc<LeaderLease>,
     shard: u32,
     /// Says what lease the followers are asked for.
-    pace: Arc<Pace>,
+    timeouts: Arc<AdaptiveTimeouts>,
     heartbeat: bool,
     /// `None` after the last request.
     requests: Option<S>,
     /// Made with the first request: openraft waits, after an error, before it hands that out.
-    attached: Option<Attached>,
-    pending: VecDeque<Pending>,
+    attached: Option<AttachedLink>,
+    pending: VecDeque<InFlightAppend>,
     pending_bytes: usize,
     sequence: u64,
     ended: bool,
@@ -81,20 +81,20 @@ pub(crate) struct Session<S> {
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
-impl<S: Stream<Item = AppendRequest> + Unpin> Session<S> {
+impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
     pub(crate) fn new(
-        peer: Arc<Peer>,
-        lease: Arc<Lease>,
+        peer: Arc<RaftPeer>,
+        lease: Arc<LeaderLease>,
         shard: u32,
-        pace: Arc<Pace>,
+        timeouts: Arc<AdaptiveTimeouts>,
         heartbeat: bool,
         requests: S,
     ) -> Self {
-        Session {
+        ReplicationSession {
             peer,
             lease,
             shard,
-            pace,
+            timeouts,
             heartbeat,
             requests: Some(requests),
             attached: None,
@@ -111,32 +111,32 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Session<S> {
         self.pending.len() < WINDOW_REQUESTS && self.pending_bytes < WINDOW_BYTES
     }
 
-    fn attach(&mut self) -> Option<&Attached> {
+    fn attach(&mut self) -> Option<&AttachedLink> {
         if self.attached.is_none() {
             let link = self.peer.link()?;
             let id = self.peer.next_session();
             let answers = link.register(id)?;
-            self.attached = Some(Attached { link, answers, id });
+            self.attached = Some(AttachedLink { link, answers, id });
         }
         self.attached.as_ref()
     }
 
     /// Sends a request. False: the link is down.
     fn send(&mut self, request: AppendRequest) -> bool {
-        let (shard, lease_ms, heartbeat) = (self.shard, self.pace.timing().lease_ms(), self.heartbeat);
+        let (shard, lease_ms, heartbeat) = (self.shard, self.timeouts.timing().lease_ms(), self.heartbeat);
         let sequence = self.sequence + 1;
         let Some(attached) = self.attach() else {
             return false;
         };
-        let tells_only_the_commit = !heartbeat && sequence > 1 && request.entries.is_empty();
-        if tells_only_the_commit && !attached.link.is_read(shard) {
+        let is_commit_only = !heartbeat && sequence > 1 && request.entries.is_empty();
+        if is_commit_only && !attached.link.is_read(shard) {
             // Nobody waits for this follower to apply what it has: the next entries tell it, or the next heartbeat.
             return true;
         }
         let urgency = match (heartbeat, sequence, request.entries.is_empty()) {
-            (true, _, _) => Urgency::First,
-            (false, 2.., true) => Urgency::Commit,
-            _ => Urgency::InOrder,
+            (true, _, _) => AppendUrgency::First,
+            (false, 2.., true) => AppendUrgency::Commit,
+            _ => AppendUrgency::InOrder,
         };
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
@@ -154,28 +154,28 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Session<S> {
             lease_ms,
         };
         let sent_at = Moment::now();
-        if !attached.link.send(Outgoing { request: wire, urgency, bytes, started: false }) {
+        if !attached.link.send(OutgoingAppend { request: wire, urgency, bytes, started: false }) {
             return false;
         }
         if !heartbeat && bytes > 0 {
             self.last_entries_at = Some(sent_at.instant);
-            self.pace.surplus.sent(self.peer.node, sent_at.instant);
+            self.timeouts.deferral.sent(self.peer.node, sent_at.instant);
         }
         self.sequence = sequence;
         self.pending_bytes += bytes;
         let (term, lease) = (request.vote.leader_id.term, Duration::from_millis(lease_ms));
-        self.pending.push_back(Pending { sequence, term, previous, last, bytes, sent_at, lease });
+        self.pending.push_back(InFlightAppend { sequence, term, previous, last, bytes, sent_at, lease });
         true
     }
 
-    /// Whether new entries wait, because a majority does not need this follower ([`crate::surplus`]).
+    /// Whether new entries wait, because a majority does not need this follower ([`crate::deferred_replication`]).
     fn is_held_back(&mut self, cx: &mut Context<'_>) -> bool {
-        let surplus = &self.pace.surplus;
-        let Some(last) = self.last_entries_at.filter(|_| surplus.is_on()) else { return false };
+        let deferral = &self.timeouts.deferral;
+        let Some(last) = self.last_entries_at.filter(|_| deferral.is_on()) else { return false };
         if self.attached.as_ref().is_some_and(|attached| attached.link.is_read(self.shard)) {
             return false;
         }
-        while let Some(until) = surplus.holds(self.peer.node, last, Instant::now(), cx.waker()) {
+        while let Some(until) = deferral.holds(self.peer.node, last, Instant::now(), cx.waker()) {
             let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
             if timer.deadline() != until {
                 timer.as_mut().reset(until);
@@ -188,7 +188,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Session<S> {
     }
 
     /// Everything up to the request that was answered is done with. Gives that one, if it was under way.
-    fn settle(&mut self, sequence: u64) -> Option<Pending> {
+    fn settle(&mut self, sequence: u64) -> Option<InFlightAppend> {
         let mut settled = None;
         while self.pending.front().is_some_and(|pending| pending.sequence <= sequence) {
             settled = self.pending.pop_front();
@@ -205,9 +205,9 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Session<S> {
             pb::AppendStatus::Ok => {
                 if settled.bytes > 0 {
                     let (sent_at, is_last) = (settled.sent_at.instant, self.pending.is_empty());
-                    self.pace.surplus.answered(self.peer.node, sent_at, is_last, Instant::now());
+                    self.timeouts.deferral.answered(self.peer.node, sent_at, is_last, Instant::now());
                 }
-                self.pace.own_sync.answered(settled.term, settled.last.map_or(0, |last| last.index()));
+                self.timeouts.leader_sync.answered(settled.term, settled.last.map_or(0, |last| last.index()));
                 self.lease.acknowledge(settled.term, self.peer.node, settled.sent_at, settled.lease);
                 self.lease.restores(self.peer.node, answer.restoring, settled.sent_at.instant);
                 return Some(Ok(Ok(settled.last)));
@@ -231,7 +231,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Session<S> {
     }
 }
 
-impl<S: Stream<Item = AppendRequest> + Unpin> Stream for Session<S> {
+impl<S: Stream<Item = AppendRequest> + Unpin> Stream for ReplicationSession<S> {
     type Item = Result<AppendResult, RpcError>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

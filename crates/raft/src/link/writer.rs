@@ -16,8 +16,8 @@ use meridian_rt::clock::Instant;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{Link, Links};
-use crate::{age, host::Groups, witness::Witness};
+use super::{PeerLink, PeerLinks};
+use crate::{host::OpenReplicas, rollback_detector::RollbackDetector, staleness};
 
 /// What a message holds at most, beside heartbeats and one piece.
 const BATCH_BYTES: usize = 1 << 20;
@@ -32,11 +32,11 @@ const COMMIT_DELAY: Duration = Duration::from_millis(1);
 const MARKS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the others may run first, where several shards have something to say: everything that one sync of the log
 /// has woken gets into one message. Each time costs a look at all sockets, so a single shard's request leaves at once.
-const YIELDS: usize = 3;
+const BATCH_YIELDS_MAX: usize = 3;
 
 /// How a request may be treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Urgency {
+pub(super) enum AppendUrgency {
     /// A heartbeat: before everything else.
     First,
     InOrder,
@@ -46,52 +46,52 @@ pub(super) enum Urgency {
 
 /// A request on its way out.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingAppend {
     pub(super) request: pb::AppendRequest,
-    pub(super) urgency: Urgency,
+    pub(super) urgency: AppendUrgency,
     /// Bytes of the entries.
     pub(super) bytes: usize,
     /// A piece of it was sent.
     pub(super) started: bool,
 }
 
-pub(super) struct Writer {
-    requests: mpsc::UnboundedReceiver<Outgoing>,
-    link: Arc<Link>,
+pub(super) struct LinkWriter {
+    requests: mpsc::UnboundedReceiver<OutgoingAppend>,
+    link: Arc<PeerLink>,
     end: CancellationToken,
     envelope: Option<pb::Envelope>,
-    witness: Arc<Witness>,
-    groups: Arc<Groups>,
+    rollback_detector: Arc<RollbackDetector>,
+    groups: Arc<OpenReplicas>,
     /// When the peer was last told what this node has heard of others.
-    told_at: Option<Instant>,
+    marks_sent_at: Option<Instant>,
     sequence: u64,
     /// The last question that was answered.
     answered: u64,
-    taken: Vec<Outgoing>,
-    batcher: Batcher,
+    taken: Vec<OutgoingAppend>,
+    batcher: AppendBatcher,
     yields: usize,
 }
 
-impl Writer {
+impl LinkWriter {
     pub(super) fn new(
-        requests: mpsc::UnboundedReceiver<Outgoing>,
-        links: &Links,
+        requests: mpsc::UnboundedReceiver<OutgoingAppend>,
+        links: &PeerLinks,
         peer: u64,
-        link: Arc<Link>,
+        link: Arc<PeerLink>,
         end: CancellationToken,
     ) -> Self {
-        Writer {
+        LinkWriter {
             requests,
             link,
             end,
             envelope: Some(links.envelope(peer)),
-            witness: Arc::clone(&links.witness),
+            rollback_detector: Arc::clone(&links.rollback_detector),
             groups: Arc::clone(&links.groups),
-            told_at: None,
+            marks_sent_at: None,
             sequence: 0,
             answered: 0,
             taken: Vec::new(),
-            batcher: Batcher::default(),
+            batcher: AppendBatcher::default(),
             yields: 0,
         }
     }
@@ -128,14 +128,14 @@ impl Writer {
                 self.batcher.add(request, now);
             }
             let requests = self.batcher.batch(now);
-            self.yields = if requests.len() > 1 { YIELDS } else { 0 };
+            self.yields = if requests.len() > 1 { BATCH_YIELDS_MAX } else { 0 };
             if !requests.is_empty() {
                 let marks = self.marks(now);
-                let batch = self.tell_reached(pb::AppendBatch { requests, marks, ..Default::default() });
+                let batch = self.report_reached(pb::AppendBatch { requests, marks, ..Default::default() });
                 return Some(self.number(batch));
             }
             if self.link.asked() > self.answered {
-                let batch = self.tell_reached(pb::AppendBatch::default());
+                let batch = self.report_reached(pb::AppendBatch::default());
                 if !batch.reached.is_empty() {
                     return Some(self.number(batch));
                 }
@@ -144,7 +144,7 @@ impl Writer {
     }
 
     /// Answers the newest question of the peer: for the shards that the batch is about, and those that are read there.
-    fn tell_reached(&mut self, batch: pb::AppendBatch) -> pb::AppendBatch {
+    fn report_reached(&mut self, batch: pb::AppendBatch) -> pb::AppendBatch {
         let asked = self.link.asked();
         if asked == 0 {
             return batch;
@@ -152,17 +152,17 @@ impl Writer {
         let reads = if asked > self.answered { self.link.reads() } else { Vec::new() };
         self.answered = asked;
         let shards = batch.requests.iter().map(|request| request.shard).chain(reads);
-        let reached = age::reached(&self.groups, shards);
+        let reached = staleness::reached(&self.groups, shards);
         pb::AppendBatch { asked, reached, ..batch }
     }
 
     /// What this node has heard of all, if it is time to tell.
     fn marks(&mut self, now: Instant) -> Vec<pb::Mark> {
-        if self.told_at.is_some_and(|told_at| now < told_at + MARKS_INTERVAL) {
+        if self.marks_sent_at.is_some_and(|marks_sent_at| now < marks_sent_at + MARKS_INTERVAL) {
             return Vec::new();
         }
-        self.told_at = Some(now);
-        self.witness.all().into_iter().chain([self.witness.own()]).collect()
+        self.marks_sent_at = Some(now);
+        self.rollback_detector.all().into_iter().chain([self.rollback_detector.own()]).collect()
     }
 
     fn number(&mut self, batch: pb::AppendBatch) -> pb::AppendBatch {
@@ -193,30 +193,30 @@ impl Writer {
 
 /// Decides what goes into which message. Pure.
 #[derive(Default)]
-struct Batcher {
+struct AppendBatcher {
     first: Vec<pb::AppendRequest>,
-    in_order: VecDeque<Outgoing>,
+    in_order: VecDeque<OutgoingAppend>,
     /// Commits that wait, by session.
     held: BTreeMap<u64, pb::AppendRequest>,
     due: Option<Instant>,
 }
 
-impl Batcher {
+impl AppendBatcher {
     /// Whether there is nothing that could be sent at once.
     fn is_idle(&self) -> bool {
         self.first.is_empty() && self.in_order.is_empty()
     }
 
-    fn add(&mut self, outgoing: Outgoing, now: Instant) {
+    fn add(&mut self, outgoing: OutgoingAppend, now: Instant) {
         let session = outgoing.request.session;
         match outgoing.urgency {
-            Urgency::First => self.first.push(outgoing.request),
-            Urgency::Commit => {
+            AppendUrgency::First => self.first.push(outgoing.request),
+            AppendUrgency::Commit => {
                 self.held.insert(session, outgoing.request);
                 let due = now + COMMIT_DELAY;
                 self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
             }
-            Urgency::InOrder => {
+            AppendUrgency::InOrder => {
                 // What the held one tells, this one tells too.
                 self.held.remove(&session);
                 self.in_order.push_back(outgoing);
@@ -228,9 +228,9 @@ impl Batcher {
         if self.due.is_some_and(|due| due <= now) {
             self.due = None;
             for (_, request) in std::mem::take(&mut self.held) {
-                self.in_order.push_back(Outgoing {
+                self.in_order.push_back(OutgoingAppend {
                     request,
-                    urgency: Urgency::Commit,
+                    urgency: AppendUrgency::Commit,
                     bytes: 0,
                     started: false,
                 });
@@ -282,8 +282,8 @@ impl Batcher {
 /// Makes one request of two of the same session where the second goes on where the first ends.
 fn merge_or_push(batch: &mut Vec<pb::AppendRequest>, request: pb::AppendRequest) {
     // Requests of one session that gather are next to each other, or nearly.
-    const LOOK_BACK: usize = 4;
-    let start = batch.len().saturating_sub(LOOK_BACK);
+    const MERGE_WINDOW: usize = 4;
+    let start = batch.len().saturating_sub(MERGE_WINDOW);
     if let Some(earlier) = batch[start..].iter_mut().rev().find(|earlier| earlier.session == request.session)
     {
         let end = match earlier.entries.last() {
@@ -301,7 +301,7 @@ fn merge_or_push(batch: &mut Vec<pb::AppendRequest>, request: pb::AppendRequest)
 }
 
 /// Takes the first piece off a large request.
-fn cut(outgoing: &mut Outgoing) -> pb::AppendRequest {
+fn cut(outgoing: &mut OutgoingAppend) -> pb::AppendRequest {
     let rest = &mut outgoing.request;
     let mut room = PIECE_BYTES;
     let mut whole = 0;
@@ -333,8 +333,8 @@ fn cut(outgoing: &mut Outgoing) -> pb::AppendRequest {
 
 /// About what an entry takes on the wire.
 pub(super) fn entry_bytes(entry: &pb::Entry) -> usize {
-    const HEAD: usize = 32;
-    entry.data.len() + HEAD
+    const ENTRY_OVERHEAD_BYTES: usize = 32;
+    entry.data.len() + ENTRY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -342,14 +342,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::service::Assembler;
+    use crate::service::AppendAssembler;
 
     fn entry(index: u64, size: usize) -> pb::Entry {
         let data = Bytes::from(vec![index as u8; size]);
         pb::Entry { term: 1, index, kind: pb::EntryKind::Normal.into(), data, partial: false }
     }
 
-    fn append(session: u64, sequence: u64, after: u64, sizes: &[usize]) -> Outgoing {
+    fn append(session: u64, sequence: u64, after: u64, sizes: &[usize]) -> OutgoingAppend {
         let entries: Vec<_> =
             sizes.iter().zip(after + 1..).map(|(size, index)| entry(index, *size)).collect();
         let bytes = entries.iter().map(entry_bytes).sum();
@@ -364,16 +364,16 @@ mod tests {
             partial: false,
             lease_ms: 0,
         };
-        Outgoing { request, urgency: Urgency::InOrder, bytes, started: false }
+        OutgoingAppend { request, urgency: AppendUrgency::InOrder, bytes, started: false }
     }
 
-    fn commit(session: u64, sequence: u64, at: u64) -> Outgoing {
-        Outgoing { urgency: Urgency::Commit, ..append(session, sequence, at, &[]) }
+    fn commit(session: u64, sequence: u64, at: u64) -> OutgoingAppend {
+        OutgoingAppend { urgency: AppendUrgency::Commit, ..append(session, sequence, at, &[]) }
     }
 
     #[test]
     fn a_commit_waits_and_gives_way_to_entries() {
-        let (mut batcher, now) = (Batcher::default(), Instant::now());
+        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
         batcher.add(commit(1, 1, 5), now);
         batcher.add(commit(2, 1, 7), now);
         assert!(batcher.is_idle());
@@ -389,7 +389,7 @@ mod tests {
 
     #[test]
     fn consecutive_requests_of_a_session_become_one() {
-        let (mut batcher, now) = (Batcher::default(), Instant::now());
+        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
         batcher.add(append(1, 1, 0, &[10, 10]), now);
         batcher.add(append(2, 1, 0, &[10]), now);
         batcher.add(append(1, 2, 2, &[10]), now);
@@ -401,16 +401,16 @@ mod tests {
 
     #[test]
     fn a_huge_entry_does_not_hold_up_heartbeats_or_other_shards() {
-        let (mut batcher, now) = (Batcher::default(), Instant::now());
+        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
         batcher.add(append(1, 1, 0, &[10, 8 << 20, 10]), now);
         batcher.add(append(1, 2, 3, &[10]), now);
         batcher.add(append(2, 1, 0, &[10]), now);
-        batcher.add(Outgoing { urgency: Urgency::First, ..append(3, 1, 0, &[]) }, now);
+        batcher.add(OutgoingAppend { urgency: AppendUrgency::First, ..append(3, 1, 0, &[]) }, now);
         let batch = batcher.batch(now);
         let sessions: Vec<_> = batch.iter().map(|r| r.session).collect();
         assert_eq!(sessions, [3, 1, 2]);
         let mut whole = Vec::new();
-        let mut assembler = Assembler::default();
+        let mut assembler = AppendAssembler::default();
         let mut messages = vec![batch];
         while !batcher.is_idle() {
             messages.push(batcher.batch(now));
@@ -434,7 +434,7 @@ mod tests {
 
     #[test]
     fn a_message_has_its_limit() {
-        let (mut batcher, now) = (Batcher::default(), Instant::now());
+        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
         for session in 0..64 {
             batcher.add(append(session, 1, 0, &[100_000]), now);
         }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 use meridian_proto::raft as pb;
 
-use crate::wire::Malformed;
+use crate::wire::MalformedMessage;
 
 /// Bytes of unfinished requests of one peer. A client may write 1 GB at once, and leaders of several shards may send such
 /// entries at a time; more than this is no entry but a fault.
 const UNFINISHED_BYTES_MAX: usize = 8 << 30;
 
 /// A request whose end has not arrived.
-struct Unfinished {
+struct PartialAppend {
     request: pb::AppendRequest,
     /// Data of an entry whose end has not arrived; the entry is the last of `request`.
     data: Option<BytesMut>,
@@ -21,14 +21,17 @@ struct Unfinished {
 
 /// The unfinished requests of a peer, by session.
 #[derive(Default)]
-pub(crate) struct Assembler {
-    unfinished: BTreeMap<u64, Unfinished>,
+pub(crate) struct AppendAssembler {
+    unfinished: BTreeMap<u64, PartialAppend>,
     bytes: usize,
 }
 
-impl Assembler {
+impl AppendAssembler {
     /// Takes a request or a piece of one; gives the request when it is whole.
-    pub(crate) fn add(&mut self, piece: pb::AppendRequest) -> Result<Option<pb::AppendRequest>, Malformed> {
+    pub(crate) fn add(
+        &mut self,
+        piece: pb::AppendRequest,
+    ) -> Result<Option<pb::AppendRequest>, MalformedMessage> {
         let session = piece.session;
         let whole = match self.unfinished.remove(&session) {
             None if !piece.partial && piece.entries.iter().all(|entry| !entry.partial) => {
@@ -36,7 +39,7 @@ impl Assembler {
             }
             None => {
                 let request = pb::AppendRequest { entries: Vec::new(), ..head(&piece) };
-                let mut started = Unfinished { request, data: None, bytes: 0 };
+                let mut started = PartialAppend { request, data: None, bytes: 0 };
                 started.extend(piece)?;
                 started
             }
@@ -44,7 +47,7 @@ impl Assembler {
                 self.bytes -= started.bytes;
                 // A session that was replaced by a new life of the same link starts anew; this one went on.
                 if started.request.sequence != piece.sequence {
-                    return Err(Malformed("a piece of another request"));
+                    return Err(MalformedMessage("a piece of another request"));
                 }
                 started.extend(piece)?;
                 started
@@ -52,13 +55,13 @@ impl Assembler {
         };
         if !whole.request.partial {
             if whole.data.is_some() {
-                return Err(Malformed("a request that ends within an entry"));
+                return Err(MalformedMessage("a request that ends within an entry"));
             }
             return Ok(Some(whole.request));
         }
         self.bytes += whole.bytes;
         if self.bytes > UNFINISHED_BYTES_MAX {
-            return Err(Malformed("too many unfinished requests"));
+            return Err(MalformedMessage("too many unfinished requests"));
         }
         self.unfinished.insert(session, whole);
         Ok(None)
@@ -79,8 +82,8 @@ fn head(piece: &pb::AppendRequest) -> pb::AppendRequest {
     }
 }
 
-impl Unfinished {
-    fn extend(&mut self, piece: pb::AppendRequest) -> Result<(), Malformed> {
+impl PartialAppend {
+    fn extend(&mut self, piece: pb::AppendRequest) -> Result<(), MalformedMessage> {
         self.request.partial = piece.partial;
         self.request.committed = piece.committed;
         for mut entry in piece.entries {
@@ -95,7 +98,7 @@ impl Unfinished {
                     (last.term, last.index, last.kind) == (entry.term, entry.index, entry.kind)
                 });
                 if !same {
-                    return Err(Malformed("a piece of another entry"));
+                    return Err(MalformedMessage("a piece of another entry"));
                 }
             }
             let data = self.data.get_or_insert_default();
@@ -133,7 +136,7 @@ mod tests {
 
     #[test]
     fn pieces_become_one_request() {
-        let mut assembler = Assembler::default();
+        let mut assembler = AppendAssembler::default();
         let first = piece(4, true, vec![entry(1, b"a", false), entry(2, b"b", true)]);
         assert_eq!(assembler.add(first), Ok(None));
         assert_eq!(assembler.add(piece(4, true, vec![entry(2, b"c", true)])), Ok(None));
@@ -146,7 +149,7 @@ mod tests {
     #[test]
     fn pieces_that_do_not_fit_are_refused() {
         let started = || {
-            let mut assembler = Assembler::default();
+            let mut assembler = AppendAssembler::default();
             assert_eq!(assembler.add(piece(4, true, vec![entry(2, b"b", true)])), Ok(None));
             assembler
         };

@@ -13,21 +13,21 @@ use openraft::raft::AppendEntriesResponse;
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
-use super::{Assembler, Shared};
-use crate::{age::Questions, replica::Replica, types::AppendRequest, wire};
+use super::{AppendAssembler, ServiceContext};
+use crate::{replica::RaftReplica, staleness::StalenessProbes, types::AppendRequest, wire};
 
 /// The peer hears after so long that its messages arrive, if there is no answer to tell it.
 const RECEIPT_DELAY: Duration = Duration::from_millis(100);
 /// How often the others may run first, while more answers are due; see the sending side.
-const YIELDS: usize = 3;
+const BATCH_YIELDS_MAX: usize = 3;
 
-type Answering = Pin<Box<dyn Future<Output = pb::AppendAnswer> + Send>>;
+type AppendFuture = Pin<Box<dyn Future<Output = pb::AppendAnswer> + Send>>;
 
-struct Inbound {
-    shared: Arc<Shared>,
+struct InboundLink {
+    shared: Arc<ServiceContext>,
     batches: Streaming<pb::AppendBatch>,
-    assembler: Assembler,
-    answering: FuturesUnordered<Answering>,
+    assembler: AppendAssembler,
+    answering: FuturesUnordered<AppendFuture>,
     ready: Vec<pb::AppendAnswer>,
     /// The peer, once it has said who it is.
     peer: Option<u64>,
@@ -39,28 +39,28 @@ struct Inbound {
     removals: watch::Receiver<u64>,
     received: u64,
     /// When the peer must be told what was received.
-    tell_at: Option<Instant>,
-    questions: Questions,
+    receipt_due_at: Option<Instant>,
+    questions: StalenessProbes,
 }
 
 /// Deals with the batches of a peer; the stream is its answers.
 pub(super) fn answers(
-    shared: Arc<Shared>,
+    shared: Arc<ServiceContext>,
     batches: Streaming<pb::AppendBatch>,
 ) -> impl Stream<Item = Result<pb::AppendAnswers, Status>> + Send {
-    let inbound = Inbound {
+    let inbound = InboundLink {
         removals: shared.addresses.changed(),
         shared,
         batches,
-        assembler: Assembler::default(),
+        assembler: AppendAssembler::default(),
         answering: FuturesUnordered::new(),
         ready: Vec::new(),
         peer: None,
         peer_format: Format::FIRST,
         unreadable: BTreeSet::new(),
         received: 0,
-        tell_at: None,
-        questions: Questions::default(),
+        receipt_due_at: None,
+        questions: StalenessProbes::default(),
     };
     stream::unfold(Some(inbound), |inbound| async move {
         let mut inbound = inbound?;
@@ -72,13 +72,13 @@ pub(super) fn answers(
     })
 }
 
-impl Inbound {
+impl InboundLink {
     async fn next(&mut self) -> Result<Option<pb::AppendAnswers>, Status> {
         let stop = self.shared.stop.clone();
         loop {
-            let tell_at = self.tell_at;
+            let receipt_due_at = self.receipt_due_at;
             let tell = async {
-                match tell_at {
+                match receipt_due_at {
                     Some(at) => tokio::time::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -99,7 +99,7 @@ impl Inbound {
                 },
                 Some(answer) = self.answering.next(), if !self.answering.is_empty() => {
                     self.ready.push(answer);
-                    let yields = if self.answering.is_empty() { 0 } else { YIELDS };
+                    let yields = if self.answering.is_empty() { 0 } else { BATCH_YIELDS_MAX };
                     for _ in 0..yields {
                         tokio::task::yield_now().await;
                     }
@@ -108,12 +108,12 @@ impl Inbound {
                     }
                 }
                 () = tell => {
-                    self.tell_at = None;
+                    self.receipt_due_at = None;
                     return Ok(Some(self.answer(Vec::new())));
                 }
             }
             if !self.ready.is_empty() {
-                self.tell_at = None;
+                self.receipt_due_at = None;
                 let answers = std::mem::take(&mut self.ready);
                 return Ok(Some(self.answer(answers)));
             }
@@ -125,7 +125,7 @@ impl Inbound {
             true => (self.questions.ask(), self.questions.reads(&self.shared.groups)),
             false => (0, None),
         };
-        let mark = Some(self.shared.witness.own());
+        let mark = Some(self.shared.rollback_detector.own());
         pb::AppendAnswers { received: self.received, answers, mark, asked, reads }
     }
 
@@ -135,10 +135,10 @@ impl Inbound {
             self.peer_format = batch.envelope.map_or(Format::FIRST, |envelope| envelope.format.into());
         }
         self.received = batch.sequence;
-        self.tell_at.get_or_insert_with(|| Instant::now() + RECEIPT_DELAY);
+        self.receipt_due_at.get_or_insert_with(|| Instant::now() + RECEIPT_DELAY);
         for mark in &batch.marks {
             // Of a third node it says nothing against the sender.
-            if !self.shared.witness.hear(mark) && mark.node == self.shared.node.0 {
+            if !self.shared.rollback_detector.observe(mark) && mark.node == self.shared.node.0 {
                 return Err(Status::failed_precondition("this node has lost what it had confirmed"));
             }
         }
@@ -171,12 +171,12 @@ impl Inbound {
             return;
         };
         let term = append.vote.leader_id.term;
-        let mut answering: Answering =
+        let mut answering: AppendFuture =
             Box::pin(answer_append(Arc::clone(&replica), append, session, sequence));
         let waker = futures_util::task::noop_waker();
         let mut context = std::task::Context::from_waker(&waker);
         let polled = {
-            let _turn = replica.candidacy.turn.lock();
+            let _turn = replica.pre_vote.turn.lock();
             replica.grant_lease(term, lease);
             // The first poll hands the request to the replica: in the order of arrival.
             answering.as_mut().poll(&mut context)
@@ -193,7 +193,7 @@ fn answer(session: u64, sequence: u64, status: pb::AppendStatus) -> pb::AppendAn
 }
 
 async fn answer_append(
-    replica: Arc<Replica>,
+    replica: Arc<RaftReplica>,
     append: AppendRequest,
     session: u64,
     sequence: u64,
@@ -202,12 +202,12 @@ async fn answer_append(
     let response = tokio::task::unconstrained(replica.raft.append_entries(append)).await;
     match response {
         Ok(AppendEntriesResponse::Success) => {
-            replica.heard.now();
+            replica.leader_contact.now();
             let restoring = !replica.progress.is_restored();
             pb::AppendAnswer { restoring, ..answer(session, sequence, pb::AppendStatus::Ok) }
         }
         Ok(AppendEntriesResponse::Conflict) => {
-            replica.heard.now();
+            replica.leader_contact.now();
             answer(session, sequence, pb::AppendStatus::Conflict)
         }
         Ok(AppendEntriesResponse::HigherVote(vote)) => pb::AppendAnswer {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::{
     BLOCK_BYTES, frames,
-    shelf::{Data, Shelf},
+    store::{SnapshotHandle, SnapshotStore},
 };
 use crate::{
     machine::SnapshotSource,
@@ -17,8 +17,8 @@ use crate::{
 };
 
 /// A snapshot that was begun.
-pub(crate) struct Builder {
-    shelf: Shelf,
+pub(crate) struct SnapshotBuilder {
+    store: SnapshotStore,
     meta: SnapshotMeta,
     /// The newest one when it was begun.
     newest: Option<u128>,
@@ -26,9 +26,9 @@ pub(crate) struct Builder {
     source: Mutex<Option<Box<dyn SnapshotSource>>>,
 }
 
-impl Builder {
-    pub(crate) fn new(shelf: Shelf, meta: SnapshotMeta, source: Box<dyn SnapshotSource>) -> Self {
-        Builder { newest: shelf.newest(), shelf, meta, source: Mutex::new(Some(source)) }
+impl SnapshotBuilder {
+    pub(crate) fn new(store: SnapshotStore, meta: SnapshotMeta, source: Box<dyn SnapshotSource>) -> Self {
+        SnapshotBuilder { newest: store.newest(), store, meta, source: Mutex::new(Some(source)) }
     }
 
     /// Writes the snapshot and answers the newest one, which may be another that was received meanwhile.
@@ -37,21 +37,21 @@ impl Builder {
     /// with it the others, which write theirs at the same time.
     pub(crate) async fn build(&mut self) -> Snapshot {
         if let Err(error) = self.write().await {
-            tracing::error!(shard = self.shelf.group, %error, "no snapshot could be written: the log goes on growing");
+            tracing::error!(shard = self.store.group, %error, "no snapshot could be written: the log goes on growing");
         }
-        self.shelf
+        self.store
             .latest()
             .ok()
             .flatten()
-            .unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default(), snapshot: Data::Nothing })
+            .unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotHandle::Nothing })
     }
 
     async fn write(&mut self) -> io::Result<()> {
         let Some(mut source) = self.source.lock().take() else {
             return Err(io::Error::other("a snapshot is built once"));
         };
-        let mut writer = self.shelf.create(&self.meta, self.newest)?;
-        let mut blocks = Blocks::default();
+        let mut writer = self.store.create(&self.meta, self.newest)?;
+        let mut blocks = BlockWriter::default();
         let file = if has_threads() {
             offload(move || {
                 while blocks.write(&mut writer, source.as_mut())? {}
@@ -64,16 +64,16 @@ impl Builder {
             }
             writer.finish()?
         };
-        tracing::info!(shard = self.shelf.group, bytes = file.bytes(), meta = %self.meta, "snapshot written");
+        tracing::info!(shard = self.store.group, bytes = file.bytes(), meta = %self.meta, "snapshot written");
         Ok(())
     }
 }
 
 /// Gathers chunks into blocks of even size: what is written, checked and sent in one go.
 #[derive(Default)]
-struct Blocks(BytesMut);
+struct BlockWriter(BytesMut);
 
-impl Blocks {
+impl BlockWriter {
     /// Writes the next chunk. False: there was none, and all is written.
     fn write(&mut self, writer: &mut SnapshotWriter, source: &mut dyn SnapshotSource) -> io::Result<bool> {
         let next = source.next_chunk();

@@ -1,6 +1,6 @@
 //! Chunks in a stream of bytes: each is preceded by its length.
 //!
-//! A value is in one chunk, however large it is. The length has four bytes; if these are [`LONG`], eight more follow that
+//! A value is in one chunk, however large it is. The length has four bytes; if these are [`LONG_LENGTH_MARKER`], eight more follow that
 //! hold it.
 
 use std::io;
@@ -8,30 +8,30 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const LENGTH_BYTES: usize = 4;
-const LONG: u32 = u32::MAX;
+const LONG_LENGTH_MARKER: u32 = u32::MAX;
 const LONG_LENGTH_BYTES: usize = 8;
 
 /// Appends what stands before a chunk.
 pub(super) fn put_head(out: &mut BytesMut, chunk: &[u8]) {
     match u32::try_from(chunk.len()) {
-        Ok(length) if length != LONG => out.put_u32_le(length),
+        Ok(length) if length != LONG_LENGTH_MARKER => out.put_u32_le(length),
         _ => {
-            out.put_u32_le(LONG);
+            out.put_u32_le(LONG_LENGTH_MARKER);
             out.put_u64_le(chunk.len() as u64);
         }
     }
 }
 
 /// The chunks in a stream of blocks.
-pub(super) struct Chunks<I> {
+pub(super) struct ChunkReader<I> {
     blocks: I,
     buffer: BytesMut,
     failed: bool,
 }
 
-impl<I: Iterator<Item = io::Result<Bytes>>> Chunks<I> {
+impl<I: Iterator<Item = io::Result<Bytes>>> ChunkReader<I> {
     pub(super) fn new(blocks: I) -> Self {
-        Chunks { blocks, buffer: BytesMut::new(), failed: false }
+        ChunkReader { blocks, buffer: BytesMut::new(), failed: false }
     }
 
     /// Gathers at least so many bytes, as they come. False: the stream ends before.
@@ -51,7 +51,7 @@ impl<I: Iterator<Item = io::Result<Bytes>>> Chunks<I> {
             return if self.buffer.is_empty() { Ok(None) } else { Err(torn()) };
         }
         let mut length = u64::from(self.buffer.get_u32_le());
-        if length == u64::from(LONG) {
+        if length == u64::from(LONG_LENGTH_MARKER) {
             if !self.gather(LONG_LENGTH_BYTES)? {
                 return Err(torn());
             }
@@ -65,7 +65,7 @@ impl<I: Iterator<Item = io::Result<Bytes>>> Chunks<I> {
     }
 }
 
-impl<I: Iterator<Item = io::Result<Bytes>>> Iterator for Chunks<I> {
+impl<I: Iterator<Item = io::Result<Bytes>>> Iterator for ChunkReader<I> {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -96,14 +96,15 @@ mod tests {
     #[test]
     fn a_length_that_needs_more_than_four_bytes_has_eight() {
         let bytes =
-            [&LONG.to_le_bytes()[..], &3_u64.to_le_bytes(), b"abc", &1_u32.to_le_bytes(), b"d"].concat();
+            [&LONG_LENGTH_MARKER.to_le_bytes()[..], &3_u64.to_le_bytes(), b"abc", &1_u32.to_le_bytes(), b"d"]
+                .concat();
         assert_eq!(read(&bytes, 5).unwrap(), [b"abc".to_vec(), b"d".to_vec()]);
         assert!(read(&bytes[..9], 5).is_err());
     }
 
     fn read(bytes: &[u8], block: usize) -> io::Result<Vec<Vec<u8>>> {
         let blocks = bytes.chunks(block).map(|block| Ok(Bytes::copy_from_slice(block)));
-        Chunks::new(blocks).map(|chunk| chunk.map(|chunk| chunk.to_vec())).collect()
+        ChunkReader::new(blocks).map(|chunk| chunk.map(|chunk| chunk.to_vec())).collect()
     }
 
     proptest! {

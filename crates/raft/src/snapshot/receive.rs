@@ -7,9 +7,9 @@ use meridian_rt::blocking::offload;
 use meridian_storage::SnapshotWriter;
 use tonic::{Status, Streaming};
 
-use super::shelf::Data;
+use super::store::SnapshotHandle;
 use crate::{
-    replica::Replica,
+    replica::RaftReplica,
     types::{Snapshot, SnapshotMeta, Vote},
     wire,
 };
@@ -29,24 +29,24 @@ fn checked(offer: &pb::SnapshotOffer) -> Result<(Vote, SnapshotMeta), Status> {
     Ok((vote, meta))
 }
 
-fn resume(replica: &Replica, offer: &pb::SnapshotOffer) -> Result<SnapshotWriter, Status> {
-    let shelf = &replica.snapshots;
+fn resume(replica: &RaftReplica, offer: &pb::SnapshotOffer) -> Result<SnapshotWriter, Status> {
+    let store = &replica.snapshots;
     let id = u128::from(offer.id_high) << 64 | u128::from(offer.id_low);
-    shelf.snapshots.receive(shelf.group, id, offer.meta.clone()).map_err(|error| match error.kind() {
+    store.snapshots.receive(store.group, id, offer.meta.clone()).map_err(|error| match error.kind() {
         ErrorKind::WouldBlock => Status::unavailable("the snapshot is being received already"),
         _ => disk(error),
     })
 }
 
 /// How much of an offered snapshot is here already.
-pub(crate) fn offered(replica: &Replica, offer: &pb::SnapshotOffer) -> Result<u64, Status> {
+pub(crate) fn offered(replica: &RaftReplica, offer: &pb::SnapshotOffer) -> Result<u64, Status> {
     checked(offer)?;
     Ok(resume(replica, offer)?.bytes())
 }
 
 /// Receives the rest of a snapshot and installs it; gives this replica's vote.
 pub(crate) async fn receive(
-    replica: &Replica,
+    replica: &RaftReplica,
     offer: pb::SnapshotOffer,
     first: pb::SnapshotChunk,
     mut chunks: Streaming<pb::SnapshotChunk>,
@@ -82,7 +82,7 @@ pub(crate) async fn receive(
     .await;
     sealed.map_err(disk)?;
     tracing::info!(shard = %replica.shard, bytes = offer.length, %meta, "snapshot received");
-    let snapshot = Snapshot { meta, snapshot: Data::Received(writer) };
+    let snapshot = Snapshot { meta, snapshot: SnapshotHandle::Received(writer) };
     let response = replica.raft.install_full_snapshot(vote, snapshot).await;
     let response = response.map_err(|error| Status::unavailable(format!("not installed: {error}")))?;
     Ok(response.vote)

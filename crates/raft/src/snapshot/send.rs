@@ -9,12 +9,12 @@ use meridian_rt::{blocking::offload, clock::Instant};
 use meridian_storage::SnapshotReader;
 use openraft::{errors::StreamingError, raft::SnapshotResponse};
 
-use super::shelf::Data;
+use super::store::SnapshotHandle;
 use crate::{
-    link::{self, Links},
+    link::{self, PeerLinks},
     network::unreachable,
-    progress::Progress,
-    types::{Snapshot, Types, Vote},
+    progress::ApplyProgress,
+    types::{RaftTypeConfig, Snapshot, Vote},
     wire,
 };
 
@@ -22,14 +22,14 @@ use crate::{
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends a snapshot and waits until it is installed.
 pub(crate) async fn send(
-    links: &Links,
+    links: &PeerLinks,
     target: u64,
-    progress: &Arc<Progress>,
+    progress: &Arc<ApplyProgress>,
     vote: &Vote,
     snapshot: Snapshot,
     bytes_per_second: u64,
-) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-    let Data::Kept(file) = snapshot.snapshot else {
+) -> Result<SnapshotResponse<RaftTypeConfig>, StreamingError<RaftTypeConfig>> {
+    let SnapshotHandle::Kept(file) = snapshot.snapshot else {
         return Err(unreachable("a snapshot that is not finished").into());
     };
     let shard = file.group();
@@ -59,9 +59,9 @@ pub(crate) async fn send(
     Ok(SnapshotResponse::new(vote))
 }
 
-struct Sending {
+struct SnapshotTransfer {
     blocks: Option<SnapshotReader>,
-    progress: Arc<Progress>,
+    progress: Arc<ApplyProgress>,
     /// The header, until it is sent.
     offer: Option<pb::SnapshotOffer>,
     offset: u64,
@@ -72,12 +72,12 @@ struct Sending {
 
 fn throttled(
     blocks: SnapshotReader,
-    progress: Arc<Progress>,
+    progress: Arc<ApplyProgress>,
     offer: pb::SnapshotOffer,
     offset: u64,
     bytes_per_second: u64,
 ) -> impl Stream<Item = pb::SnapshotChunk> + Send + 'static {
-    let sending = Sending {
+    let sending = SnapshotTransfer {
         blocks: Some(blocks),
         progress,
         offer: Some(offer),
@@ -92,7 +92,7 @@ fn throttled(
     })
 }
 
-impl Sending {
+impl SnapshotTransfer {
     async fn next(&mut self) -> Option<pb::SnapshotChunk> {
         let due = Duration::from_secs_f64(self.sent as f64 / self.bytes_per_second as f64);
         tokio::time::sleep_until(self.started + due).await;
@@ -129,7 +129,7 @@ impl Sending {
 }
 
 /// The state in memory is whole, so the replica can write its snapshot again.
-fn replace_if_damaged(progress: &Progress, error: &io::Error) {
+fn replace_if_damaged(progress: &ApplyProgress, error: &io::Error) {
     if error.kind() == io::ErrorKind::InvalidData {
         progress.shorten_log();
     }

@@ -10,28 +10,32 @@ use std::{
     time::Duration,
 };
 
-use crate::{own_sync::OwnSync, surplus::Surplus, timing::Timing};
+use crate::{deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, timing::Timing};
 
 /// A change of less is none: a busy machine answers later too.
-const LEAST_CHANGE: Duration = Duration::from_millis(10);
+const ROUND_TRIP_CHANGE_MIN: Duration = Duration::from_millis(10);
 
 /// The times of a group, see the module.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct AdaptiveTimeouts {
     /// In microseconds.
     round_trip: AtomicU64,
     /// Who may get entries later.
-    pub(crate) surplus: Surplus,
+    pub(crate) deferral: DeferredReplication,
     /// What a leader is not told yet.
-    pub(crate) own_sync: OwnSync,
+    pub(crate) leader_sync: LeaderSyncNotifier,
 }
 
-impl Pace {
+impl AdaptiveTimeouts {
     /// What counts until something was measured.
-    pub(crate) fn new(timing: Timing, surplus: Surplus) -> Pace {
-        let pace = Pace { round_trip: AtomicU64::new(0), surplus, own_sync: OwnSync::default() };
-        pace.set(timing.round_trip());
-        pace
+    pub(crate) fn new(timing: Timing, deferral: DeferredReplication) -> AdaptiveTimeouts {
+        let timeouts = AdaptiveTimeouts {
+            round_trip: AtomicU64::new(0),
+            deferral,
+            leader_sync: LeaderSyncNotifier::default(),
+        };
+        timeouts.set(timing.round_trip());
+        timeouts
     }
 
     /// The times now.
@@ -47,9 +51,9 @@ impl Pace {
     /// The leader's messages to the nearest majority take so long, there and back.
     pub(crate) fn measured(&self, round_trip: Duration) {
         let now = self.timing().round_trip();
-        if round_trip.abs_diff(now) > LEAST_CHANGE.max(now / 4) {
+        if round_trip.abs_diff(now) > ROUND_TRIP_CHANGE_MIN.max(now / 4) {
             tracing::debug!(?now, ?round_trip, "messages take longer or less long");
-            self.set(if round_trip < LEAST_CHANGE { Duration::ZERO } else { round_trip });
+            self.set(if round_trip < ROUND_TRIP_CHANGE_MIN { Duration::ZERO } else { round_trip });
         }
     }
 
@@ -67,13 +71,13 @@ mod tests {
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
-    fn pace(timing: Timing) -> Pace {
-        Pace::new(timing, Surplus::new(Duration::ZERO, Instant::now()))
+    fn timeouts(timing: Timing) -> AdaptiveTimeouts {
+        AdaptiveTimeouts::new(timing, DeferredReplication::new(Duration::ZERO, Instant::now()))
     }
 
     #[test]
     fn followers_take_their_times_from_the_lease() {
-        let (leader, follower) = (pace(Timing::default()), pace(Timing::for_round_trip(MS(200))));
+        let (leader, follower) = (timeouts(Timing::default()), timeouts(Timing::for_round_trip(MS(200))));
         for round_trip in [0, 80, 215] {
             leader.measured(MS(round_trip));
             follower.follow(MS(leader.timing().lease_ms()));
@@ -84,12 +88,12 @@ mod tests {
 
     #[test]
     fn small_differences_change_nothing() {
-        let pace = pace(Timing::for_round_trip(MS(80)));
+        let timeouts = timeouts(Timing::for_round_trip(MS(80)));
         for round_trip in [75, 95, 99] {
-            pace.measured(MS(round_trip));
-            assert_eq!(pace.timing().round_trip(), MS(80));
+            timeouts.measured(MS(round_trip));
+            assert_eq!(timeouts.timing().round_trip(), MS(80));
         }
-        pace.measured(MS(4));
-        assert_eq!(pace.timing(), Timing::default(), "one region");
+        timeouts.measured(MS(4));
+        assert_eq!(timeouts.timing(), Timing::default(), "one region");
     }
 }

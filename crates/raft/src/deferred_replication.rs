@@ -17,30 +17,30 @@ use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
 /// An answer that takes so many times as long as usual is late.
-const LATE: u32 = 3;
+const LATE_ACK_FACTOR: u32 = 3;
 /// Timers are no finer.
-const TICK: Duration = Duration::from_millis(1);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// How much of the time an answer took is taken into account: one part in so many.
-const SMOOTHED: u32 = 16;
+const LATENCY_SMOOTHING: u32 = 16;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Surplus {
+pub(crate) struct DeferredReplication {
     /// Zero: everybody gets everything at once.
     delay: Duration,
     /// The delays are counted from here. All shards of a host send at the same moments, so that what they have to say shares
     /// messages.
     epoch: Instant,
-    state: Mutex<State>,
+    state: Mutex<DeferralState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    followers: BTreeMap<u64, Follower>,
+struct DeferralState {
+    followers: BTreeMap<u64, FollowerLatency>,
     /// They make a majority with the leader.
     quick: BTreeSet<u64>,
     /// The other voters.
-    surplus: BTreeSet<u64>,
+    deferral: BTreeSet<u64>,
     /// Nothing is held back until then.
     at_once_until: Option<Instant>,
     /// Who sends to followers for which something is held back.
@@ -48,16 +48,16 @@ struct State {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Follower {
+struct FollowerLatency {
     /// How long answers to entries take; zero if there was none.
     usual: Duration,
     /// Since when entries are on their way to it.
     since: Option<Instant>,
 }
 
-impl Surplus {
-    pub(crate) fn new(delay: Duration, epoch: Instant) -> Surplus {
-        Surplus { delay, epoch, state: Mutex::default() }
+impl DeferredReplication {
+    pub(crate) fn new(delay: Duration, epoch: Instant) -> DeferredReplication {
+        DeferredReplication { delay, epoch, state: Mutex::default() }
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -79,7 +79,7 @@ impl Surplus {
             let took = now.saturating_duration_since(sent_at);
             follower.usual = match follower.usual {
                 Duration::ZERO => took,
-                usual => (usual * (SMOOTHED - 1) + took) / SMOOTHED,
+                usual => (usual * (LATENCY_SMOOTHING - 1) + took) / LATENCY_SMOOTHING,
             };
             follower.since = (!is_last).then_some(now);
         }
@@ -92,7 +92,7 @@ impl Surplus {
         }
         let mut state = self.state.lock();
         let before = std::mem::take(&mut state.quick);
-        state.surplus.clear();
+        state.deferral.clear();
         // While voters change, two majorities are needed.
         let [voters] = sets else { return };
         let mut followers: Vec<u64> = voters.iter().copied().filter(|voter| *voter != leader).collect();
@@ -107,8 +107,8 @@ impl Surplus {
         if followers.iter().take(needed).any(|follower| cost(follower) == Duration::MAX) {
             return;
         }
-        let surplus = followers.split_off(needed.min(followers.len()));
-        (state.quick, state.surplus) = (followers.into_iter().collect(), surplus.into_iter().collect());
+        let deferral = followers.split_off(needed.min(followers.len()));
+        (state.quick, state.deferral) = (followers.into_iter().collect(), deferral.into_iter().collect());
     }
 
     /// Everybody gets everything at once for so long, and what was held back.
@@ -145,8 +145,14 @@ impl Surplus {
         until
     }
 
-    fn held_until(&self, state: &State, follower: u64, last: Instant, now: Instant) -> Option<Instant> {
-        if !state.surplus.contains(&follower) || state.at_once_until.is_some_and(|until| now < until) {
+    fn held_until(
+        &self,
+        state: &DeferralState,
+        follower: u64,
+        last: Instant,
+        now: Instant,
+    ) -> Option<Instant> {
+        if !state.deferral.contains(&follower) || state.at_once_until.is_some_and(|until| now < until) {
             return None;
         }
         let delay = self.delay.as_micros().max(1);
@@ -157,7 +163,8 @@ impl Surplus {
         }
         let quick = state.quick.iter().filter_map(|quick| state.followers.get(quick));
         // With nothing on its way, something may leave in a moment.
-        let late = quick.map(|quick| quick.since.unwrap_or(now) + (quick.usual * LATE).max(TICK));
+        let late = quick
+            .map(|quick| quick.since.unwrap_or(now) + (quick.usual * LATE_ACK_FACTOR).max(TIMER_RESOLUTION));
         let late = late.min().unwrap_or(until);
         (late > now).then(|| until.min(late))
     }
@@ -187,27 +194,27 @@ mod tests {
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
     /// Three voters or five, of which 1 leads; answers took as many milliseconds as a follower's number.
-    fn surplus(voters: u64) -> (Surplus, Instant) {
-        let surplus = Surplus::new(MS(10), Instant::now());
+    fn deferral(voters: u64) -> (DeferredReplication, Instant) {
+        let deferral = DeferredReplication::new(MS(10), Instant::now());
         // In the middle of a turn.
-        let now = surplus.epoch + MS(1005);
+        let now = deferral.epoch + MS(1005);
         for follower in 2..=voters {
-            surplus.sent(follower, now - MS(follower));
-            surplus.answered(follower, now - MS(follower), true, now);
+            deferral.sent(follower, now - MS(follower));
+            deferral.answered(follower, now - MS(follower), true, now);
         }
-        surplus.choose(&[(1..=voters).collect()], 1);
-        (surplus, now)
+        deferral.choose(&[(1..=voters).collect()], 1);
+        (deferral, now)
     }
 
-    fn held(surplus: &Surplus, last: Instant, now: Instant) -> Vec<u64> {
-        (2..6).filter(|follower| surplus.holds(*follower, last, now, Waker::noop()).is_some()).collect()
+    fn held(deferral: &DeferredReplication, last: Instant, now: Instant) -> Vec<u64> {
+        (2..6).filter(|follower| deferral.holds(*follower, last, now, Waker::noop()).is_some()).collect()
     }
 
     #[test]
     fn as_many_get_entries_at_once_as_make_a_majority() {
-        let (three, now) = surplus(3);
+        let (three, now) = deferral(3);
         assert_eq!(held(&three, now, now), [3]);
-        let (five, now) = surplus(5);
+        let (five, now) = deferral(5);
         assert_eq!(held(&five, now, now), [4, 5]);
         assert_eq!(held(&five, now - MS(6), now), [], "their turn has come");
         five.choose(&[(1..=5).collect(), (1..=3).collect()], 1);
@@ -216,35 +223,35 @@ mod tests {
 
     #[test]
     fn nothing_waits_for_a_quick_one_that_is_late() {
-        let (surplus, now) = surplus(3);
-        surplus.sent(2, now);
-        let until = surplus.holds(3, now, now, Waker::noop());
+        let (deferral, now) = deferral(3);
+        deferral.sent(2, now);
+        let until = deferral.holds(3, now, now, Waker::noop());
         assert_eq!(until, Some(now + MS(5)), "the turn ends before that is known");
-        surplus.sent(3, now);
+        deferral.sent(3, now);
         let later = now + MS(6);
-        assert_eq!(held(&surplus, later, later), [], "three times 2 ms are over");
-        surplus.answered(2, now, true, later);
-        assert_eq!(held(&surplus, later, later), [3]);
-        surplus.rest(MS(100));
-        assert_eq!(held(&surplus, Instant::now(), Instant::now()), []);
+        assert_eq!(held(&deferral, later, later), [], "three times 2 ms are over");
+        deferral.answered(2, now, true, later);
+        assert_eq!(held(&deferral, later, later), [3]);
+        deferral.rest(MS(100));
+        assert_eq!(held(&deferral, Instant::now(), Instant::now()), []);
     }
 
     #[test]
     fn who_waits_for_all_replicas_wakes_what_is_held_back() {
-        let (surplus, now) = surplus(3);
+        let (deferral, now) = deferral(3);
         let woken = Arc::new(Woken::default());
-        assert!(surplus.holds(3, now, now, &Waker::from(Arc::clone(&woken))).is_some());
-        surplus.hurry();
+        assert!(deferral.holds(3, now, now, &Waker::from(Arc::clone(&woken))).is_some());
+        deferral.hurry();
         assert!(woken.0.load(Ordering::Relaxed));
-        assert_eq!(held(&surplus, Instant::now(), Instant::now()), []);
+        assert_eq!(held(&deferral, Instant::now(), Instant::now()), []);
     }
 
     #[test]
     fn whoever_is_not_known_to_be_quick_is_waited_for_by_nobody() {
-        let surplus = Surplus::new(MS(10), Instant::now());
-        surplus.choose(&[[1, 2, 3].into()], 1);
-        assert_eq!(held(&surplus, Instant::now(), Instant::now()), []);
-        let off = Surplus::new(Duration::ZERO, Instant::now());
+        let deferral = DeferredReplication::new(MS(10), Instant::now());
+        deferral.choose(&[[1, 2, 3].into()], 1);
+        assert_eq!(held(&deferral, Instant::now(), Instant::now()), []);
+        let off = DeferredReplication::new(Duration::ZERO, Instant::now());
         off.sent(2, Instant::now());
         off.choose(&[[1, 2, 3].into()], 1);
         assert!(!off.is_on() && off.state.lock().followers.is_empty());

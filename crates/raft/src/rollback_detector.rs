@@ -28,19 +28,19 @@ use prost::Message;
 use tokio::{sync::Notify, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::{host::Groups, log_store::wait, vote_record::VoteRecord};
+use crate::{host::OpenReplicas, log_store::wait, vote_record::VoteRecord};
 
 /// The group of the log in which marks are kept; no shard has this number.
-pub(crate) const GROUP: u32 = u32::MAX;
+pub(crate) const MARKS_GROUP: u32 = u32::MAX;
 
 /// How often what was heard is kept.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How far a node's mark leaves behind what it was heard to have, once it has dealt with a loss: some segments of its log. Not
 /// everybody who has heard more may have said so by then.
-const HEAD_START: u64 = 4 << 32;
+const MARK_ADVANCE_AFTER_LOSS: u64 = 4 << 32;
 
 /// What this node knows of the others' disks, and of its own.
-pub(crate) struct Witness {
+pub(crate) struct RollbackDetector {
     node: u64,
     log: Log,
     life: u64,
@@ -52,23 +52,23 @@ pub(crate) struct Witness {
     /// That is more than the node has, and its replicas are still to be made forgetful.
     has_lost: AtomicBool,
     pub(crate) loss: Notify,
-    heard: Mutex<Heard>,
+    heard: Mutex<PeerMarks>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct PeerMarks {
     marks: BTreeMap<u64, pb::Mark>,
     changed: bool,
 }
 
-impl Witness {
+impl RollbackDetector {
     /// Takes up what the log holds.
-    pub(crate) fn open(node: u64, log: Log) -> Witness {
-        let saved = log.group(GROUP).state();
+    pub(crate) fn open(node: u64, log: Log) -> RollbackDetector {
+        let saved = log.group(MARKS_GROUP).state();
         let marks: pb::SavedMarks = decode(saved.committed);
         let pb::SavedOffset { offset } = decode(saved.vote);
         let marks = marks.marks.into_iter().map(|mark| (mark.node, mark)).collect();
-        Witness {
+        RollbackDetector {
             node,
             life: random::next_u64(),
             opened: AtomicU64::new(log.durable().0 + offset),
@@ -77,7 +77,7 @@ impl Witness {
             has_lost: AtomicBool::new(false),
             loss: Notify::new(),
             log,
-            heard: Mutex::new(Heard { marks, changed: false }),
+            heard: Mutex::new(PeerMarks { marks, changed: false }),
         }
     }
 
@@ -100,20 +100,20 @@ impl Witness {
     }
 
     /// Takes a mark, whoever tells it. False: the node that has it lacks something that it was heard to have.
-    pub(crate) fn hear(&self, mark: &pb::Mark) -> bool {
+    pub(crate) fn observe(&self, mark: &pb::Mark) -> bool {
         if mark.node == self.node {
-            return self.hear_of_itself(mark);
+            return self.observe_own(mark);
         }
         let heard = &mut *self.heard.lock();
         match heard.marks.get_mut(&mark.node) {
             Some(known) if *known == *mark => true,
             Some(known) => match order(known, mark) {
-                Some(Ordered::Later) => {
+                Some(MarkOrder::Later) => {
                     *known = *mark;
                     heard.changed = true;
                     true
                 }
-                Some(Ordered::Earlier) => true,
+                Some(MarkOrder::Earlier) => true,
                 None => false,
             },
             None => {
@@ -124,14 +124,14 @@ impl Witness {
         }
     }
 
-    /// Takes every mark that a message carries. False: see [`Witness::hear`].
-    pub(crate) fn hear_all(&self, marks: [Option<pb::Mark>; 2]) -> bool {
+    /// Takes every mark that a message carries. False: see [`RollbackDetector::observe`].
+    pub(crate) fn observe_all(&self, marks: [Option<pb::Mark>; 2]) -> bool {
         // All of them are heard, whatever the first says.
-        let heard = marks.map(|mark| mark.is_none_or(|mark| self.hear(&mark)));
+        let heard = marks.map(|mark| mark.is_none_or(|mark| self.observe(&mark)));
         heard.into_iter().all(|whole| whole)
     }
 
-    fn hear_of_itself(&self, mark: &pb::Mark) -> bool {
+    fn observe_own(&self, mark: &pb::Mark) -> bool {
         let own = self.own();
         let present = if mark.life == self.life { own.durable } else { own.opened };
         if mark.durable <= present {
@@ -156,11 +156,11 @@ impl Witness {
     }
 
     /// The replicas are forgetful, durably: from here on the node's mark is higher than it was ever heard to be.
-    pub(crate) async fn begin_anew(&self) -> io::Result<()> {
-        let opened = self.claimed.load(Ordering::Acquire) + HEAD_START;
+    pub(crate) async fn begin_new_life(&self) -> io::Result<()> {
+        let opened = self.claimed.load(Ordering::Acquire) + MARK_ADVANCE_AFTER_LOSS;
         let offset = opened - self.log.durable().0;
         let saved = Bytes::from(pb::SavedOffset { offset }.encode_to_vec());
-        wait(|done| self.log.group(GROUP).save_vote(saved, done)).await?;
+        wait(|done| self.log.group(MARKS_GROUP).save_vote(saved, done)).await?;
         self.opened.store(opened, Ordering::Release);
         self.offset.store(offset, Ordering::Release);
         self.has_lost.store(false, Ordering::Release);
@@ -174,7 +174,7 @@ impl Witness {
             return;
         }
         let marks = pb::SavedMarks { marks: heard.marks.values().copied().collect() };
-        self.log.group(GROUP).save_committed(marks.encode_to_vec().into());
+        self.log.group(MARKS_GROUP).save_committed(marks.encode_to_vec().into());
     }
 }
 
@@ -185,27 +185,31 @@ fn decode<T: Message + Default>(saved: Option<Bytes>) -> T {
 }
 
 /// Keeps what is heard of others, and makes the replicas forgetful when this node has lost what it had confirmed.
-pub(crate) async fn look_after(witness: Arc<Witness>, groups: Arc<Groups>, stop: CancellationToken) {
+pub(crate) async fn supervise(
+    rollback_detector: Arc<RollbackDetector>,
+    groups: Arc<OpenReplicas>,
+    stop: CancellationToken,
+) {
     let mut save = tokio::time::interval(SAVE_INTERVAL);
     save.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = witness.loss.notified() => if let Err(error) = forget(&witness, &groups).await {
+            () = rollback_detector.loss.notified() => if let Err(error) = forget(&rollback_detector, &groups).await {
                 // The log has failed: the node has to be started again, and will hear of its loss again.
                 tracing::error!(%error, "the loss was not written down");
                 return;
             },
-            _ = save.tick() => witness.save(),
+            _ = save.tick() => rollback_detector.save(),
         }
     }
 }
 
 /// Makes every replica forgetful that has ever promised anything, and then begins anew.
-async fn forget(witness: &Witness, groups: &Groups) -> io::Result<()> {
-    for group in witness.log.groups().into_iter().filter(|group| *group != GROUP) {
-        let log = witness.log.group(group);
+async fn forget(rollback_detector: &RollbackDetector, groups: &OpenReplicas) -> io::Result<()> {
+    for group in rollback_detector.log.groups().into_iter().filter(|group| *group != MARKS_GROUP) {
+        let log = rollback_detector.log.group(group);
         let (vote, saved) = VoteRecord::load(&log)?;
         let Some(vote) = vote else { continue };
         let open = groups.get(group);
@@ -217,22 +221,25 @@ async fn forget(witness: &Witness, groups: &Groups) -> io::Result<()> {
             replica.record.make_forgetful();
         }
     }
-    witness.begin_anew().await
+    rollback_detector.begin_new_life().await
 }
 
-enum Ordered {
+enum MarkOrder {
     Later,
     Earlier,
 }
 
 /// Which of two marks of one node is the newer one. `None`: neither can be, so the node has lost something in between.
-fn order(known: &pb::Mark, told: &pb::Mark) -> Option<Ordered> {
-    let later =
-        if known.life == told.life { told.durable >= known.durable } else { told.opened >= known.durable };
+fn order(known: &pb::Mark, reported: &pb::Mark) -> Option<MarkOrder> {
+    let later = if known.life == reported.life {
+        reported.durable >= known.durable
+    } else {
+        reported.opened >= known.durable
+    };
     if later {
-        return Some(Ordered::Later);
+        return Some(MarkOrder::Later);
     }
-    (known.life == told.life || known.opened >= told.durable).then_some(Ordered::Earlier)
+    (known.life == reported.life || known.opened >= reported.durable).then_some(MarkOrder::Earlier)
 }
 
 #[cfg(test)]
@@ -244,13 +251,15 @@ mod tests {
 
     use super::*;
 
-    fn open(disk: &SimDisk, node: u64) -> Witness {
+    fn open(disk: &SimDisk, node: u64) -> RollbackDetector {
         let disk: Arc<dyn Disk> = disk.mount();
-        Witness::open(node, Log::open(disk, Path::new("/node/log"), LogOptions::default()).unwrap())
+        RollbackDetector::open(node, Log::open(disk, Path::new("/node/log"), LogOptions::default()).unwrap())
     }
 
-    async fn write(witness: &Witness) {
-        wait(|done| witness.log.group(1).save_vote(Bytes::from_static(b"vote"), done)).await.unwrap();
+    async fn write(rollback_detector: &RollbackDetector) {
+        wait(|done| rollback_detector.log.group(1).save_vote(Bytes::from_static(b"vote"), done))
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
@@ -259,41 +268,41 @@ mod tests {
         let other = open(&SimDisk::new(2), 2);
         let first = open(&disk, 1);
         write(&first).await;
-        assert!(other.hear(&first.own()));
+        assert!(other.observe(&first.own()));
         disk.crash();
         let second = open(&disk, 1);
-        assert!(second.hear(&other.known(1).unwrap()), "what was confirmed is there");
-        assert!(other.hear(&second.own()));
-        assert!(other.hear(&first.own()), "an earlier mark that comes late says nothing new");
+        assert!(second.observe(&other.known(1).unwrap()), "what was confirmed is there");
+        assert!(other.observe(&second.own()));
+        assert!(other.observe(&first.own()), "an earlier mark that comes late says nothing new");
         write(&second).await;
-        assert!(other.hear(&second.own()));
+        assert!(other.observe(&second.own()));
         // A copy of the disk from before all this.
         let restored = open(&SimDisk::new(3), 1);
         // To others its mark may look like one of an earlier life that comes late. The node itself knows better.
-        assert!(!restored.hear(&other.known(1).unwrap()));
+        assert!(!restored.observe(&other.known(1).unwrap()));
         assert!(restored.has_lost());
-        restored.begin_anew().await.unwrap();
+        restored.begin_new_life().await.unwrap();
         assert!(!restored.has_lost());
-        assert!(restored.hear(&other.known(1).unwrap()) && other.hear(&restored.own()));
+        assert!(restored.observe(&other.known(1).unwrap()) && other.observe(&restored.own()));
     }
 
     #[tokio::test]
     async fn what_was_heard_outlives_a_restart_of_all() {
         let disk = SimDisk::new(1);
-        let witness = open(&disk, 1);
+        let rollback_detector = open(&disk, 1);
         let mark = pb::Mark { node: 2, life: 7, opened: 3, durable: 9 };
-        assert!(witness.hear(&mark));
-        witness.save();
-        write(&witness).await;
+        assert!(rollback_detector.observe(&mark));
+        rollback_detector.save();
+        write(&rollback_detector).await;
         disk.crash();
         assert_eq!(open(&disk, 1).all(), [mark]);
     }
 
     #[tokio::test]
     async fn a_machine_that_was_set_back_while_it_ran_notices_too() {
-        let witness = open(&SimDisk::new(1), 1);
-        let own = witness.own();
-        assert!(witness.hear(&own));
-        assert!(!witness.hear(&pb::Mark { durable: own.durable + 1, ..own }));
+        let rollback_detector = open(&SimDisk::new(1), 1);
+        let own = rollback_detector.own();
+        assert!(rollback_detector.observe(&own));
+        assert!(!rollback_detector.observe(&pb::Mark { durable: own.durable + 1, ..own }));
     }
 }

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use meridian_storage::{SnapshotFile, SnapshotWriter, Snapshots};
 
-use super::frames::Chunks;
+use super::frames::ChunkReader;
 use crate::{
     types::{Snapshot, SnapshotMeta},
     wire,
@@ -19,7 +19,7 @@ use crate::{
 
 /// The snapshots of one shard.
 #[derive(Clone)]
-pub(crate) struct Shelf {
+pub(crate) struct SnapshotStore {
     pub(super) snapshots: Snapshots,
     pub(super) group: u32,
     /// Length of the newest snapshot, if one was written or read in this run.
@@ -27,7 +27,7 @@ pub(crate) struct Shelf {
 }
 
 /// A snapshot in openraft's hands.
-pub(crate) enum Data {
+pub(crate) enum SnapshotHandle {
     /// Finished: survives a restart.
     Kept(SnapshotFile),
     /// Received in full, and not the replica's newest until openraft has agreed to it: it may contradict entries that
@@ -37,9 +37,9 @@ pub(crate) enum Data {
     Nothing,
 }
 
-impl Shelf {
+impl SnapshotStore {
     pub(crate) fn new(snapshots: Snapshots, group: u32) -> Self {
-        Shelf { snapshots, group, length: Arc::default() }
+        SnapshotStore { snapshots, group, length: Arc::default() }
     }
 
     /// The newest snapshot.
@@ -49,7 +49,7 @@ impl Shelf {
         };
         let meta = wire::snapshot_meta_from_wire(file.meta())?;
         self.length.store(file.bytes(), Ordering::Relaxed);
-        Ok(Some(Snapshot { meta, snapshot: Data::Kept(file) }))
+        Ok(Some(Snapshot { meta, snapshot: SnapshotHandle::Kept(file) }))
     }
 
     /// The shard's number.
@@ -68,14 +68,14 @@ impl Shelf {
     }
 
     /// Makes a snapshot the newest, durably.
-    pub(crate) fn keep(&self, data: Data) -> io::Result<Data> {
+    pub(crate) fn keep(&self, data: SnapshotHandle) -> io::Result<SnapshotHandle> {
         let file = match data {
-            Data::Kept(file) => file,
-            Data::Received(writer) => writer.finish()?,
-            Data::Nothing => return Err(io::Error::other("no snapshot")),
+            SnapshotHandle::Kept(file) => file,
+            SnapshotHandle::Received(writer) => writer.finish()?,
+            SnapshotHandle::Nothing => return Err(io::Error::other("no snapshot")),
         };
         self.length.store(file.bytes(), Ordering::Relaxed);
-        Ok(Data::Kept(file))
+        Ok(SnapshotHandle::Kept(file))
     }
 
     /// Length of the newest snapshot in bytes; 0 if it is not known.
@@ -89,12 +89,14 @@ impl Shelf {
     }
 }
 
-impl Data {
+impl SnapshotHandle {
     /// The state machine's chunks; each block is verified when it is read.
     pub(crate) fn chunks(&self) -> io::Result<impl Iterator<Item = io::Result<Bytes>> + Send + use<>> {
         match self {
-            Data::Kept(file) => Ok(Chunks::new(file.reader())),
-            Data::Received(_) | Data::Nothing => Err(io::Error::other("a snapshot that is not finished")),
+            SnapshotHandle::Kept(file) => Ok(ChunkReader::new(file.reader())),
+            SnapshotHandle::Received(_) | SnapshotHandle::Nothing => {
+                Err(io::Error::other("a snapshot that is not finished"))
+            }
         }
     }
 }

@@ -19,34 +19,36 @@ use openraft::ServerState;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::{age::Age, candidacy, host::Groups, link::Links, replica::Replica, timing::Timing};
+use crate::{
+    host::OpenReplicas, link::PeerLinks, pre_vote, replica::RaftReplica, staleness::Staleness, timing::Timing,
+};
 
 /// A voter's lease starts when it has dealt with a message, a little after we see it.
 const LEASE_SLACK: Duration = Duration::from_millis(5);
 
 /// A fenced replica lets so many election timeouts pass before it stands: all others have tried by then.
-const FENCED_TIMEOUTS: u32 = 4;
+const FENCED_ELECTION_TIMEOUTS: u32 = 4;
 /// How long messages take is looked at once in so many beats.
-const BEATS_PER_MEASURE: u32 = 10;
+const TICKS_PER_MEASUREMENT: u32 = 10;
 
 /// How often a replica has stood for election since it last heard a leader.
 #[derive(Default)]
-struct Attempts {
+struct ElectionAttempts {
     since: Option<Instant>,
     count: u32,
 }
 
 /// Beats until `stop`.
-pub(crate) async fn run(groups: Arc<Groups>, links: Arc<Links>, stop: CancellationToken) {
-    let mut attempts: BTreeMap<u32, Attempts> = BTreeMap::new();
+pub(crate) async fn run(groups: Arc<OpenReplicas>, links: Arc<PeerLinks>, stop: CancellationToken) {
+    let mut attempts: BTreeMap<u32, ElectionAttempts> = BTreeMap::new();
     // As the quickest group needs it: others are heard more often than they need.
     let mut beat = tokio::time::interval(Timing::default().heartbeat);
     let mut beats_since = 0;
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut next_candidacy: Option<Instant> = None;
+    let mut next_pre_vote: Option<Instant> = None;
     loop {
-        let candidacy = async {
-            match next_candidacy {
+        let pre_vote = async {
+            match next_pre_vote {
                 Some(at) => tokio::time::sleep_until(at).await,
                 None => std::future::pending().await,
             }
@@ -55,14 +57,14 @@ pub(crate) async fn run(groups: Arc<Groups>, links: Arc<Links>, stop: Cancellati
             biased;
             () = stop.cancelled() => return,
             _ = beat.tick() => true,
-            () = candidacy => false,
+            () = pre_vote => false,
             () = groups.changed.notified() => false,
         };
         let now = Instant::now();
-        next_candidacy = None;
+        next_pre_vote = None;
         let replicas = groups.all();
         beats_since += u32::from(beats);
-        let measures = beats_since >= BEATS_PER_MEASURE;
+        let measures = beats_since >= TICKS_PER_MEASUREMENT;
         let round_trips = if measures { links.round_trips() } else { BTreeMap::new() };
         if measures {
             beats_since = 0;
@@ -73,28 +75,28 @@ pub(crate) async fn run(groups: Arc<Groups>, links: Arc<Links>, stop: Cancellati
                 replica.keep_links();
             }
             if beats {
-                replica.pace.own_sync.beat(replica.leads_others_in());
+                replica.timeouts.leader_sync.beat(replica.leads_others_in());
             }
             if beats && leads(replica) {
-                replica.keep_pace(&round_trips);
-                Age::note_own(replica);
+                replica.adapt_timeouts(&round_trips);
+                Staleness::note_own(replica);
                 replica.heartbeat();
             }
             let attempts = attempts.entry(replica.shard.0).or_default();
             if let Some(due) = stand(replica, attempts, now) {
-                next_candidacy = Some(next_candidacy.map_or(due, |next| next.min(due)));
+                next_pre_vote = Some(next_pre_vote.map_or(due, |next| next.min(due)));
             }
         }
     }
 }
 
-fn leads(replica: &Replica) -> bool {
+fn leads(replica: &RaftReplica) -> bool {
     replica.with_metrics(|metrics| metrics.state == ServerState::Leader)
 }
 
 /// Stands for election if it is time, and says when it will be time next.
-fn stand(replica: &Arc<Replica>, attempts: &mut Attempts, now: Instant) -> Option<Instant> {
-    let timing = replica.pace.timing();
+fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Instant) -> Option<Instant> {
+    let timing = replica.timeouts.timing();
     let (voters, last_leader) = replica.with_metrics(|metrics| {
         let eligible = metrics.state != ServerState::Leader && metrics.running_state.is_ok();
         let voters: BTreeSet<u64> = if eligible {
@@ -111,20 +113,23 @@ fn stand(replica: &Arc<Replica>, attempts: &mut Attempts, now: Instant) -> Optio
         replica.held_back.fetch_add(1, Ordering::Relaxed);
         return Some(now + timing.election_max);
     }
-    let heard = replica.heard.at();
-    if attempts.since != Some(heard) {
-        *attempts = Attempts { since: Some(heard), count: 0 };
+    let leader_contact = replica.leader_contact.at();
+    if attempts.since != Some(leader_contact) {
+        *attempts = ElectionAttempts { since: Some(leader_contact), count: 0 };
     }
     let rank = rank(&voters, &replica.at_home.read(), last_leader, replica.node.0, replica.shard.0);
     let alone = voters.len() == 1;
     let fence = if replica.progress.is_fenced(replica.node) {
-        timing.election_max * FENCED_TIMEOUTS
+        timing.election_max * FENCED_ELECTION_TIMEOUTS
     } else {
         Duration::ZERO
     };
-    let first =
-        if alone { heard } else { heard + timing.election_max + LEASE_SLACK + timing.stagger * rank + fence };
-    let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.heard.quiet_until());
+    let first = if alone {
+        leader_contact
+    } else {
+        leader_contact + timing.election_max + LEASE_SLACK + timing.stagger * rank + fence
+    };
+    let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.leader_contact.quiet_until());
     if now < due {
         return Some(due);
     }
@@ -135,7 +140,7 @@ fn stand(replica: &Arc<Replica>, attempts: &mut Attempts, now: Instant) -> Optio
     } else {
         tracing::debug!(shard = %replica.shard, rank, attempt = attempts.count, "standing for election again");
     }
-    candidacy::stand(replica);
+    pre_vote::stand(replica);
     Some(first.max(now) + timing.retry(voters.len()))
 }
 

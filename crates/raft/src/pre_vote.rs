@@ -1,7 +1,7 @@
 //! Standing for election: first the voters are asked whether they would elect this replica.
 //!
 //! openraft has such a round too, and refuses to begin one while the lease of the last leader lasts, as long as its settings
-//! say. Here every group has a lease of its own length ([`crate::pace`]), so the question is asked here.
+//! say. Here every group has a lease of its own length ([`crate::adaptive_timeout`]), so the question is asked here.
 
 use std::{
     collections::BTreeSet,
@@ -16,13 +16,13 @@ use parking_lot::Mutex;
 
 use crate::{
     network,
-    replica::{Replica, send_now},
+    replica::{RaftReplica, send_now},
     types::{RpcError, Vote, VoteRequest, VoteResponse},
 };
 
 /// What a replica knows of its own candidacy.
 #[derive(Default)]
-pub(crate) struct Candidacy {
+pub(crate) struct PreVote {
     /// The voters are being asked whether they would elect it.
     is_asking: AtomicBool,
     /// Another candidate that was told meanwhile that it would get this vote; 0: none.
@@ -35,26 +35,26 @@ pub(crate) struct Candidacy {
 }
 
 /// Stands for election if a majority would elect this replica. Does nothing while an earlier question is not answered.
-pub(crate) fn stand(replica: &Arc<Replica>) {
-    if replica.candidacy.is_asking.swap(true, Ordering::AcqRel) {
+pub(crate) fn stand(replica: &Arc<RaftReplica>) {
+    if replica.pre_vote.is_asking.swap(true, Ordering::AcqRel) {
         return;
     }
-    replica.candidacy.rival.store(0, Ordering::Release);
+    replica.pre_vote.rival.store(0, Ordering::Release);
     let replica = Arc::clone(replica);
     tokio::spawn(async move {
         let stop = replica.stop.clone();
         stop.run_until_cancelled(ask(&replica)).await;
-        replica.candidacy.is_asking.store(false, Ordering::Release);
+        replica.pre_vote.is_asking.store(false, Ordering::Release);
     });
 }
 
-async fn ask(replica: &Replica) {
+async fn ask(replica: &RaftReplica) {
     let (own, voter_sets) = replica.with_metrics(|metrics| {
         (metrics.vote, metrics.membership_config.membership().get_joint_config().clone())
     });
     let last = replica.progress.last_logged();
     let question = VoteRequest::new(Vote::new(own.leader_id.term + 1, replica.node.0), last);
-    let wait = replica.pace.timing().election_min;
+    let wait = replica.timeouts.timing().election_min;
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
     let mut answers: FuturesUnordered<_> = voters
         .iter()
@@ -79,7 +79,7 @@ async fn ask(replica: &Replica) {
     if lets_rival_go_first(replica) {
         return;
     }
-    let _turn = replica.candidacy.turn.lock();
+    let _turn = replica.pre_vote.turn.lock();
     if replica.is_promised() {
         // The last leader was heard while the others were asked, and counts on this replica again.
         return;
@@ -91,11 +91,11 @@ async fn ask(replica: &Replica) {
 
 /// Whether another candidate is as far, and shall be elected. Two that ask for votes at the same time would get only their own,
 /// again and again. The one with the lower number goes on; but only once, as it may be one that nobody else can hear.
-fn lets_rival_go_first(replica: &Replica) -> bool {
-    let rival = replica.candidacy.rival.load(Ordering::Acquire);
+fn lets_rival_go_first(replica: &RaftReplica) -> bool {
+    let rival = replica.pre_vote.rival.load(Ordering::Acquire);
     let yields =
-        rival != 0 && rival < replica.node.0 && !replica.candidacy.has_yielded.load(Ordering::Acquire);
-    replica.candidacy.has_yielded.store(yields, Ordering::Release);
+        rival != 0 && rival < replica.node.0 && !replica.pre_vote.has_yielded.load(Ordering::Acquire);
+    replica.pre_vote.has_yielded.store(yields, Ordering::Release);
     yields
 }
 
@@ -128,7 +128,7 @@ fn note(
 }
 
 /// Goes on from the newest term that a voter knows of: in an older one nobody would ever elect this replica.
-async fn adopt(replica: &Replica, newer: Option<Vote>) {
+async fn adopt(replica: &RaftReplica, newer: Option<Vote>) {
     let Some(vote) = newer.filter(|_| !replica.is_promised()) else { return };
     let mut request = VoteRequest::new(vote, replica.progress.last_logged());
     // No lease stands against it: this replica has just found that it may be a candidate.

@@ -6,32 +6,32 @@
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 
-use crate::types::Types;
+use crate::types::RaftTypeConfig;
 
 /// See the module.
 #[derive(Default)]
-pub(crate) struct OwnSync(Mutex<State>);
+pub(crate) struct LeaderSyncNotifier(Mutex<LeaderSyncState>);
 
 #[derive(Default)]
-struct State {
+struct LeaderSyncState {
     /// The term in which this replica leads other voters; 0 if it leads none.
     leads_in: u64,
     /// The last entry that one of them has on disk.
     answered: u64,
     /// What openraft was not told yet, and up to which entry: that speaks for all entries before.
-    untold: Option<(u64, IOFlushed<Types>)>,
+    untold: Option<(u64, IOFlushed<RaftTypeConfig>)>,
 }
 
-impl std::fmt::Debug for OwnSync {
+impl std::fmt::Debug for LeaderSyncNotifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let state = self.0.lock();
         f.debug_struct("OwnSync").field("leads_in", &state.leads_in).finish_non_exhaustive()
     }
 }
 
-impl OwnSync {
+impl LeaderSyncNotifier {
     /// The entries up to the one at `index`, which is of `term`, are on this node's disk. Later ones may have been reported before.
-    pub(crate) fn done(&self, term: u64, index: u64, news: IOFlushed<Types>) {
+    pub(crate) fn done(&self, term: u64, index: u64, news: IOFlushed<RaftTypeConfig>) {
         let mut state = self.0.lock();
         // Entries of this term can only be this leader's own.
         if state.leads_in == term && state.answered < index {
@@ -49,7 +49,7 @@ impl OwnSync {
         let mut state = self.0.lock();
         if state.leads_in == term {
             state.answered = state.answered.max(index);
-            state.tell();
+            state.notify();
         }
     }
 
@@ -59,12 +59,12 @@ impl OwnSync {
         if state.leads_in != leads_in {
             (state.leads_in, state.answered) = (leads_in, 0);
         }
-        state.tell();
+        state.notify();
     }
 }
 
-impl State {
-    fn tell(&mut self) {
+impl LeaderSyncState {
+    fn notify(&mut self) {
         if let Some((_, news)) = self.untold.take() {
             news.io_completed(Ok(()));
         }
@@ -81,15 +81,15 @@ mod tests {
     use super::*;
 
     /// Entries are on disk; whether openraft was told by now.
-    fn done(own: &OwnSync, term: u64, index: u64) -> impl FnMut() -> bool {
-        let (news, mut told) = Types::oneshot::<io::Result<()>>();
+    fn done(own: &LeaderSyncNotifier, term: u64, index: u64) -> impl FnMut() -> bool {
+        let (news, mut told) = RaftTypeConfig::oneshot::<io::Result<()>>();
         own.done(term, index, IOFlushed::signal(news));
         move || matches!((&mut told).now_or_never(), Some(Ok(Ok(()))))
     }
 
     #[test]
     fn a_leader_of_others_hears_of_its_disk_with_the_first_answer() {
-        let own = OwnSync::default();
+        let own = LeaderSyncNotifier::default();
         assert!(done(&own, 2, 1)(), "it follows");
         own.beat(2);
         let mut is_told = done(&own, 2, 5);
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn news_that_come_late_hide_no_newer_ones() {
-        let own = OwnSync::default();
+        let own = LeaderSyncNotifier::default();
         own.beat(2);
         let mut is_told = done(&own, 2, 6);
         assert!(!done(&own, 2, 5)());
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn nothing_waits_longer_than_for_a_beat() {
-        let own = OwnSync::default();
+        let own = LeaderSyncNotifier::default();
         own.beat(2);
         let mut is_told = done(&own, 2, 5);
         own.beat(2);

@@ -18,59 +18,59 @@ use meridian_proto::raft as pb;
 use meridian_rt::clock::{Instant, Moment};
 use parking_lot::Mutex;
 
-use crate::{host::Groups, replica::Replica};
+use crate::{host::OpenReplicas, replica::RaftReplica};
 
 /// Questions are so far apart at least.
-const ASK_INTERVAL: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Questions that are remembered: an answer that takes longer than so many intervals says nothing.
-const QUESTIONS_MAX: usize = 512;
+const PROBES_MAX: usize = 512;
 /// Answers that wait until the replica is so far. With more, those in the middle are left out.
-const AHEAD_MAX: usize = 64;
+const UNAPPLIED_REPLIES_MAX: usize = 64;
 /// For so long after a read the replica counts as one that answers reads.
-const READ_FOR: Duration = Duration::from_secs(60);
+const READER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often it is looked which replicas do.
-const READS_INTERVAL: Duration = Duration::from_secs(1);
+const READER_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a replica knows of its age.
 #[derive(Debug)]
-pub(crate) struct Age {
-    known: Mutex<Known>,
+pub(crate) struct Staleness {
+    known: Mutex<StalenessSamples>,
     epoch: Instant,
     /// When somebody has last read at this replica: milliseconds after the epoch, and one more. 0: never.
     read_at_ms: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct StalenessSamples {
     /// The state is complete as of this moment, since the log was applied up to that index.
     complete: Option<(u64, Moment)>,
     /// It will be as of these moments, once it is applied so far.
     ahead: VecDeque<(u64, Moment)>,
 }
 
-impl Default for Age {
-    fn default() -> Age {
-        Age { known: Mutex::default(), epoch: Instant::now(), read_at_ms: AtomicU64::new(0) }
+impl Default for Staleness {
+    fn default() -> Staleness {
+        Staleness { known: Mutex::default(), epoch: Instant::now(), read_at_ms: AtomicU64::new(0) }
     }
 }
 
-impl Age {
+impl Staleness {
     /// The leader was at `index` at a moment after `asked_at`.
-    fn hear(&self, index: u64, asked_at: Moment) {
+    fn observe(&self, index: u64, asked_at: Moment) {
         let ahead = &mut self.known.lock().ahead;
         // Under a new leader as well, a later question's answer is no earlier place.
-        if ahead.len() == AHEAD_MAX {
+        if ahead.len() == UNAPPLIED_REPLIES_MAX {
             ahead.pop_back();
         }
         ahead.push_back((index, asked_at));
     }
 
     /// A leader has no one to ask. It notes how far it is, so that it knows its age once it is cut off.
-    pub(crate) fn note_own(replica: &Replica) {
+    pub(crate) fn note_own(replica: &RaftReplica) {
         // In this order, as in `reached`.
         let (now, index) = (Moment::now(), replica.progress.shown());
         if replica.can_read() {
-            replica.age.hear(index, now);
+            replica.age.observe(index, now);
         }
     }
 
@@ -98,28 +98,28 @@ impl Age {
     /// Whether somebody has read here lately. Otherwise nobody asks how far the shard is, and the age only grows.
     pub(crate) fn is_read(&self) -> bool {
         let at = self.read_at_ms.load(Ordering::Relaxed);
-        at > 0 && self.epoch.elapsed() < Duration::from_millis(at) + READ_FOR
+        at > 0 && self.epoch.elapsed() < Duration::from_millis(at) + READER_IDLE_TIMEOUT
     }
 }
 
 /// What a node asks one of the others, on one stream.
 #[derive(Debug, Default)]
-pub(crate) struct Questions {
+pub(crate) struct StalenessProbes {
     asked: VecDeque<(u64, Moment)>,
     count: u64,
     /// The shards of which the peer knows that their replicas here answer reads, and when that was last looked up.
     reads: BTreeSet<u32>,
-    looked_at: Option<Instant>,
+    scanned_at: Option<Instant>,
 }
 
-impl Questions {
+impl StalenessProbes {
     /// Asks, unless that was done just now. 0: not asked.
     pub(crate) fn ask(&mut self) -> u64 {
         let now = Moment::now();
-        if self.asked.back().is_some_and(|(_, last)| now.instant < last.instant + ASK_INTERVAL) {
+        if self.asked.back().is_some_and(|(_, last)| now.instant < last.instant + PROBE_INTERVAL) {
             return 0;
         }
-        if self.asked.len() == QUESTIONS_MAX {
+        if self.asked.len() == PROBES_MAX {
             self.asked.pop_front();
         }
         self.count += 1;
@@ -128,12 +128,12 @@ impl Questions {
     }
 
     /// The shards whose replicas here answer reads, if these are others than the peer knows.
-    pub(crate) fn reads(&mut self, groups: &Groups) -> Option<pb::ReadShards> {
+    pub(crate) fn reads(&mut self, groups: &OpenReplicas) -> Option<pb::ReadShards> {
         let now = Instant::now();
-        if self.looked_at.is_some_and(|looked_at| now < looked_at + READS_INTERVAL) {
+        if self.scanned_at.is_some_and(|scanned_at| now < scanned_at + READER_SCAN_INTERVAL) {
             return None;
         }
-        self.looked_at = Some(now);
+        self.scanned_at = Some(now);
         let read = groups.all().into_iter().filter(|replica| replica.age.is_read());
         let read: BTreeSet<u32> = read.map(|replica| replica.shard.0).collect();
         if read == self.reads {
@@ -144,7 +144,7 @@ impl Questions {
     }
 
     /// The peer has answered a question.
-    pub(crate) fn answered(&mut self, asked: u64, reached: &[pb::Reached], groups: &Groups) {
+    pub(crate) fn answered(&mut self, asked: u64, reached: &[pb::Reached], groups: &OpenReplicas) {
         while self.asked.front().is_some_and(|(question, _)| *question < asked) {
             self.asked.pop_front();
         }
@@ -155,14 +155,14 @@ impl Questions {
         };
         for shard in reached {
             if let Some(replica) = groups.get(shard.shard) {
-                replica.age.hear(shard.index, asked_at);
+                replica.age.observe(shard.index, asked_at);
             }
         }
     }
 }
 
 /// How far those of `shards` are that this node leads. To be called after the question was received.
-pub(crate) fn reached(groups: &Groups, shards: impl IntoIterator<Item = u32>) -> Vec<pb::Reached> {
+pub(crate) fn reached(groups: &OpenReplicas, shards: impl IntoIterator<Item = u32>) -> Vec<pb::Reached> {
     let shards: BTreeSet<u32> = shards.into_iter().collect();
     let reached = shards.into_iter().filter_map(|shard| {
         let replica = groups.get(shard)?;
@@ -181,11 +181,11 @@ mod tests {
 
     #[test]
     fn an_answer_counts_once_the_replica_is_so_far() {
-        let (age, start) = (Age::default(), Moment::now());
+        let (age, start) = (Staleness::default(), Moment::now());
         assert_eq!(age.at(100, &start), None, "nobody has told");
-        age.hear(5, start);
-        age.hear(5, start + 10 * MS);
-        age.hear(8, start + 20 * MS);
+        age.observe(5, start);
+        age.observe(5, start + 10 * MS);
+        age.observe(8, start + 20 * MS);
         let now = start + 50 * MS;
         assert_eq!(age.at(4, &now), None);
         assert_eq!(age.at(7, &now), Some(40 * MS));
@@ -195,9 +195,9 @@ mod tests {
 
     #[test]
     fn a_replica_that_lags_far_behind_gets_younger_all_the_same() {
-        let (age, start) = (Age::default(), Moment::now());
+        let (age, start) = (Staleness::default(), Moment::now());
         for answer in 0..1000 {
-            age.hear(answer, start + MS * u32::try_from(answer).expect("small"));
+            age.observe(answer, start + MS * u32::try_from(answer).expect("small"));
         }
         let now = start + 1000 * MS;
         assert_eq!(age.at(10, &now), Some(990 * MS));
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn only_answers_to_own_questions_count() {
-        let (groups, mut questions) = (Groups::default(), Questions::default());
+        let (groups, mut questions) = (OpenReplicas::default(), StalenessProbes::default());
         assert_eq!((questions.ask(), questions.ask()), (1, 0), "not twice at once");
         questions.answered(7, &[pb::Reached { shard: 1, index: 1 }], &groups);
         assert!(questions.asked.is_empty());
