@@ -22,17 +22,17 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::{
-    clocks::{Clocks, Now},
-    driver::{self, Overdue},
-    loads::Loads,
+    clocks::{ClockReadings, ClusterClock},
+    driver::{self, OverdueShards},
+    liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, Seen},
+    loads::DatabaseLoads,
     machine::{Answer, Machine},
     plan::{self, Members, Stalls},
-    presence::{PRESENCE, Presence, Said, Seen},
     state::{Applied, Refused, Usage, would_change},
 };
 
 /// Since this format nodes can be drained and taken out.
-const NODE_STATES: Format = Format(2);
+const FORMAT_OF_NODE_STATES: Format = Format(2);
 /// How often a node reports if nothing changes.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -90,17 +90,17 @@ fn list(nodes: &[NodeId]) -> String {
 /// Handle to the meta group's replica on this node.
 #[derive(Clone)]
 pub struct Control {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ControlContext>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct ControlContext {
     pub(crate) machine: Arc<Machine>,
     pub(crate) group: Group,
-    pub(crate) presence: Mutex<Presence>,
-    pub(crate) presence_changed: Notify,
-    pub(crate) overdue: Mutex<Overdue>,
-    clocks: Mutex<Clocks>,
-    pub(crate) loads: Mutex<Loads>,
+    pub(crate) liveness: Mutex<Liveness>,
+    pub(crate) liveness_changed: Notify,
+    pub(crate) overdue: Mutex<OverdueShards>,
+    clocks: Mutex<ClusterClock>,
+    pub(crate) loads: Mutex<DatabaseLoads>,
     /// A shard that has had too much to do for so long gives a database away; `None`: never.
     pub(crate) rebalance_after: Option<Duration>,
 }
@@ -116,12 +116,12 @@ impl Control {
         replace_after: Option<Duration>,
         rebalance_after: Option<Duration>,
     ) -> Control {
-        let presence = Mutex::new(Presence::new(replace_after));
-        let shared = Shared {
+        let liveness = Mutex::new(Liveness::new(replace_after));
+        let shared = ControlContext {
             machine,
             group,
-            presence,
-            presence_changed: Notify::new(),
+            liveness,
+            liveness_changed: Notify::new(),
             overdue: Mutex::default(),
             clocks: Mutex::default(),
             loads: Mutex::default(),
@@ -164,7 +164,7 @@ impl Control {
     /// # Errors
     /// As [`Control::propose`].
     pub async fn report(&self, own: NodeClocks, report: ReportRequest) -> Result<ClusterTime, Error> {
-        let received = Now::read(own);
+        let received = ClockReadings::read(own);
         let leadership = *self.shared.group.leadership().borrow();
         if !leadership.ready {
             return Err(Error::NotLeader(leadership.leader));
@@ -176,7 +176,7 @@ impl Control {
         let (node, nodes) = (NodeId(report.node), self.shared.machine.map().borrow().nodes.len());
         let is_overloaded = self.shared.loads.lock().note(&report, Instant::now());
         let verdict = self.shared.clocks.lock().note(leadership.term, nodes, node, report.clocks, received);
-        let said = Said {
+        let heartbeat = NodeHeartbeat {
             generation: report.generation,
             format: Format::from(report.format),
             stopping: report.draining && !report.disk_full && !verdict.wrong,
@@ -198,14 +198,14 @@ impl Control {
                 .collect(),
         };
         let is_news = {
-            let (mut presence, now) = (self.shared.presence.lock(), Instant::now());
+            let (mut liveness, now) = (self.shared.liveness.lock(), Instant::now());
             // Whoever has synced nothing says nothing of its disk.
             let sync = Duration::from_micros(report.sync_micros);
-            let judged = !sync.is_zero() && presence.note_sync(node, sync, now);
-            presence.note(node, said, now) || judged || is_overloaded
+            let judged = !sync.is_zero() && liveness.note_sync(node, sync, now);
+            liveness.note(node, heartbeat, now) || judged || is_overloaded
         };
         if is_news {
-            self.shared.presence_changed.notify_one();
+            self.shared.liveness_changed.notify_one();
         }
         self.shared.record(report.groups).await?;
         self.shared.account().await;
@@ -214,7 +214,7 @@ impl Control {
 
     /// Whether a node that reports cannot be called, and is to lead nothing.
     pub fn is_unreachable(&self, node: NodeId) -> bool {
-        self.shared.presence.lock().is_unreachable(node, Instant::now())
+        self.shared.liveness.lock().is_unreachable(node, Instant::now())
     }
 
     /// Makes, changes or drops a database. A retry with the same `request` id gets the first answer.
@@ -229,7 +229,7 @@ impl Control {
         let map = Arc::clone(&self.shared.machine.map().borrow());
         let needed = needed_format(&kind);
         if map.format < needed && map.epoch > Epoch(0) {
-            return Err(Error::OlderNodes(self.shared.presence.lock().older(&map, needed)));
+            return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, needed)));
         }
         if let Kind::ChangeUsers(change) = &kind {
             let changes: Vec<UserChange> = change.changes.iter().cloned().map(Into::into).collect();
@@ -258,11 +258,13 @@ impl Control {
     }
 
     fn check_quorum(&self, map: &ClusterMap, shard: ShardId) -> Result<(), Error> {
-        let seen = self.shared.presence.lock().seen(map, Instant::now());
+        let seen = self.shared.liveness.lock().seen(map, Instant::now());
         let voters: Vec<NodeId> = map.shards.get(&shard).into_iter().flat_map(|info| info.voters()).collect();
         let silent = voters
             .iter()
-            .filter(|node| seen.get(node).is_none_or(|seen| seen.unreached || seen.silent_for >= PRESENCE))
+            .filter(|node| {
+                seen.get(node).is_none_or(|seen| seen.unreached || seen.silent_for >= LIVENESS_TIMEOUT)
+            })
             .count();
         if silent > 0 && 2 * silent >= voters.len() { Err(Error::NoQuorum(shard)) } else { Ok(()) }
     }
@@ -272,7 +274,7 @@ impl Control {
         if map.format != Format::REGIONS {
             return kind;
         }
-        let present = self.shared.presence.lock().present(map, Instant::now());
+        let present = self.shared.liveness.lock().present(map, Instant::now());
         let founders = |placement: Option<&meta::Placement>, spread: u32| {
             let placement = placement.cloned().map(Into::into).unwrap_or_default();
             let founders =
@@ -313,7 +315,7 @@ impl Control {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < Format::CONSISTENCY {
-            return Err(Error::OlderNodes(self.shared.presence.lock().older(&map, Format::CONSISTENCY)));
+            return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, Format::CONSISTENCY)));
         }
         self.check_quorum(&map, to)?;
         // The map says whose they are.
@@ -335,7 +337,7 @@ impl Control {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < Format::REGIONS {
-            return Err(Error::OlderNodes(self.shared.presence.lock().older(&map, Format::REGIONS)));
+            return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, Format::REGIONS)));
         }
         let unknown = || Refused::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
@@ -345,12 +347,12 @@ impl Control {
     pub fn loads(&self, limited: bool) -> Vec<DatabaseLoad> {
         let map = Arc::clone(&self.shared.machine.map().borrow());
         let loads = self.shared.loads.lock();
-        self.shared.machine.look_at_usage(|usage| loads.of(&map, usage, clock::wall_ms(), limited))
+        self.shared.machine.with_usage(|usage| loads.of(&map, usage, clock::wall_ms(), limited))
     }
 
     /// When users were last used. Nothing that is not recorded where the meta group is not led.
     pub fn uses(&self) -> Vec<TokenUse> {
-        let mut uses = self.shared.machine.look_at_usage(|usage| usage.uses().clone());
+        let mut uses = self.shared.machine.with_usage(|usage| usage.uses().clone());
         uses.add(self.shared.loads.lock().uses.list());
         uses.list()
     }
@@ -362,7 +364,7 @@ impl Control {
     pub async fn set_node_state(&self, nodes: &[NodeId], state: NodeState) -> Result<Applied, Error> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if map.format < NODE_STATES && map.epoch > Epoch(0) {
+        if map.format < FORMAT_OF_NODE_STATES && map.epoch > Epoch(0) {
             self.raise_format_without(nodes, &map).await?;
         }
         let nodes = nodes.iter().map(|node| node.0).collect();
@@ -373,10 +375,11 @@ impl Control {
     /// A node that died before it was upgraded does not keep the others from taking it out.
     async fn raise_format_without(&self, nodes: &[NodeId], map: &ClusterMap) -> Result<(), Error> {
         let (common, older) = {
-            let presence = self.shared.presence.lock();
+            let liveness = self.shared.liveness.lock();
             let mut rest = map.clone();
-            rest.nodes.retain(|node, _| !nodes.contains(node) || presence.is_heard(*node, Instant::now()));
-            (presence.common_format(&rest), presence.older(&rest, NODE_STATES))
+            rest.nodes
+                .retain(|node, _| !nodes.contains(node) || liveness.is_reporting(*node, Instant::now()));
+            (liveness.common_format(&rest), liveness.older(&rest, FORMAT_OF_NODE_STATES))
         };
         if !older.is_empty() {
             return Err(Error::OlderNodes(older));
@@ -392,7 +395,7 @@ impl Control {
     pub fn nodes(&self) -> Result<BTreeMap<NodeId, Seen>, Error> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        Ok(self.shared.presence.lock().seen(&map, Instant::now()))
+        Ok(self.shared.liveness.lock().seen(&map, Instant::now()))
     }
 
     /// How this map differs from its desired state. `None` where the meta group is not led, or only since a moment.
@@ -400,8 +403,8 @@ impl Control {
         self.check_leads().ok().filter(|()| self.shared.group.can_propose())?;
         let now = Instant::now();
         let present = {
-            let presence = self.shared.presence.lock();
-            presence.has_judged(map, now).then(|| presence.present(map, now))?
+            let liveness = self.shared.liveness.lock();
+            liveness.has_judged(map, now).then(|| liveness.present(map, now))?
         };
         let stalls =
             Stalls { shards: self.shared.overdue.lock().stalled(now), moves: present.stalled_moves.clone() };
@@ -415,7 +418,7 @@ impl Control {
     }
 }
 
-impl Shared {
+impl ControlContext {
     pub(crate) async fn propose(&self, kind: Kind) -> Result<Applied, Error> {
         self.propose_once(kind, Bytes::new()).await
     }
@@ -450,8 +453,8 @@ impl Shared {
         let (processes, uses, gone) = {
             let mut loads = self.loads.lock();
             let due = |usage: &Usage| loads.due(usage, Instant::now(), clock::wall_ms());
-            let processes = self.machine.look_at_usage(due);
-            self.machine.look_at_usage(|usage| loads.uses.keep_news(usage.uses()));
+            let processes = self.machine.with_usage(due);
+            self.machine.with_usage(|usage| loads.uses.keep_news(usage.uses()));
             loads.uses.prune(&map);
             let is_due = map.format >= Format::ACCESS && loads.are_uses_due(Instant::now());
             (processes, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))

@@ -13,8 +13,8 @@ use meridian_topology::{
 use proptest::{collection::vec, prelude::*};
 
 use crate::{
+    liveness::LiveNodes,
     plan::{self, Blocker, Cause, Next, Problem, SlotStep, Stalls, Step, Subject, Trouble},
-    presence::Present,
     state::State,
 };
 
@@ -22,20 +22,20 @@ const REGIONS: [&str; 3] = ["a", "b", "c"];
 const NAMES: [&str; 3] = ["default", "x", "y"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum NodeFault {
     Silent,
     Lost,
     Reported(Trouble),
 }
 
 #[derive(Clone, Debug)]
-enum Event {
+enum ClusterEvent {
     Create(usize, Placement, u32),
     Alter(usize, Placement, u32),
     Drop(usize),
     Join(usize),
     Mark(usize, NodeState),
-    Break(usize, Fault),
+    Break(usize, NodeFault),
     Mend(usize),
     /// A node is lost for good, and `recover` runs.
     Recover(usize),
@@ -45,7 +45,7 @@ enum Event {
     Step(usize),
 }
 
-fn event() -> impl Strategy<Value = Event> {
+fn event() -> impl Strategy<Value = ClusterEvent> {
     let placement = || {
         (0_usize..4, any::<bool>(), prop::sample::select(vec![0, 0, 1, 3, 5]), 0_usize..6).prop_map(
             |(home, region, voters, read)| {
@@ -61,35 +61,36 @@ fn event() -> impl Strategy<Value = Event> {
         )
     };
     let troubles = [Trouble::WrongClock, Trouble::DiskFull, Trouble::DiskFullForLong, Trouble::Unreachable];
-    let faults = [vec![Fault::Silent, Fault::Lost], troubles.map(Fault::Reported).to_vec()].concat();
+    let faults =
+        [vec![NodeFault::Silent, NodeFault::Lost], troubles.map(NodeFault::Reported).to_vec()].concat();
     let states = vec![NodeState::Active, NodeState::Drained, NodeState::Leaving];
     prop_oneof![
-        3 => (1_usize..3, placement(), 0_u32..3).prop_map(|(name, placement, spread)| Event::Create(name, placement, spread)),
-        4 => (0_usize..3, placement(), 0_u32..4).prop_map(|(name, placement, spread)| Event::Alter(name, placement, spread)),
-        1 => (1_usize..3).prop_map(Event::Drop),
-        1 => (0_usize..3).prop_map(Event::Join),
-        1 => (0_usize..9, prop::sample::select(states)).prop_map(|(node, state)| Event::Mark(node, state)),
-        2 => (0_usize..9, prop::sample::select(faults)).prop_map(|(node, fault)| Event::Break(node, fault)),
-        1 => (0_usize..9).prop_map(Event::Mend),
-        1 => (0_usize..9).prop_map(Event::Recover),
-        1 => any::<bool>().prop_map(Event::Refuse),
-        24 => (0_usize..50).prop_map(Event::Step),
+        3 => (1_usize..3, placement(), 0_u32..3).prop_map(|(name, placement, spread)| ClusterEvent::Create(name, placement, spread)),
+        4 => (0_usize..3, placement(), 0_u32..4).prop_map(|(name, placement, spread)| ClusterEvent::Alter(name, placement, spread)),
+        1 => (1_usize..3).prop_map(ClusterEvent::Drop),
+        1 => (0_usize..3).prop_map(ClusterEvent::Join),
+        1 => (0_usize..9, prop::sample::select(states)).prop_map(|(node, state)| ClusterEvent::Mark(node, state)),
+        2 => (0_usize..9, prop::sample::select(faults)).prop_map(|(node, fault)| ClusterEvent::Break(node, fault)),
+        1 => (0_usize..9).prop_map(ClusterEvent::Mend),
+        1 => (0_usize..9).prop_map(ClusterEvent::Recover),
+        1 => any::<bool>().prop_map(ClusterEvent::Refuse),
+        24 => (0_usize..50).prop_map(ClusterEvent::Step),
     ]
 }
 
-struct World {
+struct ClusterModel {
     state: State,
-    faults: BTreeMap<NodeId, Fault>,
+    faults: BTreeMap<NodeId, NodeFault>,
     refuses_moves: bool,
     joined: u128,
     /// The last placement and spread that an administrator has set.
     desired: BTreeMap<&'static str, (Placement, u32)>,
 }
 
-impl World {
-    fn new(regions: &[usize]) -> World {
+impl ClusterModel {
+    fn new(regions: &[usize]) -> ClusterModel {
         let desired = [("default", Default::default())].into();
-        let mut world = World {
+        let mut world = ClusterModel {
             state: State::default(),
             faults: BTreeMap::new(),
             refuses_moves: false,
@@ -131,7 +132,7 @@ impl World {
     fn is_up(&self, node: NodeId) -> bool {
         let is_down = matches!(
             self.faults.get(&node),
-            Some(Fault::Silent | Fault::Lost | Fault::Reported(Trouble::Unreachable))
+            Some(NodeFault::Silent | NodeFault::Lost | NodeFault::Reported(Trouble::Unreachable))
         );
         !is_down && !self.map().has_dismissed(node)
     }
@@ -140,12 +141,12 @@ impl World {
         2 * info.voters().filter(|node| self.is_up(*node)).count() > info.voters().count()
     }
 
-    fn present(&self) -> Present {
-        let mut present = Present::default();
+    fn present(&self) -> LiveNodes {
+        let mut present = LiveNodes::default();
         for node in self.map().nodes.keys().copied() {
             match self.faults.get(&node) {
-                Some(Fault::Lost) => drop(present.lost.insert(node)),
-                Some(Fault::Reported(trouble)) => drop(present.troubles.insert(node, *trouble)),
+                Some(NodeFault::Lost) => drop(present.lost.insert(node)),
+                Some(NodeFault::Reported(trouble)) => drop(present.troubles.insert(node, *trouble)),
                 _ => {}
             }
             if self.is_up(node) {
@@ -297,14 +298,15 @@ impl World {
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn happen(&mut self, event: ClusterEvent) {
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let node = |index: usize| nodes[index % nodes.len()];
         match event {
-            Event::Create(name, ref placement, spread) | Event::Alter(name, ref placement, spread) => {
+            ClusterEvent::Create(name, ref placement, spread)
+            | ClusterEvent::Alter(name, ref placement, spread) => {
                 let (text, placement_message) = (NAMES[name].to_owned(), Some(placement.into()));
                 let kind = match event {
-                    Event::Create(..) => Kind::CreateDatabase(meta::CreateDatabase {
+                    ClusterEvent::Create(..) => Kind::CreateDatabase(meta::CreateDatabase {
                         name: text,
                         placement: placement_message,
                         spread,
@@ -321,22 +323,22 @@ impl World {
                     self.desired.insert(NAMES[name], (placement.clone(), spread));
                 }
             }
-            Event::Drop(name) => {
+            ClusterEvent::Drop(name) => {
                 self.apply(Kind::DropDatabase(meta::DropDatabase { name: NAMES[name].to_owned() }));
                 self.desired.remove(NAMES[name]);
             }
-            Event::Join(region) => self.join(REGIONS[region]),
-            Event::Mark(index, state) => {
+            ClusterEvent::Join(region) => self.join(REGIONS[region]),
+            ClusterEvent::Mark(index, state) => {
                 self.apply(Kind::SetNodeState(meta::SetNodeState {
                     nodes: vec![node(index).0],
                     state: meta::NodeState::from(state).into(),
                 }));
             }
-            Event::Break(index, fault) => drop(self.faults.insert(node(index), fault)),
-            Event::Mend(index) => drop(self.faults.remove(&node(index))),
-            Event::Recover(index) => self.recover(&[node(index)]),
-            Event::Refuse(refuses) => self.refuses_moves = refuses,
-            Event::Step(index) => {
+            ClusterEvent::Break(index, fault) => drop(self.faults.insert(node(index), fault)),
+            ClusterEvent::Mend(index) => drop(self.faults.remove(&node(index))),
+            ClusterEvent::Recover(index) => self.recover(&[node(index)]),
+            ClusterEvent::Refuse(refuses) => self.refuses_moves = refuses,
+            ClusterEvent::Step(index) => {
                 let due = self.due();
                 if let Some(kind) = due.get(index % due.len().max(1)) {
                     assert!(self.apply(kind.clone()), "{kind:?} was refused");
@@ -503,7 +505,7 @@ proptest! {
 
     #[test]
     fn every_desired_state_is_reached_or_has_a_blocker_whose_remedy_works(regions in vec(0_usize..3, 1..7), events in vec(event(), 0..90)) {
-        let mut world = World::new(&regions);
+        let mut world = ClusterModel::new(&regions);
         events.into_iter().for_each(|event| world.happen(event));
         for _ in 0..40 {
             world.settle();
@@ -521,7 +523,7 @@ proptest! {
 
 #[test]
 fn an_alter_is_atomic_checks_the_revision_and_is_answered_alike_when_repeated() {
-    let mut world = World::new(&[0]);
+    let mut world = ClusterModel::new(&[0]);
     let mut alter = |request: u128, revision: u64, home: &str| {
         let placement = Some(meta::Placement { home: home.to_owned(), ..Default::default() });
         let alter = meta::AlterDatabase {

@@ -5,7 +5,7 @@
 //! leader of the meta group may repeat what this one has begun; every step allows that.
 
 mod handover;
-mod refusals;
+mod migration_backoff;
 mod stalls;
 
 use std::{
@@ -26,42 +26,42 @@ use meridian_topology::{ClusterMap, Database, Epoch, Format, NodeId, NodeInfo, N
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
-    control::{Asked, Error, Leaders, Shared},
+    control::{Asked, ControlContext, Error, Leaders},
+    liveness::LiveNodes,
     plan::{self, Assessment, Members, Next, SlotStep, Step, View},
-    presence::Present,
     state::{Refused, would_change},
 };
-use handover::Handover;
-use refusals::Refusals;
-pub(crate) use stalls::Overdue;
+use handover::MetaHandover;
+use migration_backoff::RefusedMigrations;
+pub(crate) use stalls::OverdueShards;
 
 /// Steps under way at once; more would only wait for the same disks.
-const STEPS_AT_ONCE: usize = 32;
+const STEPS_IN_FLIGHT_MAX: usize = 32;
 /// Pause after a failed step: first, and at most.
 const STEP_BACKOFF: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(10));
 /// The delay before the driver plans again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// For so long a shard stays that no database uses any more: processes with an old map send commands there, and are told where
 /// their slots are.
-const UNUSED: Duration = Duration::from_secs(60);
+const UNUSED_SHARD_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long a leader that was moved may take to report before the shard is planned anew.
-const SETTLE: Duration = Duration::from_secs(2);
+const LEADER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A step that fails after so long has run out of time while it made progress.
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Drives in every term in which this replica leads.
-pub(crate) async fn run(shared: &Shared, leaders: Arc<dyn Leaders>) {
+pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
     let mut leadership = shared.group.leadership();
-    let mut handover = Handover::default();
+    let mut handover = MetaHandover::default();
     loop {
         let Ok(term) = leadership.wait_for(|leadership| leadership.ready).await.map(|now| now.term) else {
             return;
         };
         tracing::info!(term, "leading the meta group");
-        shared.presence.lock().begin_to_lead(Instant::now());
-        *shared.overdue.lock() = Overdue::default();
+        shared.liveness.lock().begin_to_lead(Instant::now());
+        *shared.overdue.lock() = OverdueShards::default();
         handover.begin_to_lead();
-        let driver = Driver {
+        let driver = PlanDriver {
             shared,
             leaders: Arc::clone(&leaders),
             term,
@@ -70,7 +70,7 @@ pub(crate) async fn run(shared: &Shared, leaders: Arc<dyn Leaders>) {
             asked: JoinSet::new(),
             lost: BTreeSet::new(),
             unused: BTreeMap::new(),
-            refusals: Refusals::default(),
+            refusals: RefusedMigrations::default(),
             handover: &mut handover,
         };
         if driver.lead(&mut leadership).await.is_none() {
@@ -80,25 +80,25 @@ pub(crate) async fn run(shared: &Shared, leaders: Arc<dyn Leaders>) {
     }
 }
 
-struct Driver<'a> {
-    shared: &'a Shared,
+struct PlanDriver<'a> {
+    shared: &'a ControlContext,
     leaders: Arc<dyn Leaders>,
     term: u64,
     /// Shards that are not to be planned now.
-    shards: BTreeMap<ShardId, Pending>,
-    jobs: JoinSet<Done>,
+    shards: BTreeMap<ShardId, PendingStep>,
+    jobs: JoinSet<FinishedStep>,
     /// Nodes that are being asked whether they are where they say.
     asked: JoinSet<(NodeId, Result<(), String>)>,
     /// Those whose loss was logged.
     lost: BTreeSet<NodeId>,
     /// Shards that no database uses, and since when.
     unused: BTreeMap<ShardId, Instant>,
-    refusals: Refusals,
-    handover: &'a mut Handover,
+    refusals: RefusedMigrations,
+    handover: &'a mut MetaHandover,
 }
 
 /// A shard for which a step is under way or was taken lately.
-struct Pending {
+struct PendingStep {
     running: bool,
     /// Who will lead when the step is done, where it is about that.
     moving_to: Option<NodeId>,
@@ -109,12 +109,12 @@ struct Pending {
     error: Option<String>,
 }
 
-struct Done {
+struct FinishedStep {
     shard: ShardId,
     result: Result<GroupRecord, String>,
 }
 
-impl Driver<'_> {
+impl PlanDriver<'_> {
     /// Returns when the term is over; `None` if the group is closed.
     async fn lead(mut self, leadership: &mut watch::Receiver<meridian_raft::Leadership>) -> Option<()> {
         let mut map = self.shared.machine.map();
@@ -136,7 +136,7 @@ impl Driver<'_> {
             tokio::select! {
                 changed = leadership.changed() => changed.ok()?,
                 changed = map.changed() => changed.ok()?,
-                () = self.shared.presence_changed.notified() => {}
+                () = self.shared.liveness_changed.notified() => {}
                 Some(done) = self.jobs.join_next() => self.finished(done).await,
                 Some(answer) = self.asked.join_next() => self.answered(answer),
                 () = sleep_until(wake_at) => {}
@@ -149,8 +149,8 @@ impl Driver<'_> {
         let now = Instant::now();
         let map = Arc::clone(&self.shared.machine.map().borrow());
         self.raise_format(&map).await?;
-        let present = self.look(&map, now);
-        let handover = self.handover.look(self.shared, now).await;
+        let present = self.check(&map, now);
+        let handover = self.handover.check(self.shared, now).await;
         if !self.shared.group.can_propose() {
             // This leader is handing over or cut off: it could record no outcome, and would take the same steps again.
             return Ok(Some(now + RETRY_DELAY));
@@ -160,7 +160,7 @@ impl Driver<'_> {
                 && map.shards.get(shard).is_some_and(|info| info.leader_hint == pending.moving_to);
             pending.running || (pending.until > now && !arrived) || pending.backoff.is_some()
         });
-        let waits = |pending: &&Pending| pending.running || pending.until > now;
+        let waits = |pending: &&PendingStep| pending.running || pending.until > now;
         let busy: BTreeMap<_, _> = self
             .shards
             .iter()
@@ -298,25 +298,30 @@ impl Driver<'_> {
         let unused: BTreeMap<ShardId, Instant> =
             unused.map(|shard| (*shard, self.unused.get(shard).copied().unwrap_or(now))).collect();
         self.unused = unused;
-        let is_over = |since: &Instant| *since + UNUSED <= now;
+        let is_over = |since: &Instant| *since + UNUSED_SHARD_GRACE_PERIOD <= now;
         let over = self.unused.iter().filter(|(_, since)| is_over(since));
         let shards: Vec<u32> = over.map(|(shard, _)| shard.0).collect();
         if !shards.is_empty() {
             tracing::info!(?shards, "taking shards out of the map that no database uses");
             self.shared.propose(Kind::RemoveShards(RemoveShards { shards })).await?;
         }
-        Ok(self.unused.values().filter(|since| !is_over(since)).map(|since| *since + UNUSED).min())
+        Ok(self
+            .unused
+            .values()
+            .filter(|since| !is_over(since))
+            .map(|since| *since + UNUSED_SHARD_GRACE_PERIOD)
+            .min())
     }
 
     /// What can be counted on now. Whoever has just come is asked whether it can be reached.
-    fn look(&mut self, map: &ClusterMap, now: Instant) -> Present {
-        let mut presence = self.shared.presence.lock();
-        presence.note_members(map, now);
-        for node in presence.nodes_to_ask(map, now) {
+    fn check(&mut self, map: &ClusterMap, now: Instant) -> LiveNodes {
+        let mut liveness = self.shared.liveness.lock();
+        liveness.note_members(map, now);
+        for node in liveness.nodes_to_probe(map, now) {
             let reached = self.leaders.reach(node);
             self.asked.spawn(async move { (node, reached.await) });
         }
-        let present = presence.present(map, now);
+        let present = liveness.present(map, now);
         for node in present.lost.difference(&self.lost) {
             let address = map.nodes.get(node).map_or("", |node| &node.address);
             tracing::warn!(%node, address, "a node was silent for too long: others take over what it holds, if they can");
@@ -330,7 +335,7 @@ impl Driver<'_> {
 
     fn answered(&self, answer: Result<(NodeId, Result<(), String>), tokio::task::JoinError>) {
         let Ok((node, reached)) = answer else { return };
-        let is_news = self.shared.presence.lock().note_reached(node, reached.is_ok());
+        let is_news = self.shared.liveness.lock().note_reached(node, reached.is_ok());
         if let (true, Err(reason)) = (is_news, reached) {
             tracing::warn!(
                 %node,
@@ -353,7 +358,7 @@ impl Driver<'_> {
 
     /// Lets everybody write what everybody reads by now.
     async fn raise_format(&self, map: &ClusterMap) -> Result<(), Error> {
-        let common = self.shared.presence.lock().common_format(map);
+        let common = self.shared.liveness.lock().common_format(map);
         // The two shards of a move number its changes by one format. A move with a shard that is gone never goes on.
         let is_gone = |shard| {
             map.shards
@@ -375,19 +380,19 @@ impl Driver<'_> {
     }
 
     fn begin(&mut self, shard: ShardId, moving_to: Option<NodeId>, ask: impl FnOnce(&dyn Leaders) -> Asked) {
-        if self.jobs.len() >= STEPS_AT_ONCE {
+        if self.jobs.len() >= STEPS_IN_FLIGHT_MAX {
             return;
         }
         let asked = ask(&*self.leaders);
         let (backoff, error) =
             self.shards.remove(&shard).map_or((None, None), |pending| (pending.backoff, pending.error));
         self.shards
-            .insert(shard, Pending { running: true, moving_to, until: Instant::now(), backoff, error });
-        self.jobs.spawn(async move { Done { shard, result: asked.await } });
+            .insert(shard, PendingStep { running: true, moving_to, until: Instant::now(), backoff, error });
+        self.jobs.spawn(async move { FinishedStep { shard, result: asked.await } });
     }
 
     /// Takes over the outcome of a step, and of all others that are done by now.
-    async fn finished(&mut self, first: Result<Done, tokio::task::JoinError>) {
+    async fn finished(&mut self, first: Result<FinishedStep, tokio::task::JoinError>) {
         let mut outcomes = Vec::new();
         let mut next = Some(first);
         while let Some(done) = next {
@@ -402,7 +407,7 @@ impl Driver<'_> {
         let records = outcomes.iter().filter_map(|done| done.result.clone().ok()).collect();
         let recorded = self.shared.record(records).await;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        for Done { shard, result } in outcomes {
+        for FinishedStep { shard, result } in outcomes {
             if let Some(pending) = self.shards.get_mut(&shard) {
                 pending.end(shard, result.and_then(|record| check_recorded(&map, &record, &recorded)), now);
             }
@@ -426,20 +431,20 @@ fn check_recorded(
     })
 }
 
-impl Pending {
+impl PendingStep {
     /// Notes the end of the step, and when the shard is planned anew.
     fn end(&mut self, shard: ShardId, outcome: Result<(), String>, now: Instant) {
         self.running = false;
         let Err(error) = outcome else {
             (self.backoff, self.error) = (None, None);
             if self.moving_to.is_some() {
-                self.until = now + SETTLE;
+                self.until = now + LEADER_REPORT_TIMEOUT;
             }
             return;
         };
         self.moving_to = None;
         // A large replica takes several attempts to catch up.
-        self.error = (now < self.until + CATCH_UP).then(|| error.clone());
+        self.error = (now < self.until + CATCH_UP_TIMEOUT).then(|| error.clone());
         let is_first_failure = self.backoff.is_none();
         let pause = self.backoff.get_or_insert(STEP_BACKOFF).next_delay();
         self.until = now + pause;
@@ -475,7 +480,8 @@ mod tests {
         let record =
             |term, voters| GroupRecord { shard: 1, leader: 1, term, voters, ..GroupRecord::default() };
         let now = Instant::now();
-        let mut pending = Pending { running: true, moving_to: None, until: now, backoff: None, error: None };
+        let mut pending =
+            PendingStep { running: true, moving_to: None, until: now, backoff: None, error: None };
 
         let refused = Err(Error::NotLeader(None));
         pending.end(shard, check_recorded(&map, &record(5, vec![1, 2]), &refused), now);

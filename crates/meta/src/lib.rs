@@ -12,13 +12,13 @@ pub mod control;
 #[cfg(test)]
 mod convergence;
 mod driver;
+mod liveness;
 mod loads;
 pub mod machine;
 mod overload;
 pub mod plan;
-mod presence;
 pub mod state;
 
 pub use control::{Control, Leaders};
+pub use liveness::Seen;
 pub use machine::Machine;
-pub use presence::Seen;

@@ -13,33 +13,33 @@ use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, Limits, ShardId};
 
 use crate::{
-    overload::{Excess, Overload, Strain, who_leaves},
-    state::{Usage, Used, Uses},
+    overload::{OverloadCause, OverloadTracker, ShardLoadReport, who_leaves},
+    state::{Usage, Used, UserLastUse},
 };
 
 /// A process that was not heard for so long has ended.
-const ENDED_AFTER: Duration = Duration::from_secs(10);
+const PROCESS_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often what was counted is written down: so much of it may be lost when processes die.
-const RECORD_EVERY: Duration = Duration::from_secs(10);
+const USAGE_RECORD_INTERVAL: Duration = Duration::from_secs(10);
 /// Rates are measured over so long at least.
-const RATE_OVER: Duration = Duration::from_millis(500);
+const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Loads {
-    processes: BTreeMap<u64, Process>,
+pub(crate) struct DatabaseLoads {
+    processes: BTreeMap<u64, ProcessUsage>,
     /// By database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
     recorded_at: Option<Instant>,
     uses_recorded_at: Option<Instant>,
-    pub(crate) overload: Overload,
+    pub(crate) overload: OverloadTracker,
     /// Those that are not recorded yet.
-    pub(crate) uses: Uses,
+    pub(crate) uses: UserLastUse,
 }
 
 #[derive(Debug)]
-struct Process {
-    heard_at: Instant,
+struct ProcessUsage {
+    reported_at: Instant,
     served: ServedDatabases,
     /// What it had counted when rates were last measured.
     measured: (Instant, BTreeMap<u32, u64>),
@@ -52,25 +52,25 @@ fn commands(served: &ServedDatabases) -> BTreeMap<u32, u64> {
     usages.map(|usage| (usage.database, usage.commands)).collect()
 }
 
-impl Loads {
+impl DatabaseLoads {
     /// Takes what a node reports. Returns whether a shard has begun to have too much to do.
     pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) -> bool {
-        self.processes.retain(|_, process| now < process.heard_at + ENDED_AFTER);
+        self.processes.retain(|_, process| now < process.reported_at + PROCESS_REPORT_TIMEOUT);
         for served in &report.served {
             self.uses.add(served.uses.iter().cloned());
             let Some(number) = served.usage.as_ref().map(|usage| usage.process) else { continue };
             let counted = commands(served);
-            let process = self.processes.entry(number).or_insert_with(|| Process {
-                heard_at: now,
+            let process = self.processes.entry(number).or_insert_with(|| ProcessUsage {
+                reported_at: now,
                 served: ServedDatabases::default(),
                 measured: (now, counted.clone()),
                 rates: BTreeMap::new(),
             });
-            process.heard_at = now;
+            process.reported_at = now;
             process.served = served.clone();
             let (at, before) = &process.measured;
             let elapsed = now.saturating_duration_since(*at);
-            if elapsed >= RATE_OVER {
+            if elapsed >= RATE_WINDOW_MIN {
                 let rate = |(database, count): (&u32, &u64)| {
                     let more = count.saturating_sub(before.get(database).copied().unwrap_or(0));
                     (*database, (more as f64 / elapsed.as_secs_f64()) as u64)
@@ -88,7 +88,7 @@ impl Loads {
         }
         let mut is_news = false;
         for load in &report.loads {
-            let strain = Strain {
+            let strain = ShardLoadReport {
                 busy_permille: load.busy_permille.into(),
                 data_bytes: bytes.get(&load.shard).copied().unwrap_or_default(),
                 node_bytes: report.memory_limit_bytes,
@@ -99,21 +99,28 @@ impl Loads {
     }
 
     /// The database that is to leave a shard which has too much of something; `None` if that would not help.
-    pub(crate) fn who_leaves(&self, map: &ClusterMap, shard: ShardId, excess: Excess) -> Option<DatabaseId> {
+    pub(crate) fn who_leaves(
+        &self,
+        map: &ClusterMap,
+        shard: ShardId,
+        excess: OverloadCause,
+    ) -> Option<DatabaseId> {
         let databases = map
             .databases
             .iter()
             .filter(|(_, database)| !database.dropped && database.slots.shards() == [shard]);
         let part = |id: DatabaseId| match excess {
-            Excess::Work => self.processes.values().filter_map(|process| process.rates.get(&id.0)).sum(),
-            Excess::Data => self.held.get(&(id.0, shard.0)).map_or(0, |held| held.memory_bytes),
+            OverloadCause::Work => {
+                self.processes.values().filter_map(|process| process.rates.get(&id.0)).sum()
+            }
+            OverloadCause::Data => self.held.get(&(id.0, shard.0)).map_or(0, |held| held.memory_bytes),
         };
         who_leaves(&databases.map(|(id, _)| (*id, part(*id))).collect())
     }
 
     /// What is to be written down now, if it is time for that.
     pub(crate) fn due(&mut self, usage: &Usage, now: Instant, now_ms: u64) -> Vec<ProcessUsage> {
-        if self.recorded_at.is_some_and(|at| now < at + RECORD_EVERY) {
+        if self.recorded_at.is_some_and(|at| now < at + USAGE_RECORD_INTERVAL) {
             return Vec::new();
         }
         let due: Vec<ProcessUsage> =
@@ -126,7 +133,7 @@ impl Loads {
 
     /// Whether it is time to write down the uses of tokens.
     pub(crate) fn are_uses_due(&mut self, now: Instant) -> bool {
-        let is_due = self.uses_recorded_at.is_none_or(|at| now >= at + RECORD_EVERY);
+        let is_due = self.uses_recorded_at.is_none_or(|at| now >= at + USAGE_RECORD_INTERVAL);
         if is_due {
             self.uses_recorded_at = Some(now);
         }
@@ -218,7 +225,7 @@ mod tests {
             .into(),
             ..ClusterMap::default()
         };
-        let (mut loads, usage, start) = (Loads::default(), Usage::default(), Instant::now());
+        let (mut loads, usage, start) = (DatabaseLoads::default(), Usage::default(), Instant::now());
         loads.note(&report(1, 100), start);
         // Two nodes may tell of the same process.
         loads.note(&report(1, 100), start);
@@ -230,7 +237,7 @@ mod tests {
         assert!(loads.of(&map, &usage, 0, true).is_empty(), "it has no limits");
         assert_eq!(loads.due(&usage, start + Duration::from_secs(1), 0).len(), 2);
         assert!(loads.due(&usage, start + Duration::from_secs(2), 0).is_empty(), "just written down");
-        loads.note(&report(1, 1100), start + ENDED_AFTER);
+        loads.note(&report(1, 1100), start + PROCESS_REPORT_TIMEOUT);
         assert_eq!(loads.of(&map, &usage, 0, false)[0].connections, 3);
     }
 }

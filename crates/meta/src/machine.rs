@@ -22,7 +22,7 @@ use crate::state::{Applied, Refused, State, Usage};
 pub type Answer = Result<Applied, Refused>;
 
 /// A snapshot of the map is larger than this only if it is none.
-const SNAPSHOT_BYTES: usize = 256 << 20;
+const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
 /// A replica of the control plane's state.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Machine {
     }
 
     /// Looks at what the users of databases have used.
-    pub(crate) fn look_at_usage<R>(&self, look: impl FnOnce(&Usage) -> R) -> R {
+    pub(crate) fn with_usage<R>(&self, look: impl FnOnce(&Usage) -> R) -> R {
         look(self.state.lock().usage())
     }
 
@@ -99,14 +99,14 @@ impl StateMachine for Machine {
     }
 
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {
-        Box::new(Whole(Some(self.state.lock().encode())))
+        Box::new(SingleChunkSnapshot(Some(self.state.lock().encode())))
     }
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
         let mut bytes = Vec::new();
         for chunk in chunks {
             bytes.extend_from_slice(&chunk?);
-            if bytes.len() > SNAPSHOT_BYTES {
+            if bytes.len() > SNAPSHOT_BYTES_MAX {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     "the snapshot of the map is too large",
@@ -124,9 +124,9 @@ impl StateMachine for Machine {
 }
 
 /// The state is small: one chunk.
-struct Whole(Option<Vec<u8>>);
+struct SingleChunkSnapshot(Option<Vec<u8>>);
 
-impl SnapshotSource for Whole {
+impl SnapshotSource for SingleChunkSnapshot {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.take()
     }

@@ -15,8 +15,8 @@
 
 mod balance;
 mod blockers;
-mod founding;
-mod moves;
+mod bootstrap;
+mod migration;
 mod review;
 mod slots;
 mod spread;
@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
 pub use blockers::{Blocker, Cause, Problem, Subject, ways_out_of_loss};
-pub use moves::next_move;
+pub use migration::next_move;
 pub use review::{Review, Stalls, review};
 pub use slots::{SlotStep, next_slots};
 pub use spread::voters_among;
@@ -288,7 +288,7 @@ fn settled(view: &View<'_>, shard: ShardId, wanted: &Members) -> bool {
 fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<Step> {
     let info = &view.map.shards[&shard];
     if info.replicas.is_empty() {
-        return founding::next(view, shard, wanted);
+        return bootstrap::next(view, shard, wanted);
     }
     // Every first voter may bootstrap the group, so all maps until its first leader have to name the same ones.
     let is_founded = info.leader_term > 0;
@@ -300,7 +300,7 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<Step
     match info.leader_hint.filter(|leader| is_founded && view.present.contains(leader)) {
         None => match review::quorum_problem(view, shard) {
             Some(problem) => Next::Blocked(problem),
-            None => founding::without_room(view, shard).map_or(Next::Waiting("an election"), Next::Blocked),
+            None => bootstrap::without_room(view, shard).map_or(Next::Waiting("an election"), Next::Blocked),
         },
         Some(_) if settled(view, shard, wanted) => Next::Done,
         Some(leader) => change_members(view, shard, leader, wanted),

@@ -27,22 +27,22 @@ use prost::Message;
 
 pub(crate) use databases::shard_limit;
 pub use recovery::adoption;
-use requests::Requests;
-pub(crate) use usage::Uses;
+use requests::RecentRequests;
+pub(crate) use usage::UserLastUse;
 pub use usage::{Usage, Used};
 
 /// The newest version of the snapshot format that is read.
 const SNAPSHOT_VERSION: u32 = 6;
 /// The version that is written while the cluster knows no labels, allow-lists and administrators.
-const WITHOUT_ACCESS: u32 = 5;
+const SNAPSHOT_WITHOUT_ACCESS: u32 = 5;
 /// The version that is written while the cluster knows no placements.
-const WITHOUT_PLACEMENTS: u32 = 4;
+const SNAPSHOT_WITHOUT_PLACEMENTS: u32 = 4;
 /// The version that is written while the cluster has one database only.
-const ONE_DATABASE: u32 = 3;
+const SNAPSHOT_OF_ONE_DATABASE: u32 = 3;
 /// The version that is written while the cluster has its first format: a program that knows no other reads it too.
-const FIRST_FORMAT: u32 = 2;
+const SNAPSHOT_OF_FIRST_FORMAT: u32 = 2;
 /// The same while no user was changed, for a program that knows of no users.
-const WITHOUT_USERS: u32 = 1;
+const SNAPSHOT_WITHOUT_USERS: u32 = 1;
 
 /// What meta's log has made.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct State {
     tokens: BTreeMap<u128, NodeId>,
     time_ms: u64,
     usage: Usage,
-    requests: Requests,
+    requests: RecentRequests,
 }
 
 /// What a command has done.
@@ -155,7 +155,7 @@ impl Default for State {
             tokens: BTreeMap::new(),
             time_ms: 0,
             usage: Usage::default(),
-            requests: Requests::default(),
+            requests: RecentRequests::default(),
         }
     }
 }
@@ -438,11 +438,11 @@ impl State {
             |(token, node): (&u128, &NodeId)| meta::NodeToken { token: bytes_of_u128(*token), node: node.0 };
         let has_users = self.map.databases.values().any(|database| !database.users.is_empty());
         let version = match (self.map.format, has_users) {
-            (Format::FIRST, false) => WITHOUT_USERS,
-            (Format::FIRST, true) => FIRST_FORMAT,
-            (format, _) if format < DATABASES => ONE_DATABASE,
-            (format, _) if format < Format::REGIONS => WITHOUT_PLACEMENTS,
-            (format, _) if format < Format::ACCESS => WITHOUT_ACCESS,
+            (Format::FIRST, false) => SNAPSHOT_WITHOUT_USERS,
+            (Format::FIRST, true) => SNAPSHOT_OF_FIRST_FORMAT,
+            (format, _) if format < DATABASES => SNAPSHOT_OF_ONE_DATABASE,
+            (format, _) if format < Format::REGIONS => SNAPSHOT_WITHOUT_PLACEMENTS,
+            (format, _) if format < Format::ACCESS => SNAPSHOT_WITHOUT_ACCESS,
             _ => SNAPSHOT_VERSION,
         };
         let snapshot = meta::Snapshot {
@@ -465,7 +465,7 @@ impl State {
     /// If the bytes are no snapshot, or one of a later version.
     pub fn decode(bytes: &[u8]) -> Result<State, DecodeError> {
         let snapshot = meta::Snapshot::decode(bytes)?;
-        if !(WITHOUT_USERS..=SNAPSHOT_VERSION).contains(&snapshot.version) {
+        if !(SNAPSHOT_WITHOUT_USERS..=SNAPSHOT_VERSION).contains(&snapshot.version) {
             return Err(DecodeError::Version(snapshot.version));
         }
         let map = snapshot.map.ok_or(DecodeError::NoMap)?.try_into()?;
@@ -481,7 +481,7 @@ impl State {
             tokens,
             time_ms: snapshot.time_ms,
             usage: snapshot.usage.map(Usage::from).unwrap_or_default(),
-            requests: Requests::decode(&snapshot.requests).ok_or(DecodeError::Token)?,
+            requests: RecentRequests::decode(&snapshot.requests).ok_or(DecodeError::Token)?,
         })
     }
 }

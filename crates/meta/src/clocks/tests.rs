@@ -7,35 +7,40 @@ const BOOT: u64 = 1_790_000_000 * SECOND;
 
 /// Nodes that report once a second, as they do, to a leader whose clock is that of the first.
 struct Cluster {
-    clocks: Clocks,
+    clocks: ClusterClock,
     term: u64,
     steady: u64,
     /// How far each wall clock is off, and the time that the node was told, as far as that is ahead of the steady clock.
     nodes: Vec<(i64, Option<i64>)>,
-    verdicts: Vec<Verdict>,
+    verdicts: Vec<ClockVerdict>,
 }
 
 impl Cluster {
     fn new(offsets: &[i64]) -> Cluster {
         let nodes: Vec<_> = offsets.iter().map(|offset| (*offset, None)).collect();
-        let verdicts = vec![Verdict::default(); nodes.len()];
-        Cluster { clocks: Clocks::default(), term: 1, steady: 5 * SECOND, nodes, verdicts }
+        let verdicts = vec![ClockVerdict::default(); nodes.len()];
+        Cluster { clocks: ClusterClock::default(), term: 1, steady: 5 * SECOND, nodes, verdicts }
     }
 
-    fn now(&self, node: usize) -> Now {
-        let (offset, told) = self.nodes[node];
-        Now { steady: self.steady, wall: (BOOT + self.steady).saturating_add_signed(offset), told }
+    fn now(&self, node: usize) -> ClockReadings {
+        let (offset, reported) = self.nodes[node];
+        ClockReadings {
+            steady: self.steady,
+            wall: (BOOT + self.steady).saturating_add_signed(offset),
+            reported,
+        }
     }
 
     fn report(&mut self, node: usize) {
         let (now, nodes) = (self.now(node), self.nodes.len());
         let time_us = self.nodes[node].1.map_or(0, |ahead| now.steady.saturating_add_signed(ahead));
-        let said = NodeClocks { wall_us: now.wall, time_us };
+        let readings = NodeClocks { wall_us: now.wall, time_us };
         let leader = self.now(0);
-        self.verdicts[node] = self.clocks.note(self.term, nodes, NodeId(node as u64 + 1), Some(said), leader);
-        let told = self.clocks.answer(self.verdicts[node], leader, leader.steady).time_us;
-        if told > 0 {
-            self.nodes[node].1 = Some(now.ahead(told));
+        self.verdicts[node] =
+            self.clocks.note(self.term, nodes, NodeId(node as u64 + 1), Some(readings), leader);
+        let reported = self.clocks.answer(self.verdicts[node], leader, leader.steady).time_us;
+        if reported > 0 {
+            self.nodes[node].1 = Some(now.ahead(reported));
         }
     }
 
@@ -64,7 +69,7 @@ fn the_time_is_that_of_most_and_the_odd_one_hears_how_far_it_is_off() {
             assert_eq!(cluster.off(), 0);
             for (node, verdict) in cluster.verdicts.iter().enumerate() {
                 let offset_ms = Some(offsets[node] / 1000);
-                assert_eq!(*verdict, Verdict { offset_ms, wrong: node == place });
+                assert_eq!(*verdict, ClockVerdict { offset_ms, wrong: node == place });
             }
         }
     }
@@ -99,7 +104,7 @@ fn clocks_that_are_set_draw_the_time_slowly_and_a_new_leader_goes_on_with_it() {
     cluster.pass(100, &[0, 1, 2]);
     // A hundredth of the time that has passed since most have reported.
     assert_eq!(cluster.off(), HOUR - 990_000);
-    assert_eq!(cluster.verdicts[1], Verdict { offset_ms: Some(0), wrong: false }, "they agree");
+    assert_eq!(cluster.verdicts[1], ClockVerdict { offset_ms: Some(0), wrong: false }, "they agree");
     cluster.term = 2;
     // The new leader was down, and knows the time from the others only.
     cluster.nodes[0].1 = None;
@@ -115,10 +120,10 @@ fn a_report_that_was_long_on_its_way_says_nothing_of_the_nodes_clock() {
     let mut cluster = Cluster::new(&[0; 3]);
     cluster.pass(3, &[0, 1, 2]);
     let late = cluster.now(2);
-    let said = NodeClocks { wall_us: late.wall, time_us: late.wall };
+    let readings = NodeClocks { wall_us: late.wall, time_us: late.wall };
     cluster.steady += 2 * SECOND;
-    let verdict = cluster.clocks.note(1, 3, NodeId(3), Some(said), cluster.now(0));
-    assert_eq!(verdict, Verdict::default());
+    let verdict = cluster.clocks.note(1, 3, NodeId(3), Some(readings), cluster.now(0));
+    assert_eq!(verdict, ClockVerdict::default());
     assert_eq!(cluster.off(), 0);
 }
 
@@ -127,10 +132,10 @@ fn nodes_that_tell_no_clock_are_counted_but_have_no_say() {
     let mut cluster = Cluster::new(&[0, 0, 0]);
     let now = cluster.now(0);
     for node in [2, 3] {
-        assert_eq!(cluster.clocks.note(1, 3, NodeId(node), None, now), Verdict::default());
+        assert_eq!(cluster.clocks.note(1, 3, NodeId(node), None, now), ClockVerdict::default());
         assert_eq!(cluster.clocks.time, None);
     }
     cluster.pass(2, &[0]);
     assert_eq!(cluster.off(), 0);
-    assert_eq!(cluster.verdicts[0], Verdict { offset_ms: Some(0), wrong: false });
+    assert_eq!(cluster.verdicts[0], ClockVerdict { offset_ms: Some(0), wrong: false });
 }

@@ -12,9 +12,9 @@ const STALLED_AFTER: Duration = Duration::from_secs(20);
 
 /// Since when each shard has waited or failed, and for what.
 #[derive(Default)]
-pub(crate) struct Overdue(BTreeMap<ShardId, (Instant, String)>);
+pub(crate) struct OverdueShards(BTreeMap<ShardId, (Instant, String)>);
 
-impl Overdue {
+impl OverdueShards {
     /// `error` is that of the last attempt at a step for a shard.
     pub(super) fn note(
         &mut self,

@@ -12,8 +12,8 @@ use meridian_topology::{NodeId, ShardId};
 use super::{Step, View};
 
 /// More than any difference between nodes.
-const GOES_HOME: usize = usize::MAX;
-const LEAVES_SLOW: usize = GOES_HOME - 1;
+const GAIN_OF_GOING_HOME: usize = usize::MAX;
+const GAIN_OF_LEAVING_SLOW_DISK: usize = GAIN_OF_GOING_HOME - 1;
 
 /// Moves of leaders among shards that are neither busy nor `unsettled`.
 pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Step> {
@@ -66,9 +66,9 @@ fn best_move(
             continue;
         };
         let gain = match (is_away(leader), is_away(&target)) {
-            (true, false) => GOES_HOME,
+            (true, false) => GAIN_OF_GOING_HOME,
             (false, true) => 0,
-            _ if is_slow(leader) && !is_slow(&target) => LEAVES_SLOW,
+            _ if is_slow(leader) && !is_slow(&target) => GAIN_OF_LEAVING_SLOW_DISK,
             _ if is_slow(&target) && !is_slow(leader) => 0,
             _ => counts[leader].saturating_sub(counts[&target]),
         };

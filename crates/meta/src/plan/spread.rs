@@ -13,15 +13,15 @@ use meridian_topology::{ClusterMap, Format, NodeId, Region, ReplicaRole, ShardId
 use super::{Members, Trouble, View};
 
 /// Since this format two nodes share a shard.
-const PAIRS: Format = Format(2);
+const FORMAT_OF_PAIRS: Format = Format(2);
 
 /// How well voters are placed: what comes first counts most, and more is better.
-type Quality = [usize; 3];
+type PlacementQuality = [usize; 3];
 /// The score of a replacement: spread, replicas that the old node has more, a replica in place and whether it votes, not the leader.
-type Score = (Quality, usize, Option<bool>, bool);
+type ReplacementScore = (PlacementQuality, usize, Option<bool>, bool);
 
 pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
-    let mut spread = Spread { view, load: BTreeMap::new() };
+    let mut spread = ReplicaPlacer { view, load: BTreeMap::new() };
     let mut wanted: BTreeMap<ShardId, BTreeSet<NodeId>> = BTreeMap::new();
     for shard in groups(view) {
         wanted.insert(shard.id, spread.keep(shard));
@@ -51,12 +51,12 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
     members
 }
 
-fn groups<'a>(view: &'a View<'_>) -> impl Iterator<Item = Group<'a>> {
+fn groups<'a>(view: &'a View<'_>) -> impl Iterator<Item = ShardVoters<'a>> {
     view.map.shards.iter().filter(|(_, info)| !info.abandoned).map(|(id, info)| {
         let most = view.map.voters_for(&info.placement);
         let size = voters_per_shard(view, most);
         // A cluster with fewer nodes than voters is still growing: evening out now would be undone by the next node.
-        Group { id: *id, info, size, evens_out: size >= odd(most) }
+        ShardVoters { id: *id, info, size, evens_out: size >= odd(most) }
     })
 }
 
@@ -71,7 +71,7 @@ fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
 /// How many of so many nodes are to vote: an odd number, or two.
 pub fn voters_among(map: &ClusterMap, nodes: usize) -> usize {
     // Earlier versions keep one voter on two nodes, and would undo this.
-    if nodes == 2 && map.format >= PAIRS { 2 } else { odd(nodes) }
+    if nodes == 2 && map.format >= FORMAT_OF_PAIRS { 2 } else { odd(nodes) }
 }
 
 /// An even number of voters survives no more failures than one fewer, and every write waits for more of them.
@@ -82,7 +82,7 @@ fn odd(voters: usize) -> usize {
 
 /// A shard whose voters are chosen.
 #[derive(Clone, Copy)]
-struct Group<'a> {
+struct ShardVoters<'a> {
     id: ShardId,
     info: &'a ShardInfo,
     /// How many nodes are to vote, if there are as many.
@@ -91,22 +91,22 @@ struct Group<'a> {
     evens_out: bool,
 }
 
-impl Group<'_> {
+impl ShardVoters<'_> {
     /// Meta is small: it does not count where nodes are to carry equal numbers of replicas.
     fn counts(&self) -> bool {
         self.id != ShardId::META
     }
 }
 
-struct Spread<'a> {
+struct ReplicaPlacer<'a> {
     view: &'a View<'a>,
     /// Replicas of data shards on every node, by what is wanted so far.
     load: BTreeMap<NodeId, usize>,
 }
 
-impl Spread<'_> {
+impl ReplicaPlacer<'_> {
     /// The voters that are to stay, without those that are too many.
-    fn keep(&self, shard: Group<'_>) -> BTreeSet<NodeId> {
+    fn keep(&self, shard: ShardVoters<'_>) -> BTreeSet<NodeId> {
         let info = shard.info;
         let stays = |node: &NodeId| self.may_hold(shard.id, *node) && !self.view.lost.contains(node);
         let mut voters: BTreeSet<NodeId> = info.voters().filter(stays).collect();
@@ -146,7 +146,7 @@ impl Spread<'_> {
 
     fn candidates<'c>(
         &'c self,
-        shard: Group<'c>,
+        shard: ShardVoters<'c>,
         voters: &'c BTreeSet<NodeId>,
     ) -> impl Iterator<Item = NodeId> + 'c {
         let free = move |node: &NodeId| {
@@ -159,7 +159,7 @@ impl Spread<'_> {
     /// a moment, and what it has received by then counts.
     fn additions<'c>(
         &'c self,
-        shard: Group<'c>,
+        shard: ShardVoters<'c>,
         voters: &'c BTreeSet<NodeId>,
     ) -> impl Iterator<Item = NodeId> + 'c {
         let silent = move |node: &NodeId| {
@@ -173,7 +173,7 @@ impl Spread<'_> {
 
     /// Adds the node that spreads the voters best, a silent one only if there is no other; of equals one that has a
     /// replica already, then the least loaded.
-    fn add(&mut self, shard: Group<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
+    fn add(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let best = self.additions(shard, voters).max_by_key(|node| {
             let mut with = voters.clone();
             with.insert(*node);
@@ -190,7 +190,7 @@ impl Spread<'_> {
     }
 
     /// Replaces the voters whose disk has been full for long, as far as other nodes have room.
-    fn evacuate(&mut self, shard: Group<'_>, voters: &mut BTreeSet<NodeId>) {
+    fn evacuate(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) {
         let is_overdue = |node: &NodeId| self.view.troubles.get(node) == Some(&Trouble::DiskFullForLong);
         for full in voters.iter().copied().filter(is_overdue).collect::<Vec<_>>() {
             if self.candidates(shard, voters).next().is_some() {
@@ -202,9 +202,9 @@ impl Spread<'_> {
     }
 
     /// Replaces one voter if that spreads them better, or as well with at least two replicas fewer on the new node.
-    fn improve(&mut self, shard: Group<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
+    fn improve(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let now = self.quality(shard, voters);
-        let mut best: Option<(Score, NodeId, NodeId)> = None;
+        let mut best: Option<(ReplacementScore, NodeId, NodeId)> = None;
         for old in voters.iter().copied().filter(|old| self.view.present.contains(old)) {
             for new in self.candidates(shard, voters) {
                 let mut swapped = voters.clone();
@@ -235,7 +235,7 @@ impl Spread<'_> {
 
     /// For each region that is to be read in and has no voter, the node that reads there: the one that does already, or else the
     /// least loaded.
-    fn readers(&self, shard: Group<'_>, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    fn readers(&self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let region = |node: &NodeId| self.view.map.nodes.get(node).map(|node| &node.region);
         let with_voters: BTreeSet<_> = voters.iter().filter_map(region).collect();
         let regions = shard.info.placement.read_regions.iter().filter(|region| !with_voters.contains(region));
@@ -257,7 +257,7 @@ impl Spread<'_> {
     /// Without a home, voters are to be in as many regions as possible. With one they are there, so that a write does not leave
     /// it; unless they are to survive its loss: then as many as possible are left when the region with the most is lost, and
     /// just less than a majority is at home.
-    fn quality(&self, shard: Group<'_>, voters: &BTreeSet<NodeId>) -> Quality {
+    fn quality(&self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> PlacementQuality {
         let nodes = || voters.iter().filter_map(|node| self.view.map.nodes.get(node));
         let places: BTreeSet<(&Region, &Zone)> = nodes().map(|node| (&node.region, &node.zone)).collect();
         let mut regions: BTreeMap<&Region, usize> = BTreeMap::new();

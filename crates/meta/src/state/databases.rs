@@ -13,13 +13,13 @@ use crate::plan::{SlotStep, next_slots};
 
 /// So many data shards a cluster has for each of its nodes at most: each costs its nodes memory, and every write an entry in
 /// a log of its own.
-const SHARDS_PER_NODE: usize = 16;
+const SHARDS_PER_NODE_MAX: usize = 16;
 /// Characters of the reason for a refused move that the map keeps.
-const REFUSAL_MAX: usize = 200;
+const REFUSAL_CHARS_MAX: usize = 200;
 
 /// How many data shards there are, and how many there may be.
 pub(crate) fn shard_limit(map: &ClusterMap) -> (usize, usize) {
-    (map.shards.len().saturating_sub(1), SHARDS_PER_NODE * map.nodes.len())
+    (map.shards.len().saturating_sub(1), SHARDS_PER_NODE_MAX * map.nodes.len())
 }
 
 impl State {
@@ -155,8 +155,8 @@ impl State {
         let (id, database) = self.map.database_named(&command.name).ok_or_else(unknown)?;
         let placement = command.placement.map(Placement::from).unwrap_or_default();
         self.map.check_placement(&placement).map_err(ChangeDatabaseError::from)?;
-        if let Some(under_way) = database.moving.as_ref().filter(|moving| is_by_hand(database, moving)) {
-            return Err(MoveError::Moving(command.name, under_way.to).into());
+        if let Some(in_flight) = database.moving.as_ref().filter(|moving| is_by_hand(database, moving)) {
+            return Err(MoveError::Moving(command.name, in_flight.to).into());
         }
         let (shards, next) = (database.slots.shards(), database.next);
         let is_shared = shards.iter().any(|shard| self.map.is_shared(id, *shard));
@@ -228,7 +228,7 @@ impl State {
         }
         if let Some(database) = self.map.databases.get_mut(&id) {
             let why = if command.refusal.is_empty() { "the move was interrupted" } else { &command.refusal };
-            database.refusal = (!command.arrived).then(|| why.chars().take(REFUSAL_MAX).collect());
+            database.refusal = (!command.arrived).then(|| why.chars().take(REFUSAL_CHARS_MAX).collect());
         }
         self.carry_on(id);
     }

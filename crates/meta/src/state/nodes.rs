@@ -7,7 +7,7 @@ use super::{Refused, State};
 
 /// How far the epoch moves when nodes are declared lost. They may come back together, have a majority of the meta group as
 /// they knew it, and go on with its old map: what the others decide counts over anything that is written there.
-const EPOCHS_AHEAD: u64 = 1_000_000;
+const EPOCH_JUMP_AFTER_LOSS: u64 = 1_000_000;
 
 impl State {
     pub(super) fn set_node_state(&mut self, command: &meta::SetNodeState) -> Result<(), Refused> {
@@ -63,6 +63,6 @@ impl State {
         let was_lost = |id| before.nodes.get(id).is_none_or(|node| node.state == NodeState::Lost);
         let mut nodes = self.map.nodes.iter();
         let declares = nodes.any(|(id, node)| node.state == NodeState::Lost && !was_lost(id));
-        Epoch(before.epoch.0 + if declares { EPOCHS_AHEAD } else { 1 })
+        Epoch(before.epoch.0 + if declares { EPOCH_JUMP_AFTER_LOSS } else { 1 })
     }
 }

@@ -9,19 +9,19 @@ use meridian_proto::{
 use meridian_topology::Epoch;
 
 /// Retries follow within seconds, in which fewer changes than this are made.
-const KEPT: usize = 4096;
+const REQUEST_IDS_MAX: usize = 4096;
 
 /// Request ids with the epoch that each has led to, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Requests(VecDeque<(u128, Epoch)>);
+pub(super) struct RecentRequests(VecDeque<(u128, Epoch)>);
 
-impl Requests {
+impl RecentRequests {
     pub(super) fn epoch_of(&self, request: u128) -> Option<Epoch> {
         self.0.iter().find(|(id, _)| *id == request).map(|(_, epoch)| *epoch)
     }
 
     pub(super) fn add(&mut self, request: u128, epoch: Epoch) {
-        if self.0.len() >= KEPT {
+        if self.0.len() >= REQUEST_IDS_MAX {
             self.0.pop_front();
         }
         self.0.push_back((request, epoch));
@@ -35,8 +35,8 @@ impl Requests {
     }
 
     /// `None` if an id has the wrong length.
-    pub(super) fn decode(requests: &[AnsweredRequest]) -> Option<Requests> {
+    pub(super) fn decode(requests: &[AnsweredRequest]) -> Option<RecentRequests> {
         let requests = requests.iter().map(|one| Some((u128_of_bytes(&one.request)?, Epoch(one.epoch))));
-        requests.collect::<Option<_>>().map(Requests)
+        requests.collect::<Option<_>>().map(RecentRequests)
     }
 }

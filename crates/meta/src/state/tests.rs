@@ -218,12 +218,12 @@ fn change_user(name: &'static [u8], revision: u64, rules: &[&'static [u8]]) -> m
 fn users_are_part_of_the_map_and_of_its_snapshots() {
     let mut state = three_nodes();
     let version = |state: &State| meta::Snapshot::decode(&state.encode()[..]).unwrap().version;
-    assert_eq!(version(&state), WITHOUT_USERS);
+    assert_eq!(version(&state), SNAPSHOT_WITHOUT_USERS);
     let applied = state.apply(change_user(b"bob", 0, &[b"on", b"~*"])).unwrap();
     assert!(applied.changed);
     let bob = state.map().databases[&DatabaseId::DEFAULT].users[&b"bob"[..]].clone();
     assert_eq!((bob.made, bob.revision), (applied.epoch.0, applied.epoch.0));
-    assert_eq!(version(&state), FIRST_FORMAT);
+    assert_eq!(version(&state), SNAPSHOT_OF_FIRST_FORMAT);
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
     let stale = state.apply(change_user(b"bob", 1, &[b"off"]));
     assert_eq!(stale, Err(Refused::Users(ChangeUsersError::Changed)));
@@ -316,7 +316,7 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
     // Dropped on its way, it ends where the shard that was to have it says.
     state.apply(command(Kind::DropDatabase(meta::DropDatabase { name: "shop".into() }))).unwrap();
-    assert!(state.map.databases[&shop].moving.as_ref().is_some_and(|under_way| under_way.given_up));
+    assert!(state.map.databases[&shop].moving.as_ref().is_some_and(|in_flight| in_flight.given_up));
     let end = meta::EndMove { database: shop.0, version: 2, arrived: true, ..Default::default() };
     assert!(state.apply(command(Kind::EndMove(end.clone()))).unwrap().changed);
     assert!(!state.apply(command(Kind::EndMove(end))).unwrap().changed, "it is said again");

@@ -58,9 +58,9 @@ impl From<&DatabaseUsage> for Used {
 
 /// When users were last used, in milliseconds since 1970, by database and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Uses(BTreeMap<(u32, Bytes), u64>);
+pub(crate) struct UserLastUse(BTreeMap<(u32, Bytes), u64>);
 
-impl Uses {
+impl UserLastUse {
     pub(crate) fn add(&mut self, uses: impl IntoIterator<Item = TokenUse>) {
         for TokenUse { database, user, at_ms } in uses {
             let known = self.0.entry((database, user)).or_default();
@@ -87,22 +87,22 @@ impl Uses {
     }
 
     /// Keeps those that are later than in `recorded`.
-    pub(crate) fn keep_news(&mut self, recorded: &Uses) {
+    pub(crate) fn keep_news(&mut self, recorded: &UserLastUse) {
         self.0.retain(|user, at_ms| recorded.0.get(user).is_none_or(|known| known < at_ms));
     }
 }
 
-type ByDatabase = BTreeMap<DatabaseId, Used>;
+type UsageByDatabase = BTreeMap<DatabaseId, Used>;
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    totals: ByDatabase,
-    at_midnight: ByDatabase,
+    totals: UsageByDatabase,
+    at_midnight: UsageByDatabase,
     day: u64,
     /// By process: what it had counted, and when that was recorded.
-    seen: BTreeMap<u64, (ByDatabase, u64)>,
-    uses: Uses,
+    seen: BTreeMap<u64, (UsageByDatabase, u64)>,
+    uses: UserLastUse,
 }
 
 impl Usage {
@@ -130,7 +130,7 @@ impl Usage {
         self.uses.prune(map);
     }
 
-    pub(crate) fn uses(&self) -> &Uses {
+    pub(crate) fn uses(&self) -> &UserLastUse {
         &self.uses
     }
 
@@ -174,11 +174,11 @@ impl Usage {
     }
 }
 
-fn listed(used: &ByDatabase) -> Vec<DatabaseUsage> {
+fn listed(used: &UsageByDatabase) -> Vec<DatabaseUsage> {
     used.iter().map(|(id, used)| used.of(*id)).collect()
 }
 
-fn by_database(listed: &[DatabaseUsage]) -> ByDatabase {
+fn by_database(listed: &[DatabaseUsage]) -> UsageByDatabase {
     listed.iter().map(|usage| (DatabaseId(usage.database), Used::from(usage))).collect()
 }
 
@@ -204,7 +204,7 @@ impl From<meta::Usage> for Usage {
             let process = seen.usage?;
             Some((process.process, (by_database(&process.databases), seen.at_ms)))
         });
-        let mut uses = Uses::default();
+        let mut uses = UserLastUse::default();
         uses.add(usage.uses);
         Usage {
             uses,

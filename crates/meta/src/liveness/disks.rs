@@ -5,21 +5,21 @@ use std::{collections::BTreeMap, time::Duration};
 use meridian_rt::clock::Instant;
 use meridian_topology::NodeId;
 
-use super::PRESENCE;
+use super::LIVENESS_TIMEOUT;
 
 /// A sync that takes less time holds nobody up.
-const SLOW: Duration = Duration::from_millis(20);
+const SLOW_SYNC_MIN: Duration = Duration::from_millis(20);
 /// A disk is slow if it takes so many times as long as the median of the others, and no longer if it takes less than half of that.
-const TIMES: u32 = 4;
+const SLOW_SYNC_FACTOR: u32 = 4;
 /// How long it has to be so before anything follows, and how long it has to be over: every change of leader costs a moment.
-const SLOW_FOR: Duration = Duration::from_secs(5);
-const FINE_FOR: Duration = Duration::from_secs(30);
+const SLOW_DISK_DELAY: Duration = Duration::from_secs(5);
+const RECOVERED_DISK_DELAY: Duration = Duration::from_secs(30);
 
 /// How long the logs of the nodes take to sync.
 #[derive(Default)]
-pub(super) struct Disks(BTreeMap<NodeId, Disk>);
+pub(super) struct SlowDiskDetector(BTreeMap<NodeId, DiskLatency>);
 
-struct Disk {
+struct DiskLatency {
     /// How long a sync takes, and when that was said.
     sync: Duration,
     at: Instant,
@@ -28,19 +28,19 @@ struct Disk {
     changing: Option<Instant>,
 }
 
-impl Disks {
+impl SlowDiskDetector {
     /// Takes what a node says of its syncs since its last report. Returns whether more or fewer are slow now.
     pub(super) fn note(&mut self, node: NodeId, sync: Duration, now: Instant) -> bool {
         let Some(usual) = self.usual(node, now) else {
-            self.0.insert(node, Disk { sync, at: now, slow: false, changing: None });
+            self.0.insert(node, DiskLatency { sync, at: now, slow: false, changing: None });
             return false;
         };
-        let disk = self.0.entry(node).or_insert(Disk { sync, at: now, slow: false, changing: None });
+        let disk = self.0.entry(node).or_insert(DiskLatency { sync, at: now, slow: false, changing: None });
         (disk.sync, disk.at) = (sync, now);
         let (limit, lasting) = if disk.slow {
-            (SLOW.max(usual * TIMES) / 2, FINE_FOR)
+            (SLOW_SYNC_MIN.max(usual * SLOW_SYNC_FACTOR) / 2, RECOVERED_DISK_DELAY)
         } else {
-            (SLOW.max(usual * TIMES), SLOW_FOR)
+            (SLOW_SYNC_MIN.max(usual * SLOW_SYNC_FACTOR), SLOW_DISK_DELAY)
         };
         if (sync >= limit) == disk.slow {
             disk.changing = None;
@@ -66,7 +66,8 @@ impl Disks {
 
     /// How long the other nodes take; `None` if none of them has said so of late.
     fn usual(&self, node: NodeId, now: Instant) -> Option<Duration> {
-        let others = self.0.iter().filter(|(other, disk)| **other != node && now < disk.at + PRESENCE);
+        let others =
+            self.0.iter().filter(|(other, disk)| **other != node && now < disk.at + LIVENESS_TIMEOUT);
         let mut syncs: Vec<Duration> = others.map(|(_, disk)| disk.sync).collect();
         syncs.sort_unstable();
         syncs.get(syncs.len() / 2).copied()
@@ -81,7 +82,7 @@ mod tests {
 
     /// What is believed of the first of three nodes after it took these times for its syncs, a second each.
     fn judged(
-        disks: &mut Disks,
+        disks: &mut SlowDiskDetector,
         start: Instant,
         syncs: impl IntoIterator<Item = Duration>,
     ) -> (bool, Instant) {
@@ -98,12 +99,16 @@ mod tests {
 
     #[test]
     fn a_disk_is_slow_when_it_has_been_so_for_seconds_and_fine_when_it_has_been_so_for_longer() {
-        let (mut disks, start) = (Disks::default(), Instant::now());
-        let (slow, now) = judged(&mut disks, start, [SLOW; 5]);
+        let (mut disks, start) = (SlowDiskDetector::default(), Instant::now());
+        let (slow, now) = judged(&mut disks, start, [SLOW_SYNC_MIN; 5]);
         assert!(!slow, "too early");
-        let (slow, now) = judged(&mut disks, now, [FAST, SLOW, SLOW, SLOW, SLOW, SLOW]);
+        let (slow, now) = judged(
+            &mut disks,
+            now,
+            [FAST, SLOW_SYNC_MIN, SLOW_SYNC_MIN, SLOW_SYNC_MIN, SLOW_SYNC_MIN, SLOW_SYNC_MIN],
+        );
         assert!(!slow, "it begins anew");
-        let (slow, now) = judged(&mut disks, now, [SLOW]);
+        let (slow, now) = judged(&mut disks, now, [SLOW_SYNC_MIN]);
         assert!(slow);
         let (slow, now) = judged(&mut disks, now, [FAST; 30]);
         assert!(slow, "too early");
@@ -112,15 +117,19 @@ mod tests {
 
     #[test]
     fn nobody_is_slow_where_all_are() {
-        let (mut disks, mut now) = (Disks::default(), Instant::now());
+        let (mut disks, mut now) = (SlowDiskDetector::default(), Instant::now());
         for _ in 0..20 {
             now += Duration::from_secs(1);
             for node in 1..=3 {
-                assert!(!disks.note(NodeId(node), SLOW * 10, now));
+                assert!(!disks.note(NodeId(node), SLOW_SYNC_MIN * 10, now));
             }
         }
         // Nor where nobody else says anything.
-        let mut alone = Disks::default();
-        assert!((0..20).all(|second| !alone.note(NodeId(1), SLOW, now + Duration::from_secs(second))));
+        let mut alone = SlowDiskDetector::default();
+        assert!((0..20).all(|second| !alone.note(
+            NodeId(1),
+            SLOW_SYNC_MIN,
+            now + Duration::from_secs(second)
+        )));
     }
 }

@@ -11,24 +11,24 @@ use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, Epoch, Format, NodeId, NodeInfo, ShardId};
 
 use crate::plan::{LoggedVoters, Trouble, View};
-use disks::Disks;
+use disks::SlowDiskDetector;
 
 /// A node that has not reported for so long is not counted on; three reports may be lost.
-pub(crate) const PRESENCE: Duration = Duration::from_millis(3500);
+pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_millis(3500);
 
 /// How often a node that reports is asked at its address whether it is there, and how often one that was not.
-const ASK_AGAIN: Duration = Duration::from_secs(3);
-const ASK_AGAIN_UNREACHED: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+const UNREACHABLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// After so many failed calls in a row, a node that was reached before is unreachable; after one more it hands over.
-const FAILED_CALLS: u32 = 2;
+const FAILED_PROBES_MAX: u32 = 2;
 
 /// What this replica of meta has heard of the nodes.
 #[derive(Default)]
-pub(crate) struct Presence {
-    nodes: BTreeMap<NodeId, Heard>,
+pub(crate) struct Liveness {
+    nodes: BTreeMap<NodeId, NodeContact>,
     /// When each node was first seen in the map: it cannot have been silent for longer.
     members_since: BTreeMap<NodeId, Instant>,
-    disks: Disks,
+    disks: SlowDiskDetector,
     /// Since when it leads the meta group: nobody can have been silent towards it for longer.
     leads_since: Option<Instant>,
     /// After such a silence others take over what a node holds.
@@ -36,12 +36,12 @@ pub(crate) struct Presence {
 }
 
 /// What a node said last, and when.
-struct Heard {
+struct NodeContact {
     at: Instant,
-    said: Said,
+    heartbeat: NodeHeartbeat,
     /// Whether it is there where it says that it is; `None`: not known yet.
     reached: Option<bool>,
-    asked_at: Option<Instant>,
+    probed_at: Option<Instant>,
     /// Calls in a row that have failed.
     failed_calls: u32,
     /// Since when its disk is full.
@@ -52,7 +52,7 @@ struct Heard {
 
 /// What a node says of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Said {
+pub(crate) struct NodeHeartbeat {
     /// The number of its start.
     pub(crate) generation: u64,
     /// The newest format that it reads.
@@ -76,7 +76,7 @@ pub(crate) struct Said {
 
 /// What can be counted on.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Present {
+pub(crate) struct LiveNodes {
     /// Nodes that are alive, can be reached, and stay.
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) troubles: BTreeMap<NodeId, Trouble>,
@@ -95,14 +95,15 @@ pub(crate) struct Present {
     pub(crate) until: Option<Instant>,
 }
 
-impl Present {
+impl LiveNodes {
     pub(crate) fn view<'a>(
         &'a self,
         map: &'a ClusterMap,
         busy: &'a BTreeMap<ShardId, Option<NodeId>>,
     ) -> View<'a> {
-        let Present { nodes: present, troubles, stopped, logged_voters, open, forgetful, lost, slow, .. } =
-            self;
+        let LiveNodes {
+            nodes: present, troubles, stopped, logged_voters, open, forgetful, lost, slow, ..
+        } = self;
         View { map, present, troubles, stopped, logged_voters, open, forgetful, lost, slow, busy }
     }
 }
@@ -118,9 +119,9 @@ pub struct Seen {
     pub lost: bool,
 }
 
-impl Presence {
-    pub(crate) fn new(replace_after: Option<Duration>) -> Presence {
-        Presence { replace_after, ..Presence::default() }
+impl Liveness {
+    pub(crate) fn new(replace_after: Option<Duration>) -> Liveness {
+        Liveness { replace_after, ..Liveness::default() }
     }
 
     /// This replica begins to lead the meta group: what it knows may be old.
@@ -129,28 +130,30 @@ impl Presence {
     }
 
     /// Takes a report. Returns whether it says anything new.
-    pub(crate) fn note(&mut self, node: NodeId, said: Said, now: Instant) -> bool {
+    pub(crate) fn note(&mut self, node: NodeId, heartbeat: NodeHeartbeat, now: Instant) -> bool {
         let before = self.nodes.remove(&node);
-        let same = before.as_ref().is_some_and(|heard| now < heard.at + PRESENCE && heard.said == said);
+        let same = before
+            .as_ref()
+            .is_some_and(|contact| now < contact.at + LIVENESS_TIMEOUT && contact.heartbeat == heartbeat);
         // Started again, it may be elsewhere.
-        let known = before.filter(|heard| heard.said.generation == said.generation);
-        let reached = known.as_ref().and_then(|heard| heard.reached);
-        let counted_at = known.as_ref().and_then(|heard| heard.counted_at);
-        let full_since = known.as_ref().and_then(|heard| heard.full_since).unwrap_or(now);
-        let heard = Heard {
+        let known = before.filter(|contact| contact.heartbeat.generation == heartbeat.generation);
+        let reached = known.as_ref().and_then(|contact| contact.reached);
+        let counted_at = known.as_ref().and_then(|contact| contact.counted_at);
+        let full_since = known.as_ref().and_then(|contact| contact.full_since).unwrap_or(now);
+        let contact = NodeContact {
             at: now,
-            failed_calls: known.as_ref().map_or(0, |heard| heard.failed_calls),
-            full_since: said.disk_full.then_some(full_since),
-            said,
+            failed_calls: known.as_ref().map_or(0, |contact| contact.failed_calls),
+            full_since: heartbeat.disk_full.then_some(full_since),
+            heartbeat,
             reached,
-            asked_at: known.and_then(|heard| heard.asked_at),
+            probed_at: known.and_then(|contact| contact.probed_at),
             counted_at: if reached == Some(true) { Some(now) } else { counted_at },
         };
-        self.nodes.insert(node, heard);
+        self.nodes.insert(node, contact);
         !same
     }
 
-    /// Takes how long a node's log took to sync of late. Returns whether that changes who is [slow](Present::slow).
+    /// Takes how long a node's log took to sync of late. Returns whether that changes who is [slow](LiveNodes::slow).
     pub(crate) fn note_sync(&mut self, node: NodeId, sync: Duration, now: Instant) -> bool {
         self.disks.note(node, sync, now)
     }
@@ -164,14 +167,14 @@ impl Presence {
     }
 
     /// The nodes that are to be asked now at the address that they advertise.
-    pub(crate) fn nodes_to_ask(&mut self, map: &ClusterMap, now: Instant) -> Vec<NodeId> {
+    pub(crate) fn nodes_to_probe(&mut self, map: &ClusterMap, now: Instant) -> Vec<NodeId> {
         let mut nodes = Vec::new();
-        for (node, heard) in &mut self.nodes {
-            if heard.is_there(now)
+        for (node, contact) in &mut self.nodes {
+            if contact.is_there(now)
                 && map.nodes.contains_key(node)
-                && heard.ask_at().is_none_or(|at| at <= now)
+                && contact.ask_at().is_none_or(|at| at <= now)
             {
-                heard.asked_at = Some(now);
+                contact.probed_at = Some(now);
                 nodes.push(*node);
             }
         }
@@ -180,34 +183,36 @@ impl Presence {
 
     /// Notes whether a node was there. Returns whether that is news.
     pub(crate) fn note_reached(&mut self, node: NodeId, reached: bool) -> bool {
-        let Some(heard) = self.nodes.get_mut(&node) else { return false };
+        let Some(contact) = self.nodes.get_mut(&node) else { return false };
         if reached {
-            heard.counted_at = Some(heard.at);
+            contact.counted_at = Some(contact.at);
         }
-        heard.failed_calls = if reached { 0 } else { heard.failed_calls.saturating_add(1) };
-        let reached = reached || heard.reached == Some(true) && heard.failed_calls < FAILED_CALLS;
-        heard.reached.replace(reached) != Some(reached)
+        contact.failed_calls = if reached { 0 } else { contact.failed_calls.saturating_add(1) };
+        let reached = reached || contact.reached == Some(true) && contact.failed_calls < FAILED_PROBES_MAX;
+        contact.reached.replace(reached) != Some(reached)
     }
 
     /// Whether a node is to hand over because it cannot be called. If most cannot, the fault is rather the caller's.
     pub(crate) fn is_unreachable(&self, node: NodeId, now: Instant) -> bool {
-        let reporting = self.nodes.values().filter(|heard| heard.is_there(now));
-        let (failed, reached): (Vec<&Heard>, Vec<&Heard>) =
-            reporting.partition(|heard| heard.failed_calls > 0);
+        let reporting = self.nodes.values().filter(|contact| contact.is_there(now));
+        let (failed, reached): (Vec<&NodeContact>, Vec<&NodeContact>) =
+            reporting.partition(|contact| contact.failed_calls > 0);
         failed.len() <= reached.len()
-            && self.nodes.get(&node).is_some_and(|heard| heard.failed_calls > FAILED_CALLS)
+            && self.nodes.get(&node).is_some_and(|contact| contact.failed_calls > FAILED_PROBES_MAX)
     }
 
     /// Whether this leader can tell the silent nodes from those that it has not heard of yet.
     pub(crate) fn has_judged(&self, map: &ClusterMap, now: Instant) -> bool {
-        let is_known =
-            |node| self.nodes.get(node).is_some_and(|heard| heard.is_there(now) && heard.reached.is_some());
-        self.leads_since.is_some_and(|since| now >= since + PRESENCE || map.nodes.keys().all(is_known))
+        let is_known = |node| {
+            self.nodes.get(node).is_some_and(|contact| contact.is_there(now) && contact.reached.is_some())
+        };
+        self.leads_since
+            .is_some_and(|since| now >= since + LIVENESS_TIMEOUT || map.nodes.keys().all(is_known))
     }
 
     /// Whether a node reports, wherever it is.
-    pub(crate) fn is_heard(&self, node: NodeId, now: Instant) -> bool {
-        self.nodes.get(&node).is_some_and(|heard| heard.is_there(now))
+    pub(crate) fn is_reporting(&self, node: NodeId, now: Instant) -> bool {
+        self.nodes.get(&node).is_some_and(|contact| contact.is_there(now))
     }
 
     /// The newest format that all nodes of the map read, but for those that are declared lost.
@@ -226,35 +231,35 @@ impl Presence {
     fn format(&self, node: &NodeInfo) -> Format {
         match self.nodes.get(&node.id) {
             // The map lacks the format where an earlier version led meta when the node announced itself.
-            Some(heard) if heard.said.generation >= node.generation => heard.said.format,
+            Some(contact) if contact.heartbeat.generation >= node.generation => contact.heartbeat.format,
             _ => node.format,
         }
     }
 
     /// What can be counted on to carry out this map.
-    pub(crate) fn present(&self, map: &ClusterMap, now: Instant) -> Present {
-        let mut present = Present::default();
+    pub(crate) fn present(&self, map: &ClusterMap, now: Instant) -> LiveNodes {
+        let mut present = LiveNodes::default();
         let mut until = Vec::new();
-        for (node, heard) in self.nodes.iter().filter(|(node, _)| map.nodes.contains_key(node)) {
-            let said = &heard.said;
-            present.forgetful.extend(said.forgetful.iter().map(|shard| (*node, ShardId(*shard))));
-            if !heard.is_there(now) {
+        for (node, contact) in self.nodes.iter().filter(|(node, _)| map.nodes.contains_key(node)) {
+            let heartbeat = &contact.heartbeat;
+            present.forgetful.extend(heartbeat.forgetful.iter().map(|shard| (*node, ShardId(*shard))));
+            if !contact.is_there(now) {
                 continue;
             }
-            until.extend([heard.at + PRESENCE].into_iter().chain(heard.ask_at()));
-            let overdue_at = heard.full_since.zip(self.replace_after).map(|(since, after)| since + after);
+            until.extend([contact.at + LIVENESS_TIMEOUT].into_iter().chain(contact.ask_at()));
+            let overdue_at = contact.full_since.zip(self.replace_after).map(|(since, after)| since + after);
             until.extend(overdue_at.filter(|at| *at > now));
             present.troubles.extend(
-                heard.trouble(overdue_at.is_some_and(|at| at <= now)).map(|trouble| (*node, trouble)),
+                contact.trouble(overdue_at.is_some_and(|at| at <= now)).map(|trouble| (*node, trouble)),
             );
-            if said.stopping || heard.reached != Some(true) {
+            if heartbeat.stopping || contact.reached != Some(true) {
                 continue;
             }
-            present.stopped.extend(said.stopped.iter().map(|shard| (*node, ShardId(*shard))));
-            for (shard, voters) in &said.logged_voters {
+            present.stopped.extend(heartbeat.stopped.iter().map(|shard| (*node, ShardId(*shard))));
+            for (shard, voters) in &heartbeat.logged_voters {
                 present.logged_voters.entry((*node, *shard)).or_default().push(voters.clone());
             }
-            present.stalled_moves.extend(said.stalled_moves.clone());
+            present.stalled_moves.extend(heartbeat.stalled_moves.clone());
             present.nodes.insert(*node);
             // A node from which a replica was taken and to which it was given back may not have heard of either, and is
             // to remove it yet: what that replica acknowledged would be lost. A voter had heard before it got its vote, and
@@ -262,11 +267,11 @@ impl Presence {
             let stays = |shard: &ShardId| {
                 let info = map.shards.get(shard);
                 info.is_some_and(|info| {
-                    info.placed_at <= said.epoch
-                        || said.disk_full && info.voters().any(|voter| voter == *node)
+                    info.placed_at <= heartbeat.epoch
+                        || heartbeat.disk_full && info.voters().any(|voter| voter == *node)
                 })
             };
-            let open = said.open.iter().map(|shard| ShardId(*shard)).filter(stays);
+            let open = heartbeat.open.iter().map(|shard| ShardId(*shard)).filter(stays);
             present.open.extend(open.map(|shard| (*node, shard)));
         }
         present.slow = map.nodes.keys().copied().filter(|node| self.disks.is_slow(*node)).collect();
@@ -286,16 +291,16 @@ impl Presence {
             return (BTreeSet::new(), None);
         };
         let counts = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|heard| heard.is_there(now) && heard.reached == Some(true))
+            self.nodes.get(node).is_some_and(|contact| contact.is_there(now) && contact.reached == Some(true))
         };
         let holds = |node: &NodeId| map.shards.values().any(|shard| shard.replicas.contains_key(node));
-        let (heard, silent): (Vec<NodeId>, Vec<NodeId>) = map.nodes.keys().partition(|node| counts(node));
+        let (contact, silent): (Vec<NodeId>, Vec<NodeId>) = map.nodes.keys().partition(|node| counts(node));
         let missed = silent.iter().filter(|node| holds(node)).count();
-        if heard.len() <= missed {
+        if contact.len() <= missed {
             return (BTreeSet::new(), None);
         }
         let lost_at = |node: NodeId| {
-            let counted_at = self.nodes.get(&node).and_then(|heard| heard.counted_at);
+            let counted_at = self.nodes.get(&node).and_then(|contact| contact.counted_at);
             let silent_since = counted_at.max(self.members_since.get(&node).copied());
             (node, silent_since.map_or(since, |at| at.max(since)) + after)
         };
@@ -308,36 +313,36 @@ impl Presence {
     pub(crate) fn seen(&self, map: &ClusterMap, now: Instant) -> BTreeMap<NodeId, Seen> {
         let (lost, _) = self.lost(map, now);
         let seen = |node: &NodeId| {
-            let heard = self.nodes.get(node);
-            let since = heard.map(|heard| heard.at).max(self.leads_since).unwrap_or(now);
-            let is_there = heard.is_some_and(|heard| heard.is_there(now));
+            let contact = self.nodes.get(node);
+            let since = contact.map(|contact| contact.at).max(self.leads_since).unwrap_or(now);
+            let is_there = contact.is_some_and(|contact| contact.is_there(now));
             let silent_for = if is_there { Duration::ZERO } else { now.saturating_duration_since(since) };
-            let unreached = is_there && heard.is_some_and(|heard| heard.reached == Some(false));
+            let unreached = is_there && contact.is_some_and(|contact| contact.reached == Some(false));
             (*node, Seen { silent_for, unreached, lost: lost.contains(node) })
         };
         map.nodes.keys().map(seen).collect()
     }
 }
 
-impl Heard {
+impl NodeContact {
     fn is_there(&self, now: Instant) -> bool {
-        now < self.at + PRESENCE
+        now < self.at + LIVENESS_TIMEOUT
     }
 
     /// Its worst fault. `is_overdue`: a full disk has lasted for `replace_after`.
     fn trouble(&self, is_overdue: bool) -> Option<Trouble> {
-        match self.said {
+        match self.heartbeat {
             _ if self.reached == Some(false) => Some(Trouble::Unreachable),
-            Said { disk_full: true, .. } if is_overdue => Some(Trouble::DiskFullForLong),
-            Said { disk_full: true, .. } => Some(Trouble::DiskFull),
-            Said { wrong_clock, .. } => wrong_clock.then_some(Trouble::WrongClock),
+            NodeHeartbeat { disk_full: true, .. } if is_overdue => Some(Trouble::DiskFullForLong),
+            NodeHeartbeat { disk_full: true, .. } => Some(Trouble::DiskFull),
+            NodeHeartbeat { wrong_clock, .. } => wrong_clock.then_some(Trouble::WrongClock),
         }
     }
 
     /// When it is to be asked again; `None`: at once.
     fn ask_at(&self) -> Option<Instant> {
-        let pause = if self.failed_calls > 0 { ASK_AGAIN_UNREACHED } else { ASK_AGAIN };
-        self.asked_at.map(|at| at + pause)
+        let pause = if self.failed_calls > 0 { UNREACHABLE_PROBE_INTERVAL } else { PROBE_INTERVAL };
+        self.probed_at.map(|at| at + pause)
     }
 }
 

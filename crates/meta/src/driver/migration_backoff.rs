@@ -10,16 +10,16 @@ const MIGRATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration
 
 /// The databases whose last move was refused.
 #[derive(Default)]
-pub(super) struct Refusals(BTreeMap<DatabaseId, Refusal>);
+pub(super) struct RefusedMigrations(BTreeMap<DatabaseId, RefusedMigration>);
 
-struct Refusal {
+struct RefusedMigration {
     /// Of the move.
     version: u64,
     backoff: Backoff,
     retry_at: Instant,
 }
 
-impl Refusals {
+impl RefusedMigrations {
     /// The databases that must not move now, each with the end of its backoff.
     pub(super) fn backoffs(&mut self, map: &ClusterMap, now: Instant) -> BTreeMap<DatabaseId, Instant> {
         let refused = map.databases.iter().filter(|(_, database)| database.refusal.is_some());
@@ -30,7 +30,7 @@ impl Refusals {
                 None => MIGRATION_BACKOFF,
             };
             let retry_at = now + backoff.next_delay();
-            (*id, Refusal { version: database.version, backoff, retry_at })
+            (*id, RefusedMigration { version: database.version, backoff, retry_at })
         });
         self.0 = refusals.collect();
         self.0.iter().map(|(id, refusal)| (*id, refusal.retry_at)).filter(|(_, at)| *at > now).collect()

@@ -1,0 +1,148 @@
+use meridian_topology::{NodeState, Region, ReplicaRole, ShardInfo, Zone};
+
+use super::*;
+
+const NODE: NodeId = NodeId(2);
+const SHARD: ShardId = ShardId(1);
+const AFTER: Duration = Duration::from_secs(60);
+
+fn heartbeat(epoch: u64) -> NodeHeartbeat {
+    NodeHeartbeat {
+        generation: 1,
+        format: Format::FIRST,
+        epoch: Epoch(epoch),
+        open: vec![SHARD.0],
+        ..NodeHeartbeat::default()
+    }
+}
+
+fn info(id: u64, generation: u64, format: u32) -> NodeInfo {
+    NodeInfo {
+        id: NodeId(id),
+        address: String::new(),
+        region: Region("r".into()),
+        zone: Zone("z".into()),
+        client_address: String::new(),
+        version: String::new(),
+        generation,
+        format: Format(format),
+        state: NodeState::Active,
+        secret: 0,
+        listeners: BTreeMap::new(),
+    }
+}
+
+/// A cluster of these nodes, all of which vote in the shard.
+fn map(nodes: impl IntoIterator<Item = NodeInfo>) -> ClusterMap {
+    let nodes: BTreeMap<NodeId, NodeInfo> = nodes.into_iter().map(|node| (node.id, node)).collect();
+    let replicas = nodes.keys().map(|node| (*node, ReplicaRole::Voter)).collect();
+    let shards = [(SHARD, ShardInfo { replicas, ..ShardInfo::default() })].into();
+    ClusterMap { nodes, shards, ..ClusterMap::default() }
+}
+
+/// A report of a node that is where it says.
+fn hear(liveness: &mut Liveness, node: u64, heartbeat: NodeHeartbeat, now: Instant) -> bool {
+    let news = liveness.note(NodeId(node), heartbeat, now);
+    liveness.note_reached(NodeId(node), true);
+    news
+}
+
+#[test]
+fn a_replica_that_is_still_to_be_removed_is_not_counted_on() {
+    let mut map = map([info(2, 1, 1)]);
+    map.shards.get_mut(&SHARD).unwrap().placed_at = Epoch(7);
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    // It was placed here by an earlier map, no longer by the sixth, and again by the seventh.
+    for (epoch, counted) in [(5, false), (6, false), (7, true), (9, true)] {
+        assert!(hear(&mut liveness, 2, heartbeat(epoch), now));
+        let present = liveness.present(&map, now);
+        assert!(present.nodes.contains(&NODE));
+        assert_eq!(present.open.contains(&(NODE, SHARD)), counted, "epoch {epoch}");
+    }
+}
+
+#[test]
+fn the_common_format_is_that_of_the_oldest_program() {
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format(1));
+    // What a node says itself counts, unless it has been started again since.
+    liveness.note(NODE, NodeHeartbeat { generation: 5, format: Format(2), ..heartbeat(1) }, now);
+    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format(2));
+    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 6, 1)])), Format(1));
+    assert_eq!(liveness.common_format(&map([info(1, 1, 1), info(2, 5, 2)])), Format(1));
+    assert_eq!(liveness.older(&map([info(1, 1, 1), info(2, 5, 2)]), Format(2)), [NodeId(1)]);
+}
+
+#[test]
+fn who_is_silent_or_leaves_is_not_counted_on() {
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    let map = map([info(2, 1, 1)]);
+    assert!(hear(&mut liveness, 2, heartbeat(1), now));
+    assert!(!hear(&mut liveness, 2, heartbeat(1), now));
+    liveness.nodes_to_probe(&map, now);
+    assert_eq!(liveness.present(&map, now).until, Some(now + PROBE_INTERVAL));
+    assert_eq!(liveness.present(&map, now + LIVENESS_TIMEOUT), LiveNodes::default());
+    assert!(hear(&mut liveness, 2, heartbeat(1), now + LIVENESS_TIMEOUT), "it is back");
+    hear(&mut liveness, 2, NodeHeartbeat { stopping: true, ..heartbeat(1) }, now + LIVENESS_TIMEOUT);
+    assert_eq!(liveness.present(&map, now + LIVENESS_TIMEOUT).nodes, BTreeSet::new());
+}
+
+#[test]
+fn a_node_that_nobody_reaches_at_its_address_is_not_counted_on() {
+    let map = map([info(1, 1, 1), info(2, 1, 1)]);
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    liveness.note(NODE, heartbeat(1), now);
+    assert_eq!(liveness.nodes_to_probe(&map, now), [NODE]);
+    assert_eq!(liveness.nodes_to_probe(&map, now), []);
+    assert_eq!(liveness.present(&map, now).nodes, BTreeSet::new());
+    assert!(liveness.note_reached(NODE, true));
+    assert_eq!(liveness.present(&map, now).nodes, [NODE].into());
+    // Started again, with another address.
+    liveness.note(NODE, NodeHeartbeat { generation: 2, ..heartbeat(1) }, now);
+    assert_eq!(liveness.nodes_to_probe(&map, now), [NODE]);
+    assert!(liveness.note_reached(NODE, false));
+    assert_eq!(liveness.present(&map, now).nodes, BTreeSet::new());
+    assert!(liveness.seen(&map, now)[&NODE].unreached);
+}
+
+/// Reports of these nodes all the time, every second.
+fn hear_all(liveness: &mut Liveness, nodes: &[u64], from: Instant, until: Instant) {
+    let mut now = from;
+    while now <= until {
+        for node in nodes {
+            hear(liveness, *node, heartbeat(1), now);
+        }
+        now += Duration::from_secs(1);
+    }
+}
+
+#[test]
+fn a_node_is_lost_when_it_was_silent_towards_this_leader_for_long() {
+    let map = map([info(1, 1, 1), info(2, 1, 1), info(3, 1, 1)]);
+    let (mut liveness, now) = (Liveness::new(Some(AFTER)), Instant::now());
+    hear_all(&mut liveness, &[1, 2, 3], now, now);
+    // It has heard nothing for an hour, because it did not lead.
+    let elected = now + Duration::from_secs(3600);
+    liveness.begin_to_lead(elected);
+    hear_all(&mut liveness, &[1, 2], elected, elected);
+    let present = liveness.present(&map, elected);
+    assert_eq!(present.lost, BTreeSet::new());
+    hear_all(&mut liveness, &[1, 2], elected, elected + AFTER);
+    assert_eq!(liveness.present(&map, elected + AFTER - Duration::from_millis(1)).lost, BTreeSet::new());
+    assert_eq!(liveness.present(&map, elected + AFTER).lost, [NodeId(3)].into());
+    hear(&mut liveness, 3, heartbeat(1), elected + AFTER);
+    assert_eq!(liveness.present(&map, elected + AFTER).lost, BTreeSet::new());
+}
+
+#[test]
+fn a_leader_that_hears_no_more_than_half_takes_nobody_for_lost() {
+    let mut map = map((1..=4).map(|id| info(id, 1, 1)));
+    let (mut liveness, now) = (Liveness::new(Some(AFTER)), Instant::now());
+    liveness.begin_to_lead(now);
+    let late = now + AFTER * 2;
+    hear_all(&mut liveness, &[1, 2], now, late);
+    assert_eq!(liveness.present(&map, late).lost, BTreeSet::new());
+    // One that was replaced is not missed any more.
+    map.shards.get_mut(&SHARD).unwrap().replicas.remove(&NodeId(4));
+    assert_eq!(liveness.present(&map, late).lost, [NodeId(3), NodeId(4)].into());
+}
