@@ -15,8 +15,8 @@ use meridian_topology::{DatabaseId, Slot, slot_of};
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::{
-    answers,
     engine::Copied,
+    idempotency,
     keyspace::Store,
     session::Sessions,
     snapshot::{
@@ -199,11 +199,11 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     part("settings", &|out| shared.settings.encode(out));
     part("settings of databases", &|out| Store::encode_own_settings(&store.databases, out));
     part("moves", &|out| Store::encode_homes(&store.databases, out));
-    if !shared.attention.is_empty() {
-        part("watches and blocked clients", &|out| shared.attention.encode(out));
+    if !shared.key_watch.is_empty() {
+        part("watches and blocked clients", &|out| shared.key_watch.encode(out));
     }
-    if shared.attention.waiters.has_looks() {
-        part("timers of blocked clients", &|out| shared.attention.waiters.encode_looks(out));
+    if shared.key_watch.waiters.has_looks() {
+        part("timers of blocked clients", &|out| shared.key_watch.waiters.encode_looks(out));
     }
     if !shared.scripts.is_empty() {
         part("scripts", &|out| shared.scripts.encode(out));
@@ -212,7 +212,7 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
         part("deferrals", &|out| shared.throttle.encode(out));
     }
     for (name, answer) in shared.answers.iter() {
-        part("idempotency records", &|out| answers::encode(out, name, answer));
+        part("idempotency records", &|out| idempotency::encode(out, name, answer));
     }
     for (id, session) in sessions.iter() {
         let numbers =

@@ -4,8 +4,8 @@ use meridian_command::{Args, EngineCommand, ReplyWriter};
 
 use crate::{
     family::{
-        Outcome, array, bitmap, generic, geo, hash, hyperloglog, internal, json, list, moves, scripting, set,
-        stream, string, transactions, zset,
+        Outcome, array, bitmap, generic, geo, hash, hyperloglog, internal, json, list, migration, scripting,
+        set, stream, string, transactions, zset,
     },
     keyspace::{Reader, Writer},
     local,
@@ -64,9 +64,9 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Throttle => Write(internal::throttle),
         C::Check => Write(internal::check),
         C::Verdict => Write(internal::verdict),
-        C::MoveSlots => Write(moves::order),
-        C::WhereSlots => Read(moves::whereabouts),
-        C::HoldSlots => Write(moves::hold),
+        C::MoveSlots => Write(migration::order),
+        C::WhereSlots => Read(migration::whereabouts),
+        C::HoldSlots => Write(migration::hold),
 
         C::Eval => Write(scripting::run::eval),
         C::Evalsha => Write(scripting::run::evalsha),

@@ -1,17 +1,17 @@
 //! The only doors into a shard's state: [`Engine::apply`] changes it, [`Engine::read`] looks at it.
 
 pub(crate) mod call;
-mod copies;
-mod effort;
-mod elsewhere;
-mod moves;
+mod cost;
+mod export;
+mod migration;
 mod read;
+mod redirect;
 mod section;
 mod serve;
 
-pub use copies::{Copied, CopyLost, Copying};
-pub use effort::Effort;
-pub use moves::{Arrival, MoveStep};
+pub use cost::Effort;
+pub use export::{Copied, CopyLost, Copying};
+pub use migration::{Arrival, MoveStep};
 pub use read::{Looked, Moment, ReadError, ReadMode};
 
 use std::sync::{Arc, atomic::AtomicU64};
@@ -21,7 +21,6 @@ use meridian_command::wire::first_keys;
 use meridian_topology::{DatabaseId, Whereabouts};
 
 use crate::{
-    attention::Origin,
     budget::{Limits, Meter},
     chain::Chain,
     digest::digest,
@@ -29,8 +28,9 @@ use crate::{
     entry::{CorruptEntry, Entry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY},
     eviction::{Evictor, MemoryLimit, Victim},
     family::scripting::place::any_text,
-    garbage::Garbage,
-    keyspace::{Database, ExpiryIndex, Keyspace, Size, Store, look_ahead},
+    key_watch::Origin,
+    keyspace::{Database, ExpiryIndex, Keyspace, Size, Store, prefetch_keys},
+    lazy_free::Garbage,
     observer::Observer,
     running::RunningScripts,
     session::Sessions,
@@ -151,7 +151,7 @@ impl Engine {
         self.store.shared.format = entry.format;
         let had_hash = self.store.shared.chain.get().is_some();
         self.sessions.sweep(last_ms, self.time_ms, entry.format);
-        self.store.shared.attention.sweep(last_ms, self.time_ms);
+        self.store.shared.key_watch.sweep(last_ms, self.time_ms);
         self.store.shared.throttle.retain_sessions(|session| self.sessions.last(session).is_some());
         self.store.shared.throttle.admit(entry.admitted);
         self.store.sweep_answers(self.time_ms);
@@ -160,7 +160,7 @@ impl Engine {
         let _scripts = meridian_script::Batch::begin();
         let mut run = Run::new(entry.format, entry.header.seed, Meter::new(Limits::NONE, self.on_long));
         let mut applied = Applied::default();
-        self.store.shared.attention.waiters.look_again(self.time_ms);
+        self.store.shared.key_watch.waiters.look_again(self.time_ms);
         serve::all(&mut self.store, &run, self.time_ms, &mut applied.late);
         let mut sections = entry.sections();
         while let Some((head, commands)) = sections.next()? {
@@ -194,7 +194,7 @@ impl Engine {
         let sections = std::iter::from_fn(move || sections.next().ok().flatten());
         let keys = sections
             .flat_map(|(head, commands)| keys_of(self.store.databases.get(&head.database.0), commands));
-        look_ahead(&self.store.shared.placing, keys);
+        prefetch_keys(&self.store.shared.placing, keys);
     }
 
     /// Whether a batch calls a script by a text that is not known yet: it becomes so in the log.
@@ -265,7 +265,7 @@ impl Engine {
     /// leader proposes one.
     pub fn next_due_ms(&self) -> Option<u64> {
         let expiries = self.store.shared.expiries.iter().filter_map(ExpiryIndex::next_ms);
-        expiries.chain(self.store.shared.attention.waiters.next_look_ms()).min()
+        expiries.chain(self.store.shared.key_watch.waiters.next_look_ms()).min()
     }
 
     /// Whether something may be due at that time that no entry has reclaimed; certainly not if nothing may.
@@ -372,7 +372,7 @@ impl Engine {
 
     /// What became of a command that had to wait.
     pub fn waiting(&self, session: u64, sequence: u64) -> Waiting {
-        let waiters = &self.store.shared.attention.waiters;
+        let waiters = &self.store.shared.key_watch.waiters;
         let origin = Origin { session, sequence };
         match waiters.late(origin) {
             Some(reply) => Waiting::Answered(reply.clone()),
@@ -383,7 +383,7 @@ impl Engine {
 
     /// Those who wait: session, sequence, and the time of the log when they began to.
     pub fn waiters(&self) -> impl ExactSizeIterator<Item = (u64, u64, u64)> {
-        let waiters = self.store.shared.attention.waiters.iter();
+        let waiters = self.store.shared.key_watch.waiters.iter();
         waiters.map(|waiter| (waiter.origin.session, waiter.origin.sequence, waiter.since_ms))
     }
 

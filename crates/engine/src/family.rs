@@ -11,7 +11,7 @@ pub(crate) mod hyperloglog;
 pub(crate) mod internal;
 pub(crate) mod json;
 pub(crate) mod list;
-pub(crate) mod moves;
+pub(crate) mod migration;
 pub(crate) mod sample;
 pub(crate) mod scripting;
 pub(crate) mod set;

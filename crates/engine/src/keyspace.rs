@@ -5,11 +5,11 @@
 //! [`Table`] themselves.
 
 mod access;
-mod ahead;
 mod expiry;
 mod indexing;
 mod own;
 mod place;
+mod prefetch;
 mod reader;
 mod reclaim;
 mod record;
@@ -32,11 +32,11 @@ use meridian_script::LogLimit;
 use meridian_topology::{SLOT_COUNT, Slot, SlotRange, have_slot};
 
 pub(crate) use access::Access;
-pub(crate) use ahead::look_ahead;
 use expiry::dues;
 pub(crate) use expiry::{Due, Dues, Entry as ExpiryEntry, ExpiryIndex, KEYS, PARTS};
 pub(crate) use own::{Counts, OwnSettings};
 pub(crate) use place::{Place, Placing};
+pub(crate) use prefetch::prefetch_keys;
 pub(crate) use reader::Reader;
 pub(crate) use record::Record;
 pub use size::Size;
@@ -46,14 +46,14 @@ pub(crate) use table::{Position, Table};
 pub(crate) use writer::{Key, Writer};
 
 use crate::{
-    answers::Answers,
-    attention::Attention,
     budget::{Limits, throttle::Throttle},
     chain::Chain,
     effect::Effects,
-    garbage::Garbage,
+    idempotency::IdempotencyRecords,
+    key_watch::KeyWatch,
+    lazy_free::Garbage,
     local::Footprint,
-    moves::Home,
+    migration::Home,
     rdb,
     scripts::Scripts,
     settings::Settings,
@@ -90,11 +90,11 @@ pub(crate) struct Shared {
     /// How uses of keys are noted, in databases that do not say so themselves.
     pub(crate) access: Arc<Access>,
     /// Who has to hear of which keys inside the shard.
-    pub(crate) attention: Attention,
+    pub(crate) key_watch: KeyWatch,
     /// The scripts and functions that are known.
     pub(crate) scripts: Scripts,
     /// What commands under idempotency keys were answered.
-    pub(crate) answers: Answers,
+    pub(crate) answers: IdempotencyRecords,
     /// The databases and sessions whose commands are deferred.
     pub(crate) throttle: Throttle,
     pub(crate) chain: Chain,
@@ -173,9 +173,9 @@ impl Store {
             effects: Effects::default(),
             settings: Settings::new(seed),
             access: Arc::new(Access::new(seed as u64)),
-            attention: Attention::default(),
+            key_watch: KeyWatch::default(),
             scripts: Scripts::default(),
-            answers: Answers::default(),
+            answers: IdempotencyRecords::default(),
             throttle: Throttle::default(),
             chain: Chain::default(),
             verdict: Verdict::default(),

@@ -4,8 +4,6 @@
 //! 1 to *n*; time and randomness come from an entry's header. `value` knows data, `family` knows syntax and replies,
 //! `keyspace` keeps both apart and everything else (expiry, counters, snapshot, effects) in step.
 
-mod answers;
-mod attention;
 mod budget;
 mod chain;
 mod digest;
@@ -15,10 +13,12 @@ mod engine;
 pub mod entry;
 mod eviction;
 mod family;
-mod garbage;
+mod idempotency;
+mod key_watch;
 mod keyspace;
+mod lazy_free;
 mod local;
-mod moves;
+mod migration;
 mod observer;
 mod random;
 mod rdb;
@@ -43,9 +43,9 @@ pub use engine::{
 pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
-pub use garbage::Garbage;
 pub use keyspace::Size;
-pub use moves::{Answer as MoveAnswer, Lent, NoSuchMove, Order as MoveOrder};
+pub use lazy_free::Garbage;
+pub use migration::{Answer as MoveAnswer, Lent, NoSuchMove, Order as MoveOrder};
 pub use observer::{Observed, Observer};
 pub use rdb::{
     Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,

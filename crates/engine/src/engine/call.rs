@@ -7,9 +7,9 @@ use meridian_topology::Format;
 
 use super::serve;
 use crate::{
-    attention::{Origin, Rank},
     budget::{BATCH_REPLY_BYTES, Meter, cost},
     dispatch::{Handler, answer_locally, handler},
+    key_watch::{Origin, Rank},
     keyspace::{NUMBERED_COUNT, Reader, Writer},
 };
 
@@ -43,7 +43,7 @@ pub(super) fn execute(
         Some((_, inner)) => inner,
         None => call,
     };
-    let waiters = &mut writer.attention().waiters;
+    let waiters = &mut writer.key_watch().waiters;
     (waiters.may_park, waiters.rank) = (origin, ranked.as_ref().map(|(rank, _)| *rank));
     let start = replies.len();
     // Clients that wait are woken together, like the commands of a transaction.
@@ -51,7 +51,7 @@ pub(super) fn execute(
     framed(writer.meter(), call, replies, |reply| handle(writer, call, is_nested, reply));
     tell(&writer.take_script_report(), start, replies);
     writer.chain().add_reply(&replies[start + 4..]);
-    writer.attention().waiters.may_park = None;
+    writer.key_watch().waiters.may_park = None;
 }
 
 /// Puts what was refused to scripts before the reply, whose length stands at `start`.

@@ -8,14 +8,14 @@ use meridian_topology::DatabaseId;
 use super::{
     Engine,
     call::{answer_read, tell},
-    elsewhere, keys_of,
+    keys_of, redirect,
 };
 use crate::{
     budget::{Allowance, Meter, Spent},
     effect::Effect,
     entry::FORMAT_OF_OWNERSHIP,
-    keyspace::{Reader, look_ahead},
-    moves::Home,
+    keyspace::{Reader, prefetch_keys},
+    migration::Home,
     random::Random,
 };
 
@@ -117,7 +117,7 @@ impl Engine {
         let id = database.0;
         let database = self.store.databases.get(&id);
         let is_away =
-            |home: &Home| !home.is_served() && elsewhere::is_bound(FORMAT_OF_OWNERSHIP, id, home, commands);
+            |home: &Home| !home.is_served() && redirect::is_bound(FORMAT_OF_OWNERSHIP, id, home, commands);
         if database.is_some_and(|database| is_away(&database.home)) {
             return Err(ReadError::Elsewhere);
         }
@@ -128,7 +128,7 @@ impl Engine {
         if moment == Moment::LastEntry {
             reader.in_place_of_log();
         }
-        look_ahead(&self.store.shared.placing, keys_of(database, commands));
+        prefetch_keys(&self.store.shared.placing, keys_of(database, commands));
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
         let (mut spent, mut rest) = (Spent::default(), commands);
         for call in Records::new(commands) {

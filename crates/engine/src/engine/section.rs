@@ -10,12 +10,12 @@ use smallvec::SmallVec;
 use super::{
     Engine, LateReply, SectionResult,
     call::{execute, framed, refuses},
-    elsewhere, serve,
+    redirect, serve,
 };
 use crate::{
-    attention::Origin,
     budget::{Limits, Meter, Spent, throttle::passes},
     entry::{CorruptEntry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, SectionHead},
+    key_watch::Origin,
     keyspace::{Database, Shared, Writer},
     random::Random,
     session::{Admission, Block},
@@ -109,7 +109,7 @@ impl Engine {
         self.sessions.remember(head.session, block);
         self.time_ms = self.time_ms.max(self.store.shared.time_min_ms);
         // All commands of a section are sent away, or none.
-        Ok(elsewhere::read(&replies).map_or(SectionResult::Done(replies), SectionResult::Elsewhere))
+        Ok(redirect::read(&replies).map_or(SectionResult::Done(replies), SectionResult::Elsewhere))
     }
 
     /// Appends the replies to the commands behind the first `remembered` ones.
@@ -134,7 +134,7 @@ impl Engine {
         let home = writer.home();
         let elsewhere = home
             .refusal(format, head.slot_version, commands)
-            .filter(|_| !defers && elsewhere::is_bound(format, id, home, commands));
+            .filter(|_| !defers && redirect::is_bound(format, id, home, commands));
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));
         let mut count = 0_u32;
         for call in Records::new(commands) {
@@ -155,7 +155,7 @@ impl Engine {
                 continue;
             }
             if let Some(place) = elsewhere {
-                elsewhere::put(place, replies);
+                redirect::put(place, replies);
             } else if refuses(&writer, &call) {
                 framed(&run.meter, &call, replies, |_| Err(ReplyError::OUT_OF_MEMORY));
             } else {

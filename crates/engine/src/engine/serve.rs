@@ -13,15 +13,15 @@ use meridian_topology::slot_of;
 
 use super::{LateReply, call::execute, section::Run};
 use crate::{
-    attention::{Waiter, parked_reply},
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_OWNERSHIP},
+    key_watch::{Waiter, parked_reply},
     keyspace::{Database, Store, Writer},
 };
 
 /// If the command under way would block, enters its client among those who wait and says so instead of a reply.
 pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) {
     let (database, now_ms, format) = (writer.database(), writer.time_ms(), writer.format());
-    let waiters = &mut writer.attention().waiters;
+    let waiters = &mut writer.key_watch().waiters;
     let (Some(parking), Some(origin)) = (waiters.parking.take(), waiters.may_park) else { return };
     let look_ms = parking.look_after_ms.map(|after_ms| now_ms.saturating_add(after_ms));
     if waiters.keep(origin, look_ms) {
@@ -59,13 +59,13 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
 
 /// Serves whoever waits for keys that the last command made ready. Returns whether there were such keys.
 pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool {
-    let any = writer.attention().waiters.has_ready();
-    while writer.attention().waiters.has_ready() {
-        for (database, numbered, key) in writer.attention().waiters.take_ready() {
-            for number in writer.attention().waiters.of_key(database, numbered, &key) {
+    let any = writer.key_watch().waiters.has_ready();
+    while writer.key_watch().waiters.has_ready() {
+        for (database, numbered, key) in writer.key_watch().waiters.take_ready() {
+            for number in writer.key_watch().waiters.of_key(database, numbered, &key) {
                 writer.select(numbered);
                 let type_name = writer.type_of(writer.key(&key));
-                let waiter = writer.attention().waiters.get(number);
+                let waiter = writer.key_watch().waiters.get(number);
                 if let Some(waiter) = waiter.filter(|waiter| waiter.awaits.wakes(type_name)).cloned() {
                     late.extend(serve(writer, number, &waiter));
                 }
@@ -77,15 +77,15 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool 
 
 /// Serves those who wait for keys whose time has come, in whichever database.
 pub(super) fn all(store: &mut Store, run: &Run, time_ms: u64, late: &mut Vec<LateReply>) {
-    if !store.shared.attention.waiters.has_ready() {
+    if !store.shared.key_watch.waiters.has_ready() {
         return;
     }
-    let mut keys = store.shared.attention.waiters.take_ready();
+    let mut keys = store.shared.key_watch.waiters.take_ready();
     while let Some((id, ..)) = keys.first() {
         let id = *id;
         let (of_this, others) = keys.into_iter().partition(|(database, ..)| *database == id);
         keys = others;
-        store.shared.attention.waiters.put_ready(of_this);
+        store.shared.key_watch.waiters.put_ready(of_this);
         let database = store.databases.entry(id).or_insert_with(|| Database::new(id));
         run.enter(database, &store.shared);
         ready(&mut Writer::new(database, &mut store.shared, &run.random, &run.meter, time_ms), late);
@@ -103,17 +103,17 @@ fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateRe
         return None;
     }
     let mut reply = Vec::new();
-    let ready = writer.attention().waiters.ready_count();
+    let ready = writer.key_watch().waiters.ready_count();
     writer.done_by(waiter.origin);
     execute(writer, &call, Some(waiter.origin), &mut reply);
     if reply.len() <= 4 {
         // In vain: it wakes nobody, or two of them could wake each other for ever.
-        writer.attention().waiters.forget_ready(ready);
+        writer.key_watch().waiters.forget_ready(ready);
         return None;
     }
     let now_ms = writer.time_ms();
     let reply = Bytes::from(reply);
-    let waiters = &mut writer.attention().waiters;
+    let waiters = &mut writer.key_watch().waiters;
     waiters.remove(number);
     waiters.answered(waiter.origin, reply.clone(), now_ms);
     Some(LateReply { session: waiter.origin.session, sequence: waiter.origin.sequence, reply })

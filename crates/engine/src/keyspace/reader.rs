@@ -14,12 +14,12 @@ use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport};
 use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Slot, have_slot};
 
-use super::{Access, Database, Keyspace, OwnSettings, Place, Position, Record, Shared, Table, look_ahead};
+use super::{Access, Database, Keyspace, OwnSettings, Place, Position, Record, Shared, Table, prefetch_keys};
 use crate::{
     budget::Meter,
     effect::{Effect, EventClass, KeyAt, is_wanted},
     local::Local,
-    moves::Home,
+    migration::Home,
     random::Random,
     running::RunningScripts,
     scripts::Known,
@@ -233,9 +233,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Says which keys will be looked up next.
-    pub(crate) fn look_ahead<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         if let Some(keyspace) = self.keyspace() {
-            look_ahead(&self.shared.placing, keys.map(|key| (keyspace, key)));
+            prefetch_keys(&self.shared.placing, keys.map(|key| (keyspace, key)));
         }
     }
 

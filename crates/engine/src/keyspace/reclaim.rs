@@ -7,11 +7,11 @@ use meridian_topology::DatabaseId;
 use smallvec::SmallVec;
 
 use super::{
-    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Record, Shared, Store, ahead::look_at, dues,
+    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Record, Shared, Store, dues, prefetch::look_at,
 };
 use crate::{
     effect::{Effect, EventClass, KeyAt},
-    moves::Change,
+    migration::Change,
     value::ValueRef,
 };
 

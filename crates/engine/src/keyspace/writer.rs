@@ -4,8 +4,8 @@
 //! due is reclaimed as soon as a command looks at it. Order of each change: the snapshot gets the slot as it was,
 //! then the table changes, then the index.
 
-mod attention;
-mod moving;
+mod key_watch;
+mod migration;
 mod replacing;
 
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use super::{
     Shared, dues, reclaim::drop_due,
 };
 use crate::{
-    answers::Answers,
     budget::Meter,
     chain::Chain,
     effect::{Effect, EventClass, KeyAt},
     entry::{FORMAT_OF_BUDGETS, FORMAT_OF_CONTENTS},
+    idempotency::IdempotencyRecords,
     local::Footprint,
-    moves::Change,
+    migration::Change,
     random::Random,
     scripts::Known,
     settings::Settings,
@@ -127,7 +127,7 @@ impl<'a> Writer<'a> {
     }
 
     /// What commands under idempotency keys were answered.
-    pub(crate) fn answers(&mut self) -> &mut Answers {
+    pub(crate) fn answers(&mut self) -> &mut IdempotencyRecords {
         &mut self.shared.answers
     }
 
@@ -693,7 +693,7 @@ impl<'a> Writer<'a> {
     /// to look again; for WATCH and for caches it is the same.
     pub(crate) fn changed_beside(&mut self, key: Key<'_>) {
         self.shared.changed = true;
-        self.shared.attention.waiters.touched(self.database.id, self.numbered, key.bytes);
+        self.shared.key_watch.waiters.touched(self.database.id, self.numbered, key.bytes);
     }
 
     fn effect(&mut self, key: Key<'_>, kind: fn(KeyAt) -> Effect) {
@@ -708,7 +708,7 @@ impl Shared {
     /// Every change, removal and expiry of a key passes here: what WATCH and blocked clients have to know of. (A flush
     /// drops all at once.)
     pub(super) fn key_changed(&mut self, database: u32, numbered: u8, key: &[u8]) {
-        self.attention.touched(database, numbered, key);
+        self.key_watch.touched(database, numbered, key);
     }
 }
 

@@ -9,9 +9,9 @@ use super::{
 };
 use crate::{
     Engine,
-    attention::Attention,
     budget::throttle::Throttle,
     chain::Chain,
+    key_watch::KeyWatch,
     keyspace::{Database, NUMBERED_COUNT, Store},
     scripts::Scripts,
     session::Sessions,
@@ -119,8 +119,8 @@ impl Restorer {
             match (self.state, input.byte()?) {
                 (State::Start, HEAD) => self.head(&mut input)?,
                 (State::Records, RECORDS) => self.records(&mut input)?,
-                (State::Records, ATTENTION) => self.store.shared.attention = Attention::decode(&mut input)?,
-                (State::Records, LOOKS) => self.store.shared.attention.waiters.decode_looks(&mut input)?,
+                (State::Records, ATTENTION) => self.store.shared.key_watch = KeyWatch::decode(&mut input)?,
+                (State::Records, LOOKS) => self.store.shared.key_watch.waiters.decode_looks(&mut input)?,
                 (State::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (State::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
                 (State::Records, HOMES) => self.store.decode_homes(&mut input)?,

@@ -18,7 +18,7 @@ use super::{
     THROTTLE, VERSION, codec, put_bytes,
 };
 use crate::{
-    answers::Written,
+    idempotency::RecordsSnapshot,
     keyspace::{Database, Keyspace, NUMBERED_COUNT, Place, Shared, Store, Table},
     session::Sessions,
     value::{Cursor, Frozen},
@@ -34,7 +34,7 @@ pub(crate) struct Walk {
     /// The first place that is not yet written, in the live keyspaces. `None` when all of them are.
     position: Option<Spot>,
     /// The answers under idempotency keys that are not yet written.
-    answers: Written,
+    answers: RecordsSnapshot,
     /// What was written out of order, for the next chunk.
     ready: Vec<u8>,
     /// Places ahead of the position that need not be written any more: they are, or they came after the beginning.
@@ -115,13 +115,13 @@ impl Walk {
         ready.extend_from_slice(&index.to_le_bytes());
         shared.settings.encode(&mut ready);
         codec::encode_sessions(&mut ready, sessions);
-        if !shared.attention.is_empty() {
+        if !shared.key_watch.is_empty() {
             ready.push(ATTENTION);
-            shared.attention.encode(&mut ready);
+            shared.key_watch.encode(&mut ready);
         }
-        if shared.attention.waiters.has_looks() {
+        if shared.key_watch.waiters.has_looks() {
             ready.push(LOOKS);
-            shared.attention.waiters.encode_looks(&mut ready);
+            shared.key_watch.waiters.encode_looks(&mut ready);
         }
         if !shared.scripts.is_empty() {
             ready.push(SCRIPTS);
@@ -148,7 +148,7 @@ impl Walk {
             ready.extend_from_slice(&hash.to_le_bytes());
             ready.extend_from_slice(&shared.verdict.encode());
         }
-        Walk { ready, answers: Written::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
+        Walk { ready, answers: RecordsSnapshot::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
     }
 
     /// Has large values written in pieces, which replicas before format 5 cannot read.
@@ -182,7 +182,7 @@ impl Walk {
             only: None,
             is_copy: false,
             position: Some(position),
-            answers: Written::default(),
+            answers: RecordsSnapshot::default(),
             ready: Vec::new(),
             ahead: BTreeSet::new(),
             replaced: BTreeSet::new(),

@@ -8,8 +8,8 @@ use super::{
     transfer::Move,
 };
 use crate::{
-    attention::{Awaits, Block, Empty},
     family::{Outcome, blocking::timeout_ms},
+    key_watch::{Awaits, Block, Empty},
     keyspace::Writer,
     value::{End, List},
 };

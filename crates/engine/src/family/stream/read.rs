@@ -4,8 +4,8 @@ use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, n
 
 use super::{change_beside, change_group, consumer, idle, reply_entries, reply_entry, reply_id, syntax};
 use crate::{
-    attention::{Awaits, Block, Empty},
     family::{Outcome, transactions::timeout::timeout_milliseconds},
+    key_watch::{Awaits, Block, Empty},
     keyspace::{Reader, Writer},
     value::stream::{ConsumerId, Stream, StreamId},
 };

@@ -17,7 +17,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
 }
 
 pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    reader.look_ahead(args.iter());
+    reader.prefetch_keys(args.iter());
     // A key that holds something else counts as absent here.
     let values: SmallVec<[Option<&[u8]>; 16]> =
         args.iter().map(|key| reader.string(key).unwrap_or(None)).collect();

@@ -30,7 +30,7 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
         // What has expired by now is reclaimed first, so that its going is noted.
         writer.exists(writer.key(condition.key));
         let database = writer.database();
-        let watched = &mut writer.attention().watched;
+        let watched = &mut writer.key_watch().watched;
         holds &= watched.holds(database, condition.numbered, condition.key, condition.moment);
     }
     end_watches(writer, &conditions);
@@ -109,7 +109,7 @@ impl Queued {
 fn end_watches(writer: &mut Writer<'_>, conditions: &[Condition<'_>]) {
     for condition in conditions {
         let database = writer.database();
-        writer.attention().watched.unwatch(database, condition.numbered, condition.key);
+        writer.key_watch().watched.unwatch(database, condition.numbered, condition.key);
     }
 }
 

@@ -16,11 +16,11 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::exec;
 use crate::{
-    answers::{Answer, KeyResults, Name, REPLY_MAX},
     dispatch::is_local,
     engine::call::nested,
     entry::{FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY},
     family::{Outcome, scripting::is_own},
+    idempotency::{IdempotencyKey, IdempotencyRecord, KeyResults, REPLY_MAX},
     keyspace::Writer,
 };
 
@@ -31,7 +31,7 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
         return Err(ReplyError::INTERNAL_MALFORMED);
     };
     let once = Once::read(&args[0], &args[1]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-    let (now_ms, name) = (writer.time_ms(), Name::new(writer.database(), once.key));
+    let (now_ms, name) = (writer.time_ms(), IdempotencyKey::new(writer.database(), once.key));
     let has_results = writer.format() >= FORMAT_OF_CONSISTENCY || once.whole.is_some();
     if let Some(step) = by_key::step(&call).filter(|_| has_results) {
         return execute_by_key(writer, &call, step, name, once, reply);
@@ -53,8 +53,13 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     }
     let until_ms = now_ms.saturating_add(once.keep_ms);
     let kept = (answer.len() <= REPLY_MAX).then(|| Bytes::from(answer.into_boxed_slice()));
-    let answer =
-        Answer { fingerprint, since_ms: now_ms, until_ms, protocol: call.head.protocol, reply: kept };
+    let answer = IdempotencyRecord {
+        fingerprint,
+        since_ms: now_ms,
+        until_ms,
+        protocol: call.head.protocol,
+        reply: kept,
+    };
     writer.keep_answer(name, answer);
     Ok(())
 }
@@ -64,7 +69,7 @@ fn execute_by_key(
     writer: &mut Writer<'_>,
     call: &Record<'_>,
     step: usize,
-    name: Name,
+    name: IdempotencyKey,
     once: Once<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
@@ -89,7 +94,7 @@ fn execute_by_key(
         let (protocol, kept) = (call.head.protocol, results.encode());
         writer.keep_answer(
             name,
-            Answer { fingerprint: whole, since_ms: now_ms, until_ms, protocol, reply: kept },
+            IdempotencyRecord { fingerprint: whole, since_ms: now_ms, until_ms, protocol, reply: kept },
         );
     }
     by_key::answer(call, &results, reply);
@@ -111,7 +116,7 @@ fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
 }
 
 /// Answers as the first time.
-fn again(known: &Answer, fingerprint: u128, reply: &mut ReplyWriter<'_>) -> Outcome {
+fn again(known: &IdempotencyRecord, fingerprint: u128, reply: &mut ReplyWriter<'_>) -> Outcome {
     if known.fingerprint != fingerprint {
         return Err(ReplyError::KEY_REUSED);
     }

@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
-use crate::{attention::Origin, family::Outcome, keyspace::Writer};
+use crate::{family::Outcome, key_watch::Origin, keyspace::Writer};
 
 /// First byte of the answer that nothing is known of the waiter. No reply to a client begins with it.
 const UNKNOWN: &[u8] = &[1];
@@ -13,7 +13,7 @@ pub(crate) fn cancel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let number =
         |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).map_err(|_| ReplyError::INTERNAL_MALFORMED);
     let origin = Origin { session: number(&args[0])?, sequence: number(&args[1])? };
-    let waiters = &mut writer.attention().waiters;
+    let waiters = &mut writer.key_watch().waiters;
     if let Some(waiter) = waiters.cancel(origin) {
         match &args[2] {
             b"ERROR" => return Err(ReplyError::UNBLOCKED),
@@ -31,7 +31,7 @@ pub(crate) fn cancel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 /// `waiting done`: those of `done` wait no more, and have their late replies or want them no more. Each is `session u64 |
 /// sequence u64`, little endian. Earlier versions named in `waiting` who was still there.
 pub(crate) fn renew(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let waiters = &mut writer.attention().waiters;
+    let waiters = &mut writer.key_watch().waiters;
     for origin in origins(&args[1])? {
         waiters.cancel(origin);
         waiters.forget(origin);
@@ -42,7 +42,7 @@ pub(crate) fn renew(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 
 /// Nobody asks for these, who wait no more; but what they got meanwhile stays.
 pub(crate) fn end(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let waiters = &mut writer.attention().waiters;
+    let waiters = &mut writer.key_watch().waiters;
     for origin in origins(&args[0])? {
         waiters.cancel(origin);
     }

@@ -11,7 +11,7 @@ pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     for key in args.iter() {
         // What has expired by now is reclaimed first: its going is no change.
         writer.exists(writer.key(key));
-        moment = writer.attention().watched.watch(database, numbered, key, now_ms);
+        moment = writer.key_watch().watched.watch(database, numbered, key, now_ms);
     }
     reply.integer(moment as i64);
     Ok(())
@@ -21,7 +21,7 @@ pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 pub(crate) fn unwatch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (database, numbered) = (writer.database(), writer.numbered());
     for key in args.iter() {
-        writer.attention().watched.unwatch(database, numbered, key);
+        writer.key_watch().watched.unwatch(database, numbered, key);
     }
     reply.ok();
     Ok(())

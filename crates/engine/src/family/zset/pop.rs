@@ -4,8 +4,8 @@ use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
 
 use super::{tell_removed, write_score};
 use crate::{
-    attention::{Awaits, Block, Empty},
     family::{Outcome, Popped, blocking::timeout_ms, positive},
+    key_watch::{Awaits, Block, Empty},
     keyspace::{Key, Writer},
     value::SortedSet,
 };

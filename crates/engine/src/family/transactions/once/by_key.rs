@@ -10,8 +10,8 @@ use meridian_command::{
 };
 
 use crate::{
-    answers::{Answer, KeyResults},
     engine::call::nested,
+    idempotency::{IdempotencyRecord, KeyResults},
     keyspace::Writer,
 };
 
@@ -27,7 +27,7 @@ pub(super) fn step(call: &Record<'_>) -> Option<usize> {
 ///
 /// # Errors
 /// If the results were too many to keep.
-pub(super) fn results_in(known: &Answer, whole: u128) -> Result<Option<KeyResults>, ReplyError> {
+pub(super) fn results_in(known: &IdempotencyRecord, whole: u128) -> Result<Option<KeyResults>, ReplyError> {
     if known.fingerprint != whole {
         return Ok(None);
     }

@@ -1,5 +1,5 @@
 //! Steps of slots on their way to another shard: MOVE-SLOTS, WHERE-SLOTS, HOLD-SLOTS. What they mean together stands in
-//! [`crate::moves`].
+//! [`crate::migration`].
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_topology::{SlotRange, Whereabouts, all_slots, are_runs};
@@ -8,7 +8,7 @@ use super::Outcome;
 use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
-    moves::{Coming, Hold, Home, Lend, Order, Position, Rest, Standing, items},
+    migration::{ChangeLog, Hold, Home, Importing, Order, Position, Rest, Standing, items},
     snapshot::Input,
 };
 
@@ -34,7 +34,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     match Order::decode(&args[0]).map_err(malformed)? {
         Order::Expect { version, from, runs, joins } => {
             check_runs(&runs)?;
-            let coming = Coming { version, from, runs, joins, position: Position::beginning() };
+            let coming = Importing { version, from, runs, joins, position: Position::beginning() };
             if joins { expect_more(writer, coming) } else { expect(writer, coming) }?;
         }
         Order::Take { version, chunk } => take(writer, version, chunk)?,
@@ -109,7 +109,7 @@ fn check_runs(runs: &[SlotRange]) -> Outcome {
 }
 
 /// The shard has nothing of the database yet.
-fn expect(writer: &mut Writer<'_>, coming: Coming) -> Outcome {
+fn expect(writer: &mut Writer<'_>, coming: Importing) -> Outcome {
     let home = writer.home();
     if home.knows(coming.version) {
         return Ok(());
@@ -118,30 +118,30 @@ fn expect(writer: &mut Writer<'_>, coming: Coming) -> Outcome {
         return Err(SERVED);
     }
     writer.forget_database();
-    writer.home().standing = Standing::Coming(Box::new(coming));
+    writer.home().standing = Standing::Importing(Box::new(coming));
     Ok(())
 }
 
 /// The shard has other slots, which it serves on.
-fn expect_more(writer: &mut Writer<'_>, coming: Coming) -> Outcome {
+fn expect_more(writer: &mut Writer<'_>, coming: Importing) -> Outcome {
     let home = writer.home();
     if home.knows(coming.version) {
         return Ok(());
     }
-    if !matches!(home.standing, Standing::Here | Standing::Lent(_)) {
+    if !matches!(home.standing, Standing::Here | Standing::Migrating(_)) {
         return Err(BUSY);
     }
     if writer.has_keys(&coming.runs) {
         return Err(SERVED);
     }
-    writer.home().standing = Standing::Coming(Box::new(coming));
+    writer.home().standing = Standing::Importing(Box::new(coming));
     Ok(())
 }
 
 /// Whether slots come by this move; not if that was decided before.
-fn comes(home: &Home, version: u64) -> Result<Option<&Coming>, ReplyError> {
+fn comes(home: &Home, version: u64) -> Result<Option<&Importing>, ReplyError> {
     match &home.standing {
-        Standing::Coming(coming) if coming.version == version => Ok(Some(coming)),
+        Standing::Importing(coming) if coming.version == version => Ok(Some(coming)),
         _ if version <= home.last => Ok(None),
         _ => Err(NO_SUCH_MOVE),
     }
@@ -157,7 +157,7 @@ fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
     let next = Position::decode(input.bytes().map_err(malformed)?).map_err(malformed)?;
     let items = items(&mut Input::new(input.bytes().map_err(malformed)?)).map_err(malformed)?;
     writer.take_over(items);
-    if let Standing::Coming(coming) = &mut writer.home().standing {
+    if let Standing::Importing(coming) = &mut writer.home().standing {
         coming.position = next;
     }
     Ok(())
@@ -201,7 +201,7 @@ fn refuse_more(home: &mut Home, from: Whereabouts) -> Outcome {
         return Ok(());
     }
     home.last = from.version;
-    if let Standing::Coming(coming) = &home.standing {
+    if let Standing::Importing(coming) = &home.standing {
         let runs = coming.runs.clone();
         home.away.set(&runs, &from);
         home.standing = Standing::Freeing(runs);
@@ -211,9 +211,9 @@ fn refuse_more(home: &mut Home, from: Whereabouts) -> Outcome {
 
 fn lend(home: &mut Home, to: Whereabouts, runs: Vec<SlotRange>, have: u64) -> Outcome {
     match &mut home.standing {
-        Standing::Lent(lend) | Standing::Closed(lend) if lend.to == to => lend.forget_before(have),
-        Standing::Here | Standing::Lent(_) if to.version > home.last => {
-            home.standing = Standing::Lent(Box::new(Lend::new(to, runs)));
+        Standing::Migrating(lend) | Standing::Closed(lend) if lend.to == to => lend.forget_before(have),
+        Standing::Here | Standing::Migrating(_) if to.version > home.last => {
+            home.standing = Standing::Migrating(Box::new(ChangeLog::new(to, runs)));
         }
         Standing::Freeing(_) => return Err(BUSY),
         _ => return Err(NO_SUCH_MOVE),
@@ -224,12 +224,12 @@ fn lend(home: &mut Home, to: Whereabouts, runs: Vec<SlotRange>, have: u64) -> Ou
 fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (left, now_ms) = (writer.bytes_left(have, CLOSE_BYTES), writer.time_ms());
     let home = writer.home();
-    let lends = matches!(&home.standing, Standing::Lent(lend) if lend.to.version == version);
+    let lends = matches!(&home.standing, Standing::Migrating(lend) if lend.to.version == version);
     if lends && home.is_held(now_ms) {
         return Err(HELD);
     }
     home.standing = match std::mem::take(&mut home.standing) {
-        Standing::Lent(lend) if lends && left <= CLOSE_BYTES => {
+        Standing::Migrating(lend) if lends && left <= CLOSE_BYTES => {
             if !lend.is_all() {
                 // Whoever has sent a command before may have sent others that are refused from now on.
                 (home.since, home.changed) = (version, version);
@@ -240,7 +240,7 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
     };
     match &home.standing {
         Standing::Closed(lend) if lend.to.version == version => reply.bulk(&writer.rest(have)),
-        Standing::Lent(lend) if lend.to.version == version => {
+        Standing::Migrating(lend) if lend.to.version == version => {
             reply.integer(i64::try_from(left).unwrap_or(i64::MAX));
         }
         _ => return Err(NO_SUCH_MOVE),
@@ -260,7 +260,7 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
             home.since = version;
             home.standing = Standing::Here;
         }
-        Standing::Lent(lend) if lend.to.version == version => home.standing = Standing::Here,
+        Standing::Migrating(lend) if lend.to.version == version => home.standing = Standing::Here,
         _ if home.is_served() => {}
         _ if version <= home.last => return Ok(()),
         _ => return Err(NO_SUCH_MOVE),

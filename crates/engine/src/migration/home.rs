@@ -12,7 +12,7 @@ use meridian_topology::{
 };
 
 use super::{
-    Change, Coming, Lend,
+    Change, ChangeLog, Importing,
     order::{put_runs, runs, shard},
 };
 use crate::{
@@ -58,11 +58,11 @@ pub(crate) enum Standing {
     #[default]
     Here,
     /// It serves it, and notes what changes in the slots that another shard is to have.
-    Lent(Box<Lend>),
+    Migrating(Box<ChangeLog>),
     /// It serves those slots no more, but would again.
-    Closed(Box<Lend>),
+    Closed(Box<ChangeLog>),
     /// It will serve more slots, or any at all.
-    Coming(Box<Coming>),
+    Importing(Box<Importing>),
     /// Other shards have all of it: this one, but for what [`Home::away`] says.
     Gone(Whereabouts),
     /// It serves it, and has yet to free the keys of slots that other shards have.
@@ -100,16 +100,16 @@ impl Home {
 
     /// Whether the log has had to do with a move by which slots come, or has decided about it already.
     pub(crate) fn knows(&self, version: u64) -> bool {
-        let is_coming = matches!(&self.standing, Standing::Coming(coming) if coming.version == version);
+        let is_coming = matches!(&self.standing, Standing::Importing(coming) if coming.version == version);
         is_coming || version <= self.last
     }
 
     /// Whether the shard serves slots of the database.
     pub(crate) fn is_served(&self) -> bool {
         match &self.standing {
-            Standing::Here | Standing::Lent(_) | Standing::Freeing(_) => true,
+            Standing::Here | Standing::Migrating(_) | Standing::Freeing(_) => true,
             Standing::Closed(lend) => !lend.is_all(),
-            Standing::Coming(coming) => coming.joins,
+            Standing::Importing(coming) => coming.joins,
             Standing::Gone(_) => false,
         }
     }
@@ -123,7 +123,7 @@ impl Home {
     pub(crate) fn hidden(&self) -> &[SlotRange] {
         match &self.standing {
             Standing::Closed(lend) if !lend.is_all() => &lend.runs,
-            Standing::Coming(coming) if coming.joins => &coming.runs,
+            Standing::Importing(coming) if coming.joins => &coming.runs,
             Standing::Freeing(runs) => runs,
             _ => &[],
         }
@@ -149,7 +149,7 @@ impl Home {
     pub(crate) fn refusal(&self, format: u8, version: u64, commands: &[u8]) -> Option<Whereabouts> {
         match &self.standing {
             Standing::Closed(lend) if lend.is_all() => return Some(lend.to),
-            Standing::Coming(coming) if !coming.joins => return Some(coming.here()),
+            Standing::Importing(coming) if !coming.joins => return Some(coming.here()),
             Standing::Gone(to) => return Some(*to),
             _ => {}
         }
@@ -184,7 +184,7 @@ impl Home {
         }
         Some(match &self.standing {
             Standing::Closed(lend) => lend.to,
-            Standing::Coming(coming) => coming.here(),
+            Standing::Importing(coming) => coming.here(),
             _ => self.away.get(slot).copied().unwrap_or_default(),
         })
     }
@@ -194,7 +194,7 @@ impl Home {
         let mut absent = self.away.clone();
         match &self.standing {
             Standing::Closed(lend) => absent.set(&lend.runs, &lend.to),
-            Standing::Coming(coming) => {
+            Standing::Importing(coming) => {
                 let runs = if coming.joins { &coming.runs[..] } else { &[all_slots()] };
                 absent.set(runs, &coming.here());
             }
@@ -203,7 +203,7 @@ impl Home {
                 let known: Vec<SlotRange> = absent.iter().map(|(run, _)| run).collect();
                 absent.set(&other_slots(&known), to);
             }
-            Standing::Here | Standing::Lent(_) | Standing::Freeing(_) => {}
+            Standing::Here | Standing::Migrating(_) | Standing::Freeing(_) => {}
         }
         absent
     }
@@ -218,9 +218,9 @@ impl Home {
     pub(crate) fn progress(&self) -> u64 {
         let (standing, changes) = match &self.standing {
             Standing::Here => (HERE, 0),
-            Standing::Lent(lend) => (LENT, lend.next()),
+            Standing::Migrating(lend) => (LENT, lend.next()),
             Standing::Closed(lend) => (CLOSED, lend.next()),
-            Standing::Coming(coming) => (COMING, coming.position.changes),
+            Standing::Importing(coming) => (COMING, coming.position.changes),
             Standing::Gone(_) => (GONE, 0),
             Standing::Freeing(_) => (FREEING, 0),
         };
@@ -229,14 +229,14 @@ impl Home {
 
     /// Notes a change for the shard that copies slots of the database, if one does.
     pub(crate) fn note(&mut self, change: impl FnOnce() -> Change) {
-        if let Standing::Lent(lend) | Standing::Closed(lend) = &mut self.standing {
+        if let Standing::Migrating(lend) | Standing::Closed(lend) = &mut self.standing {
             lend.note(change());
         }
     }
 
     /// The keys of a numbered database are no more those that have come from another shard: they have to come again.
     pub(crate) fn begin_again(&mut self, numbered: u8) {
-        if let Standing::Coming(coming) = &mut self.standing {
+        if let Standing::Importing(coming) = &mut self.standing {
             coming.position.spaces.insert(numbered, (0, 0));
         }
     }
@@ -266,8 +266,8 @@ impl Home {
     fn is_whole(&self) -> bool {
         let is_whole = match &self.standing {
             Standing::Here | Standing::Gone(_) => true,
-            Standing::Lent(lend) | Standing::Closed(lend) => lend.is_all(),
-            Standing::Coming(coming) => coming.is_all(),
+            Standing::Migrating(lend) | Standing::Closed(lend) => lend.is_all(),
+            Standing::Importing(coming) => coming.is_all(),
             Standing::Freeing(_) => false,
         };
         is_whole && self.changed == self.since.max(self.last) && self.away.is_empty() && self.held.is_empty()
@@ -279,9 +279,9 @@ impl Home {
         let in_runs = if self.is_whole() { 0 } else { IN_RUNS };
         let (number, runs) = match &self.standing {
             Standing::Here => (HERE, None),
-            Standing::Lent(lend) => (LENT, Some(&lend.runs)),
+            Standing::Migrating(lend) => (LENT, Some(&lend.runs)),
             Standing::Closed(lend) => (CLOSED, Some(&lend.runs)),
-            Standing::Coming(coming) => (COMING, Some(&coming.runs)),
+            Standing::Importing(coming) => (COMING, Some(&coming.runs)),
             Standing::Gone(_) => (GONE, None),
             Standing::Freeing(runs) => (FREEING, Some(runs)),
         };
@@ -291,8 +291,8 @@ impl Home {
         }
         match &self.standing {
             Standing::Here | Standing::Freeing(_) => {}
-            Standing::Lent(lend) | Standing::Closed(lend) => lend.encode(out),
-            Standing::Coming(coming) => coming.encode(out),
+            Standing::Migrating(lend) | Standing::Closed(lend) => lend.encode(out),
+            Standing::Importing(coming) => coming.encode(out),
             Standing::Gone(to) => put_whereabouts(out, *to),
         }
     }
@@ -309,7 +309,7 @@ impl Home {
             put_varint(out, *token);
             put_varint(out, hold.until_ms << 1 | u64::from(hold.is_last));
         }
-        let joins = matches!(&self.standing, Standing::Coming(coming) if coming.joins);
+        let joins = matches!(&self.standing, Standing::Importing(coming) if coming.joins);
         out.push(u8::from(joins));
         put_runs(out, runs);
     }
@@ -334,9 +334,9 @@ impl Home {
         }
         home.standing = match number & !IN_RUNS {
             HERE => Standing::Here,
-            LENT => Standing::Lent(Box::new(Lend::decode(in_runs, input)?)),
-            CLOSED => Standing::Closed(Box::new(Lend::decode(in_runs, input)?)),
-            COMING => Standing::Coming(Box::new(Coming::decode(joins, in_runs, input)?)),
+            LENT => Standing::Migrating(Box::new(ChangeLog::decode(in_runs, input)?)),
+            CLOSED => Standing::Closed(Box::new(ChangeLog::decode(in_runs, input)?)),
+            COMING => Standing::Importing(Box::new(Importing::decode(joins, in_runs, input)?)),
             GONE => Standing::Gone(whereabouts(input)?),
             FREEING => Standing::Freeing(in_runs),
             _ => return Err(CorruptSnapshot::Malformed),

@@ -15,7 +15,7 @@ use super::{Keyspace, Place, Placing, Record};
 const KEYS: usize = 512;
 
 /// See the module. What is no key costs a look and nothing else.
-pub(crate) fn look_ahead<'a, 'k>(placing: &Placing, keys: impl Iterator<Item = (&'a Keyspace, &'k [u8])>) {
+pub(crate) fn prefetch_keys<'a, 'k>(placing: &Placing, keys: impl Iterator<Item = (&'a Keyspace, &'k [u8])>) {
     let keys: SmallVec<[(&Keyspace, &[u8]); 16]> = keys.take(KEYS).collect();
     if keys.len() < 2 {
         return;

@@ -5,10 +5,10 @@ use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
 
 use super::{Place, Record, Writer, dues};
 use crate::{
-    answers::{Answer, Name},
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
+    idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{Keyspace, NUMBERED_COUNT, OwnSettings},
-    moves::{Change, Home, Item, Rest, Standing, bytes_left, encode_changes, memory_left},
+    migration::{Change, Home, Item, Rest, Standing, bytes_left, encode_changes, memory_left},
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -60,7 +60,7 @@ impl Writer<'_> {
     }
 
     /// Keeps what a command under an idempotency key was answered.
-    pub(crate) fn keep_answer(&mut self, name: Name, answer: Answer) {
+    pub(crate) fn keep_answer(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
         self.database.home.note(|| Change::Answer { key: name.shared_key() });
         self.shared.answers.keep(name, answer);
     }
@@ -72,7 +72,7 @@ impl Writer<'_> {
                 Item::Space { numbered } => {
                     self.select(numbered);
                     match &self.database.home.standing {
-                        Standing::Coming(coming) if coming.joins => {
+                        Standing::Importing(coming) if coming.joins => {
                             let runs = coming.runs.clone();
                             self.free_runs(&runs, usize::MAX);
                         }
@@ -84,7 +84,7 @@ impl Writer<'_> {
                     self.put_place(place, records);
                 }
                 Item::Answer(name, answer) => {
-                    let name = Name::new(self.database.id, name.key());
+                    let name = IdempotencyKey::new(self.database.id, name.key());
                     match self.format() >= FORMAT_OF_CONSISTENCY {
                         true => self.shared.answers.merge(name, answer, self.time_ms),
                         false => self.shared.answers.keep(name, answer),
@@ -145,7 +145,7 @@ impl Writer<'_> {
         self.select(selected);
         self.shared.scripts.forget(id);
         self.shared.answers.forget(id);
-        self.shared.attention.forget(id, 0);
+        self.shared.key_watch.forget(id, 0);
         if id != DatabaseId::DEFAULT.0 {
             self.set_own(OwnSettings::default());
         }
@@ -155,10 +155,10 @@ impl Writer<'_> {
     /// database.
     pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
         match &self.database.home.standing {
-            Standing::Lent(lend) if self.format() < FORMAT_OF_CONTENTS => {
+            Standing::Migrating(lend) if self.format() < FORMAT_OF_CONTENTS => {
                 memory_left(self.database, lend, have)
             }
-            Standing::Lent(lend) => bytes_left(self.database, &self.shared.answers, lend, have, enough),
+            Standing::Migrating(lend) => bytes_left(self.database, &self.shared.answers, lend, have, enough),
             _ => 0,
         }
     }
@@ -169,7 +169,7 @@ impl Writer<'_> {
         let id = self.database.id;
         let Standing::Closed(lend) = &self.database.home.standing else { return Vec::new() };
         let goes = |key: &[u8]| have_slot(&lend.runs, slot_of(key));
-        self.shared.attention.end_some(self.shared.format, id, goes);
+        self.shared.key_watch.end_some(self.shared.format, id, goes);
         let (mut settings, mut scripts) = (Vec::new(), Vec::new());
         if id == DatabaseId::DEFAULT.0 {
             self.shared.settings.encode(&mut settings);
@@ -178,7 +178,7 @@ impl Writer<'_> {
         }
         self.shared.scripts.encode_of(id, &mut scripts);
         let items = encode_changes(self.database, &self.shared.answers, lend, have);
-        let moment = self.shared.attention.watched.moment();
+        let moment = self.shared.key_watch.watched.moment();
         Rest { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
     }
 
@@ -196,7 +196,7 @@ impl Writer<'_> {
                 self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;
             }
             self.take_over(items);
-            self.shared.attention.watched.pass(rest.moment);
+            self.shared.key_watch.watched.pass(rest.moment);
             self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
             return Ok(());
         }
@@ -209,7 +209,7 @@ impl Writer<'_> {
         }
         self.shared.scripts.decode_of(id, &mut Input::new(rest.scripts))?;
         self.take_over(items);
-        self.shared.attention.forget(id, rest.moment);
+        self.shared.key_watch.forget(id, rest.moment);
         self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
         Ok(())
     }

@@ -40,14 +40,14 @@ const FORGOTTEN_PER_ENTRY: usize = 1000;
 
 /// An idempotency key in its database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Name {
+pub(crate) struct IdempotencyKey {
     database: u32,
     key: Bytes,
 }
 
-impl Name {
-    pub(crate) fn new(database: u32, key: &[u8]) -> Name {
-        Name { database, key: Bytes::copy_from_slice(key) }
+impl IdempotencyKey {
+    pub(crate) fn new(database: u32, key: &[u8]) -> IdempotencyKey {
+        IdempotencyKey { database, key: Bytes::copy_from_slice(key) }
     }
 
     /// The key.
@@ -63,7 +63,7 @@ impl Name {
 
 /// What one command was answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct IdempotencyRecord {
     /// Which command it was.
     pub(crate) fingerprint: u128,
     /// The log's time when it was executed, and until when it counts.
@@ -75,38 +75,38 @@ pub(crate) struct Answer {
     pub(crate) reply: Option<Bytes>,
 }
 
-impl Answer {
+impl IdempotencyRecord {
     fn must_stay(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms.min(self.since_ms.saturating_add(SURE_MS))
     }
 
-    fn bytes(&self, name: &Name) -> usize {
+    fn bytes(&self, name: &IdempotencyKey) -> usize {
         FRAME + name.key.len() + self.reply.as_ref().map_or(0, Bytes::len)
     }
 }
 
 /// All answers of a shard.
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
-    known: BTreeMap<Name, (u64, Answer)>,
+pub(crate) struct IdempotencyRecords {
+    known: BTreeMap<IdempotencyKey, (u64, IdempotencyRecord)>,
     /// The oldest first, by the number that each has in `known`.
-    order: BTreeMap<u64, Name>,
+    order: BTreeMap<u64, IdempotencyKey>,
     next: u64,
     bytes: usize,
-    shares: BTreeMap<u32, Share>,
+    shares: BTreeMap<u32, DatabaseRecords>,
 }
 
 /// The answers of one database.
 #[derive(Debug, Default)]
-struct Share {
+struct DatabaseRecords {
     /// Their numbers, the oldest first.
     order: BTreeSet<u64>,
     bytes: usize,
 }
 
-impl Answers {
+impl IdempotencyRecords {
     /// The answer under a name, if it still counts.
-    pub(crate) fn get(&self, name: &Name, now_ms: u64) -> Option<&Answer> {
+    pub(crate) fn get(&self, name: &IdempotencyKey, now_ms: u64) -> Option<&IdempotencyRecord> {
         self.known.get(name).map(|(_, answer)| answer).filter(|answer| answer.until_ms > now_ms)
     }
 
@@ -140,7 +140,7 @@ impl Answers {
     }
 
     /// Keeps an answer.
-    pub(crate) fn keep(&mut self, name: Name, answer: Answer) {
+    pub(crate) fn keep(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
         // One whose time is over may still be there.
         self.remove(&name);
         let (bytes, share) = (answer.bytes(&name), self.shares.entry(name.database).or_default());
@@ -153,8 +153,8 @@ impl Answers {
     }
 
     /// Keeps an answer that comes from another shard. Both shards may have executed shares of the same command.
-    pub(crate) fn merge(&mut self, name: Name, mut answer: Answer, now_ms: u64) {
-        let results = |answer: &Answer| KeyResults::decode(answer.reply.as_ref()?);
+    pub(crate) fn merge(&mut self, name: IdempotencyKey, mut answer: IdempotencyRecord, now_ms: u64) {
+        let results = |answer: &IdempotencyRecord| KeyResults::decode(answer.reply.as_ref()?);
         if let Some(own) = self.get(&name, now_ms) {
             if answer.until_ms <= now_ms {
                 return;
@@ -171,7 +171,7 @@ impl Answers {
         self.keep(name, answer);
     }
 
-    fn remove(&mut self, name: &Name) {
+    fn remove(&mut self, name: &IdempotencyKey) {
         let Some((number, answer)) = self.known.remove(name) else { return };
         self.order.remove(&number);
         self.bytes -= answer.bytes(name);
@@ -197,7 +197,7 @@ impl Answers {
         databases
     }
 
-    fn oldest(&self) -> Option<(&Name, &Answer)> {
+    fn oldest(&self) -> Option<(&IdempotencyKey, &IdempotencyRecord)> {
         let (_, name) = self.order.first_key_value()?;
         self.known.get(name).map(|(_, answer)| (name, answer))
     }
@@ -219,19 +219,23 @@ impl Answers {
     }
 
     /// All of them, the oldest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Name, &Answer)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&IdempotencyKey, &IdempotencyRecord)> {
         self.order.values().filter_map(|name| Some((name, &self.known.get(name)?.1)))
     }
 
     /// The answer under a key of a database, whether or not it still counts.
-    pub(crate) fn of(&self, database: u32, key: &Bytes) -> Option<(&Name, &Answer)> {
-        let found = self.known.get_key_value(&Name { database, key: key.clone() });
+    pub(crate) fn of(&self, database: u32, key: &Bytes) -> Option<(&IdempotencyKey, &IdempotencyRecord)> {
+        let found = self.known.get_key_value(&IdempotencyKey { database, key: key.clone() });
         found.map(|(name, (_, answer))| (name, answer))
     }
 
     /// The answers of a database whose keys come after this one, in the order of their keys.
-    pub(crate) fn behind(&self, database: u32, key: &[u8]) -> impl Iterator<Item = (&Name, &Answer)> {
-        let from = Bound::Excluded(Name::new(database, key));
+    pub(crate) fn behind(
+        &self,
+        database: u32,
+        key: &[u8],
+    ) -> impl Iterator<Item = (&IdempotencyKey, &IdempotencyRecord)> {
+        let from = Bound::Excluded(IdempotencyKey::new(database, key));
         let behind = self.known.range((from, Bound::Unbounded));
         behind
             .take_while(move |(name, _)| name.database == database)
@@ -241,7 +245,7 @@ impl Answers {
     /// Forgets all answers of a database.
     pub(crate) fn forget(&mut self, database: u32) {
         self.shares.remove(&database);
-        let all = Name::new(database, b"")..;
+        let all = IdempotencyKey::new(database, b"")..;
         for (name, (number, answer)) in self.known.extract_if(all, |name, _| name.database == database) {
             self.bytes -= answer.bytes(&name);
             self.order.remove(&number);
@@ -257,9 +261,9 @@ impl Answers {
 }
 
 /// Reads an answer that [`encode`] has written.
-pub(crate) fn decode(input: &mut Input<'_>) -> Result<(Name, Answer), CorruptSnapshot> {
+pub(crate) fn decode(input: &mut Input<'_>) -> Result<(IdempotencyKey, IdempotencyRecord), CorruptSnapshot> {
     let database = u32::from_le_bytes(input.array()?);
-    let name = Name::new(database, input.bytes()?);
+    let name = IdempotencyKey::new(database, input.bytes()?);
     let fingerprint = u128::from_le_bytes(input.array()?);
     let (since_ms, until_ms) = (input.u64()?, input.u64()?);
     let protocol = match input.byte()? {
@@ -271,11 +275,11 @@ pub(crate) fn decode(input: &mut Input<'_>) -> Result<(Name, Answer), CorruptSna
         0 => None,
         _ => Some(Bytes::copy_from_slice(input.bytes()?)),
     };
-    Ok((name, Answer { fingerprint, since_ms, until_ms, protocol, reply }))
+    Ok((name, IdempotencyRecord { fingerprint, since_ms, until_ms, protocol, reply }))
 }
 
 /// Appends one answer: `database u32 | key | fingerprint u128 | since u64 | until u64 | protocol u8 | has reply u8 | reply`.
-pub(crate) fn encode(out: &mut Vec<u8>, name: &Name, answer: &Answer) {
+pub(crate) fn encode(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
     out.extend_from_slice(&name.database.to_le_bytes());
     put_bytes(out, &name.key);
     out.extend_from_slice(&answer.fingerprint.to_le_bytes());
@@ -290,15 +294,15 @@ pub(crate) fn encode(out: &mut Vec<u8>, name: &Name, answer: &Answer) {
 
 /// Answers on their way into a snapshot, as they were at its beginning.
 #[derive(Debug, Default)]
-pub(crate) struct Written {
-    rest: std::vec::IntoIter<(Name, Answer)>,
+pub(crate) struct RecordsSnapshot {
+    rest: std::vec::IntoIter<(IdempotencyKey, IdempotencyRecord)>,
 }
 
-impl Written {
+impl RecordsSnapshot {
     /// Copies no replies: they are shared.
-    pub(crate) fn begin(answers: &Answers) -> Written {
+    pub(crate) fn begin(answers: &IdempotencyRecords) -> RecordsSnapshot {
         let all: Vec<_> = answers.iter().map(|(name, answer)| (name.clone(), answer.clone())).collect();
-        Written { rest: all.into_iter() }
+        RecordsSnapshot { rest: all.into_iter() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -323,24 +327,24 @@ impl Written {
 mod tests {
     use super::*;
 
-    fn answer(since_ms: u64, until_ms: u64, reply: &'static [u8]) -> Answer {
+    fn answer(since_ms: u64, until_ms: u64, reply: &'static [u8]) -> IdempotencyRecord {
         let reply = Some(Bytes::from_static(reply));
-        Answer { fingerprint: 1, since_ms, until_ms, protocol: Protocol::Resp2, reply }
+        IdempotencyRecord { fingerprint: 1, since_ms, until_ms, protocol: Protocol::Resp2, reply }
     }
 
-    fn name(key: u64) -> Name {
-        Name::new(0, &key.to_le_bytes())
+    fn name(key: u64) -> IdempotencyKey {
+        IdempotencyKey::new(0, &key.to_le_bytes())
     }
 
     #[test]
     fn an_answer_counts_until_its_time_is_over() {
-        let mut answers = Answers::default();
+        let mut answers = IdempotencyRecords::default();
         answers.keep(name(1), answer(0, 100, b"a"));
         answers.keep(name(2), answer(0, 50, b"b"));
         assert!(answers.get(&name(2), 49).is_some() && answers.get(&name(2), 50).is_none());
         answers.keep(name(2), answer(60, 200, b"c"));
         answers.sweep(100);
-        let left: Vec<&Name> = answers.iter().map(|(name, _)| name).collect();
+        let left: Vec<&IdempotencyKey> = answers.iter().map(|(name, _)| name).collect();
         assert_eq!(left, [&name(2)]);
         answers.sweep(200);
         assert_eq!((answers.bytes(), answers.iter().count()), (0, 0));
@@ -348,7 +352,7 @@ mod tests {
 
     #[test]
     fn the_oldest_go_first_but_none_within_a_minute() {
-        let mut answers = Answers::default();
+        let mut answers = IdempotencyRecords::default();
         for key in 0..COUNT_MAX as u64 {
             assert!(answers.make_room(key));
             answers.keep(name(key), answer(key, u64::MAX, b""));
@@ -356,23 +360,27 @@ mod tests {
         assert!(!answers.make_room(SURE_MS - 1));
         assert!(answers.make_room(SURE_MS));
         assert_eq!((answers.get(&name(0), 0), answers.known.len()), (None, COUNT_MAX - 1));
-        let mut large = Answers::default();
+        let mut large = IdempotencyRecords::default();
         let reply = Bytes::from(vec![b'x'; REPLY_MAX]);
         for key in 0.. {
             if !large.make_room(0) {
                 break;
             }
-            large.keep(name(key), Answer { reply: Some(reply.clone()), ..answer(0, u64::MAX, b"") });
+            large.keep(
+                name(key),
+                IdempotencyRecord { reply: Some(reply.clone()), ..answer(0, u64::MAX, b"") },
+            );
         }
         assert!((BYTES_MAX..BYTES_MAX + REPLY_MAX + 1000).contains(&large.bytes()));
     }
 
     #[test]
     fn answers_read_back_in_their_order() {
-        let mut answers = Answers::default();
+        let mut answers = IdempotencyRecords::default();
         answers.keep(name(9), answer(1, 2, b"+OK\r\n"));
-        answers.keep(name(3), Answer { protocol: Protocol::Resp3, reply: None, ..answer(3, 4, b"") });
-        let (mut written, mut restored) = (Written::begin(&answers), Answers::default());
+        answers
+            .keep(name(3), IdempotencyRecord { protocol: Protocol::Resp3, reply: None, ..answer(3, 4, b"") });
+        let (mut written, mut restored) = (RecordsSnapshot::begin(&answers), IdempotencyRecords::default());
         while !written.is_empty() {
             let mut chunk = Vec::new();
             written.chunk(&mut chunk, 1);

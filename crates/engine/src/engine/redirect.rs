@@ -3,7 +3,7 @@
 use meridian_command::{EngineCommand, wire};
 use meridian_topology::{DatabaseId, ShardId, Whereabouts};
 
-use crate::{entry::FORMAT_OF_OWNERSHIP, moves::Home};
+use crate::{entry::FORMAT_OF_OWNERSHIP, migration::Home};
 
 /// First byte of such a reply. No reply to a client begins with it.
 const MARK: u8 = 3;

@@ -2,7 +2,7 @@
 //!
 //! What the log says counts, not the cluster map: a command for slots that are elsewhere is refused when it is applied
 //! ([`Home::refusal`]). A move is a row of [`Order`]s in the logs of two shards. The one that is to have the slots *expects* them
-//! and *takes* them bit by bit; the other *lends* them, which means that it notes what changes ([`Lend`]), *closes* them, and
+//! and *takes* them bit by bit; the other *lends* them, which means that it notes what changes ([`ChangeLog`]), *closes* them, and
 //! *drops* them in the end. Between the last two only the log of the first decides: it *opens* the slots or *refuses* them,
 //! whichever comes first, and only then the other may *reopen* them. Every order may come twice.
 //!
@@ -11,18 +11,18 @@
 //!
 //! All of this is replicated state: part of snapshots and of the digest.
 
-mod coming;
+mod change_log;
 mod home;
+mod importing;
 mod items;
-mod lend;
-mod lending;
 mod order;
+mod source;
 
-pub(crate) use coming::{Coming, Position};
+pub(crate) use change_log::{Change, ChangeLog};
 pub(crate) use home::{Hold, Home, Standing};
+pub(crate) use importing::{Importing, Position};
 pub(crate) use items::{Item, items};
-pub(crate) use lend::{Change, Lend};
-pub use lending::{Lent, NoSuchMove};
-pub(crate) use lending::{Rest, bytes_left, encode_changes, memory_left};
 pub(crate) use order::empties;
 pub use order::{Answer, Order};
+pub use source::{Lent, NoSuchMove};
+pub(crate) use source::{Rest, bytes_left, encode_changes, memory_left};

@@ -2,11 +2,11 @@
 
 use meridian_topology::{DatabaseId, Slot, SlotRange, Whereabouts};
 
-use super::{Engine, elsewhere};
+use super::{Engine, redirect};
 use crate::{
     entry::FORMAT_OF_OWNERSHIP,
     keyspace::NUMBERED_COUNT,
-    moves::{Lent, NoSuchMove, Standing},
+    migration::{Lent, NoSuchMove, Standing},
 };
 
 /// What has become of a move in the log of the shard that is to have the slots.
@@ -46,8 +46,8 @@ impl Engine {
     /// How far a move is of which the log of this shard knows.
     pub fn move_step(&self, database: DatabaseId) -> Option<MoveStep> {
         match &self.store.databases.get(&database.0)?.home.standing {
-            Standing::Coming(_) => Some(MoveStep::Coming),
-            Standing::Lent(_) => Some(MoveStep::Lent),
+            Standing::Importing(_) => Some(MoveStep::Coming),
+            Standing::Migrating(_) => Some(MoveStep::Lent),
             Standing::Closed(_) => Some(MoveStep::Closed),
             Standing::Freeing(_) => Some(MoveStep::Freeing),
             Standing::Here | Standing::Gone(_) => None,
@@ -60,7 +60,7 @@ impl Engine {
             return Arrival::Unknown;
         };
         match &home.standing {
-            Standing::Coming(coming) if coming.version == version => Arrival::Coming {
+            Standing::Importing(coming) if coming.version == version => Arrival::Coming {
                 position: coming.position.encode(),
                 have: coming.position.changes,
                 is_whole: coming.position.is_whole(),
@@ -118,7 +118,7 @@ impl Engine {
         let home = self.store.databases.get(&database.0).map(|database| &database.home);
         home.is_some_and(|home| {
             home.refusal(FORMAT_OF_OWNERSHIP, slot_version, commands).is_some()
-                && elsewhere::is_bound(FORMAT_OF_OWNERSHIP, database.0, home, commands)
+                && redirect::is_bound(FORMAT_OF_OWNERSHIP, database.0, home, commands)
         })
     }
 

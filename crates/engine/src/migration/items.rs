@@ -4,7 +4,7 @@
 use meridian_topology::Slot;
 
 use crate::{
-    answers::{self, Answer, Name},
+    idempotency::{self, IdempotencyKey, IdempotencyRecord},
     keyspace::{NUMBERED_COUNT, Place, Record},
     snapshot::{CorruptSnapshot, Input, decode_record, encode_record},
 };
@@ -17,7 +17,7 @@ pub(crate) enum Item {
     /// A numbered database begins anew: nothing is in it but what follows.
     Space { numbered: u8 },
     /// An answer.
-    Answer(Name, Answer),
+    Answer(IdempotencyKey, IdempotencyRecord),
 }
 
 const PLACE: u8 = 1;
@@ -49,9 +49,9 @@ pub(super) fn put_space(out: &mut Vec<u8>, numbered: u8) {
 }
 
 /// Appends an answer.
-pub(super) fn put_answer(out: &mut Vec<u8>, name: &Name, answer: &Answer) {
+pub(super) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
     out.push(ANSWER);
-    answers::encode(out, name, answer);
+    idempotency::encode(out, name, answer);
 }
 
 /// Reads all items up to the end.
@@ -71,7 +71,7 @@ pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<Item>, CorruptSnapshot>
             }
             SPACE => Item::Space { numbered: input.byte()? },
             ANSWER => {
-                let (name, answer) = answers::decode(input)?;
+                let (name, answer) = idempotency::decode(input)?;
                 Item::Answer(name, answer)
             }
             _ => return Err(CorruptSnapshot::Malformed),

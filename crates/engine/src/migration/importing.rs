@@ -70,7 +70,7 @@ impl Position {
 
 /// Slots that come from another shard. What has come stands where it belongs, and nobody sees it.
 #[derive(Debug)]
-pub(crate) struct Coming {
+pub(crate) struct Importing {
     pub(crate) version: u64,
     pub(crate) from: ShardId,
     pub(crate) runs: Vec<SlotRange>,
@@ -79,7 +79,7 @@ pub(crate) struct Coming {
     pub(crate) position: Position,
 }
 
-impl Coming {
+impl Importing {
     /// Whether the whole database comes.
     pub(super) fn is_all(&self) -> bool {
         are_all_slots(&self.runs) && !self.joins
@@ -100,8 +100,8 @@ impl Coming {
         joins: bool,
         runs: Vec<SlotRange>,
         input: &mut Input<'_>,
-    ) -> Result<Coming, CorruptSnapshot> {
-        Ok(Coming {
+    ) -> Result<Importing, CorruptSnapshot> {
+        Ok(Importing {
             version: input.varint()?,
             from: shard(input)?,
             runs,

@@ -5,11 +5,11 @@ use meridian_topology::DatabaseId;
 
 use super::{Key, Keyspace, Shared, Writer};
 use crate::{
-    attention::{Attention, Block, Origin},
     effect::{Effect, KeyAt},
     family::Outcome,
+    key_watch::{Block, KeyWatch, Origin},
     keyspace::Place,
-    moves::Change,
+    migration::Change,
 };
 
 impl Writer<'_> {
@@ -18,7 +18,7 @@ impl Writer<'_> {
     /// The handler returns what this returns, and must have changed nothing that it may not change again: when a key is
     /// ready it is called again, with the same arguments (or with `block.retry`).
     pub(crate) fn block(&mut self, reply: &mut ReplyWriter<'_>, block: Block<'_>) -> Outcome {
-        let waiters = &mut self.shared.attention.waiters;
+        let waiters = &mut self.shared.key_watch.waiters;
         if waiters.may_park.is_some() {
             waiters.parking = Some(block.into());
         } else {
@@ -28,15 +28,15 @@ impl Writer<'_> {
     }
 
     /// Who watches and waits.
-    pub(crate) fn attention(&mut self) -> &mut Attention {
-        &mut self.shared.attention
+    pub(crate) fn key_watch(&mut self) -> &mut KeyWatch {
+        &mut self.shared.key_watch
     }
 
     /// Runs something in which nobody may block: EXEC, scripts.
     pub(crate) fn without_blocking<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
-        let may_park = self.shared.attention.waiters.may_park.take();
+        let may_park = self.shared.key_watch.waiters.may_park.take();
         let result = run(self);
-        self.shared.attention.waiters.may_park = may_park;
+        self.shared.key_watch.waiters.may_park = may_park;
         result
     }
 
@@ -115,7 +115,7 @@ impl Shared {
     /// Tells those who watch or wait in a numbered database of the keys that stand in any of `contents`.
     pub(super) fn touch_contents(&mut self, database: u32, numbered: u8, contents: &[&Keyspace]) {
         let placing = &self.placing;
-        self.attention.touched_all(database, numbered, |key| {
+        self.key_watch.touched_all(database, numbered, |key| {
             let Place { slot, hash } = placing.of(key);
             let holds = |keyspace: &&Keyspace| {
                 keyspace.table(slot).is_some_and(|table| table.locate(hash, key).is_ok())

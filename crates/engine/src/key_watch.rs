@@ -1,6 +1,6 @@
 //! Who has to hear of which keys inside the shard: WATCH and blocked clients.
 //!
-//! Replicated state, kept by snapshots: both must hold across a change of leader. [`Attention::touched`] is called for
+//! Replicated state, kept by snapshots: both must hold across a change of leader. [`KeyWatch::touched`] is called for
 //! every key that changes, comes or goes, and costs nothing while nobody watches or waits.
 
 mod names;
@@ -16,12 +16,12 @@ use crate::snapshot::{CorruptSnapshot, Input};
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Attention {
+pub(crate) struct KeyWatch {
     pub(crate) watched: Watched,
     pub(crate) waiters: Waiters,
 }
 
-impl Attention {
+impl KeyWatch {
     /// Notes that a key has changed, come or gone.
     pub(crate) fn touched(&mut self, database: u32, numbered: u8, key: &[u8]) {
         self.watched.touched(database, numbered, key);
@@ -71,8 +71,8 @@ impl Attention {
         self.waiters.encode(out);
     }
 
-    /// Reads what [`Attention::encode`] wrote.
-    pub(crate) fn decode(input: &mut Input<'_>) -> Result<Attention, CorruptSnapshot> {
-        Ok(Attention { watched: Watched::decode(input)?, waiters: Waiters::decode(input)? })
+    /// Reads what [`KeyWatch::encode`] wrote.
+    pub(crate) fn decode(input: &mut Input<'_>) -> Result<KeyWatch, CorruptSnapshot> {
+        Ok(KeyWatch { watched: Watched::decode(input)?, waiters: Waiters::decode(input)? })
     }
 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use meridian_topology::{Slot, SlotRange, have_slot};
 
-use super::{Change, Lend, Position, Standing, items};
+use super::{Change, ChangeLog, Position, Standing, items};
 use crate::{
-    answers::Answers,
+    idempotency::IdempotencyRecords,
     keyspace::{Database, Keyspace, Place, Record, Store},
     local::{Footprint, Local},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
@@ -65,7 +65,12 @@ impl<'a> Rest<'a> {
 }
 
 /// Encodes the changes after number `have`, which the target shard lacks.
-pub(crate) fn encode_changes(database: &Database, answers: &Answers, lend: &Lend, have: u64) -> Vec<u8> {
+pub(crate) fn encode_changes(
+    database: &Database,
+    answers: &IdempotencyRecords,
+    lend: &ChangeLog,
+    have: u64,
+) -> Vec<u8> {
     let mut changed = Vec::new();
     for (_, change) in lend.since(have) {
         match change {
@@ -84,8 +89,8 @@ pub(crate) fn encode_changes(database: &Database, answers: &Answers, lend: &Lend
 /// How many bytes that would be, counted until there are more than `enough`. Equal on all replicas.
 pub(crate) fn bytes_left(
     database: &Database,
-    answers: &Answers,
-    lend: &Lend,
+    answers: &IdempotencyRecords,
+    lend: &ChangeLog,
     have: u64,
     enough: usize,
 ) -> usize {
@@ -119,7 +124,7 @@ pub(crate) fn bytes_left(
 
 /// The measure of entries before format 5: the memory of those changes, which may differ between replicas.
 #[expect(clippy::disallowed_methods, reason = "entries of released formats keep their meaning")]
-pub(crate) fn memory_left(database: &Database, lend: &Lend, have: u64) -> usize {
+pub(crate) fn memory_left(database: &Database, lend: &ChangeLog, have: u64) -> usize {
     let size = |record: &Record| Footprint::of(record.key().len()) + record.heap_size();
     let sizes = lend.since(have).map(|(_, change)| match change {
         Change::Place { numbered, slot, hash } => {
@@ -144,7 +149,7 @@ fn at(database: &Database, numbered: u8, slot: u16, hash: u32) -> impl Iterator<
 }
 
 /// Appends a change of a place or an answer, as it is now.
-fn put_change(out: &mut Vec<u8>, database: &Database, answers: &Answers, change: &Change) {
+fn put_change(out: &mut Vec<u8>, database: &Database, answers: &IdempotencyRecords, change: &Change) {
     match change {
         Change::Place { numbered, slot, hash } => {
             let place = Place { slot: Slot::new(*slot).unwrap_or_default(), hash: *hash };
@@ -199,7 +204,7 @@ impl Store {
         budget: usize,
     ) -> Result<Lent, NoSuchMove> {
         let database = self.databases.get(&id).ok_or(NoSuchMove)?;
-        let (Standing::Lent(lend) | Standing::Closed(lend)) = &database.home.standing else {
+        let (Standing::Migrating(lend) | Standing::Closed(lend)) = &database.home.standing else {
             return Err(NoSuchMove);
         };
         if lend.to.version != version {

@@ -34,7 +34,7 @@ impl Change {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Lend {
+pub(crate) struct ChangeLog {
     /// Where the slots go.
     pub(crate) to: Whereabouts,
     /// Which.
@@ -44,9 +44,9 @@ pub(crate) struct Lend {
     numbers: BTreeMap<Change, u64>,
 }
 
-impl Lend {
-    pub(crate) fn new(to: Whereabouts, runs: Vec<SlotRange>) -> Lend {
-        Lend { to, runs, next: 1, by_number: BTreeMap::new(), numbers: BTreeMap::new() }
+impl ChangeLog {
+    pub(crate) fn new(to: Whereabouts, runs: Vec<SlotRange>) -> ChangeLog {
+        ChangeLog { to, runs, next: 1, by_number: BTreeMap::new(), numbers: BTreeMap::new() }
     }
 
     /// Whether the whole database goes.
@@ -115,8 +115,8 @@ impl Lend {
         }
     }
 
-    pub(super) fn decode(runs: Vec<SlotRange>, input: &mut Input<'_>) -> Result<Lend, CorruptSnapshot> {
-        let mut lend = Lend::new(Whereabouts { shard: shard(input)?, version: input.varint()? }, runs);
+    pub(super) fn decode(runs: Vec<SlotRange>, input: &mut Input<'_>) -> Result<ChangeLog, CorruptSnapshot> {
+        let mut lend = ChangeLog::new(Whereabouts { shard: shard(input)?, version: input.varint()? }, runs);
         lend.next = input.varint()?;
         for _ in 0..input.varint()? {
             let number = input.varint()?;
@@ -149,13 +149,13 @@ mod tests {
         Change::Place { numbered, slot: 5, hash }
     }
 
-    fn numbers(lend: &Lend) -> Vec<u64> {
+    fn numbers(lend: &ChangeLog) -> Vec<u64> {
         lend.since(0).map(|(number, _)| number).collect()
     }
 
     #[test]
     fn what_changes_again_comes_last_and_a_space_takes_its_places_with_it() {
-        let mut lend = Lend::new(Whereabouts::default(), vec![all_slots()]);
+        let mut lend = ChangeLog::new(Whereabouts::default(), vec![all_slots()]);
         for change in [place(0, 1), place(0, 2), place(1, 1), place(0, 1)] {
             lend.note(change);
         }
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(numbers(&lend), [3, 5]);
         let mut bytes = Vec::new();
         lend.encode(&mut bytes);
-        let restored = Lend::decode(vec![all_slots()], &mut Input::new(&bytes)).unwrap();
+        let restored = ChangeLog::decode(vec![all_slots()], &mut Input::new(&bytes)).unwrap();
         assert_eq!((restored.by_number, restored.next), (lend.by_number.clone(), lend.next));
         lend.forget_before(5);
         assert_eq!((numbers(&lend), lend.numbers.len()), (vec![5], 1));
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn what_stays_is_not_noted() {
         let first = SlotRange { first: Slot::default(), last: Slot::default() };
-        let mut lend = Lend::new(Whereabouts::default(), vec![first]);
+        let mut lend = ChangeLog::new(Whereabouts::default(), vec![first]);
         lend.note(place(0, 1));
         lend.note(Change::Place { numbered: 0, slot: 0, hash: 1 });
         assert_eq!(numbers(&lend), [1]);

@@ -16,7 +16,7 @@ use crate::{
     entry::Entry,
     keyspace::{Reader, Record},
     local::Local,
-    moves::empties,
+    migration::empties,
     random::Random,
 };
 
