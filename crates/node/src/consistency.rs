@@ -34,19 +34,22 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::{NodeOptions, Shard, Shards, hosting::Hosting, known::Known, peers::Peers};
-use hashes::Polled;
-use judge::Cause;
-use salvage::Salvage;
+use crate::{
+    NodeOptions, Shard, Shards, cluster_map::current::CurrentMap, grpc::peers::PeerClients,
+    lifecycle::reconcile::LocalReplicas,
+};
+use hashes::PolledHashes;
+use judge::CheckCause;
+use salvage::SalvageFolder;
 
 /// How often rolling hashes are compared.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const HASH_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The meta group is compared, and stray keys are looked for, once in so many polls.
-const SLOW_POLLS: u64 = 10;
+const POLLS_PER_META_CHECK: u64 = 10;
 /// How long a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Routine checks that a node leads at once.
-const ROUTINE_CHECKS: usize = 2;
+const ROUTINE_CHECKS_MAX: usize = 2;
 /// Backoff after a step that has failed: first, and at most.
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
@@ -55,28 +58,28 @@ pub struct Checker {
     cluster: ClusterId,
     node: NodeId,
     shards: Arc<Shards>,
-    known: Arc<Known>,
-    peers: Arc<Peers>,
+    current_map: Arc<CurrentMap>,
+    peers: Arc<PeerClients>,
     /// Leads nowhere without a control plane.
-    hosting: Weak<Hosting>,
-    salvage: Salvage,
+    local_replicas: Weak<LocalReplicas>,
+    salvage: SalvageFolder,
     audit: Audit,
-    tracked: Mutex<BTreeMap<ShardId, Arc<Tracked>>>,
+    tracked: Mutex<BTreeMap<ShardId, Arc<ShardChecks>>>,
     routine: Semaphore,
 }
 
 /// The local state of the checks of one shard, besides its verdict.
 #[derive(Default)]
-struct Tracked {
+struct ShardChecks {
     /// Held by the check or step that is under way.
     turn: tokio::sync::Mutex<()>,
     /// Ends a routine check: a more urgent one waits for the turn.
     preempt: Notify,
-    progress: Mutex<Progress>,
+    progress: Mutex<CheckProgress>,
 }
 
 #[derive(Default)]
-struct Progress {
+struct CheckProgress {
     /// The term in which `equal` was found.
     term: u64,
     /// Up to where the hash of each replica is that of the leader.
@@ -84,28 +87,28 @@ struct Progress {
     /// How often replicas were found to differ.
     mismatches: u64,
     /// The kinds of steps that have a task.
-    busy: BTreeSet<StepKind>,
+    busy: BTreeSet<CheckStepKind>,
     /// `None` unless the last step has failed.
     backoff: Option<Backoff>,
     retry_at: Option<Instant>,
-    meta: meta::Compared,
+    meta: meta::MetaComparison,
 }
 
 /// One task of each kind runs for a shard at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum StepKind {
+enum CheckStepKind {
     Urgent,
     Routine,
     Sweep,
 }
 
 /// The next task of the leader of a shard.
-enum Step {
+enum CheckStep {
     /// It is fenced itself.
     HandOver,
     /// The hashes of these replicas differ, each at that index.
     Trace(BTreeMap<NodeId, u64>),
-    Rebuild(Polled),
+    Rebuild(PolledHashes),
     Check,
     Sweep,
 }
@@ -114,20 +117,20 @@ impl Checker {
     pub(crate) fn of_member(
         options: &NodeOptions,
         cluster: ClusterId,
-        hosting: &Arc<Hosting>,
-        peers: &Arc<Peers>,
+        local_replicas: &Arc<LocalReplicas>,
+        peers: &Arc<PeerClients>,
     ) -> Arc<Checker> {
         Arc::new(Checker {
             cluster,
-            node: hosting.node,
-            shards: Arc::clone(&hosting.shards),
-            known: Arc::clone(&hosting.known),
+            node: local_replicas.node,
+            shards: Arc::clone(&local_replicas.shards),
+            known: Arc::clone(&local_replicas.current_map),
             peers: Arc::clone(peers),
-            hosting: Arc::downgrade(hosting),
-            salvage: Salvage::new(Arc::clone(&options.disk), &options.data),
+            local_replicas: Arc::downgrade(local_replicas),
+            salvage: SalvageFolder::new(Arc::clone(&options.disk), &options.data),
             audit: options.audit.clone(),
             tracked: Mutex::default(),
-            routine: Semaphore::new(ROUTINE_CHECKS),
+            routine: Semaphore::new(ROUTINE_CHECKS_MAX),
         })
     }
 
@@ -139,24 +142,24 @@ impl Checker {
         disk: Arc<dyn Disk>,
         data: &Path,
     ) -> Arc<Checker> {
-        let (cluster, known) = (map.cluster, Arc::new(Known::new(map)));
+        let (cluster, known) = (map.cluster, Arc::new(CurrentMap::new(map)));
         Arc::new(Checker {
             cluster,
             node,
             shards,
-            peers: Arc::new(Peers::new(Arc::clone(&known), Dialer::direct())),
+            peers: Arc::new(PeerClients::new(Arc::clone(&known), Dialer::direct())),
             known,
-            hosting: Weak::new(),
-            salvage: Salvage::new(disk, data),
+            local_replicas: Weak::new(),
+            salvage: SalvageFolder::new(disk, data),
             audit: Audit::default(),
             tracked: Mutex::default(),
-            routine: Semaphore::new(ROUTINE_CHECKS),
+            routine: Semaphore::new(ROUTINE_CHECKS_MAX),
         })
     }
 
     /// Checks the shards that this node leads. Does not end by itself.
     pub async fn run(self: Arc<Self>) {
-        let mut interval = tokio::time::interval(POLL_INTERVAL);
+        let mut interval = tokio::time::interval(HASH_POLL_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut tasks = JoinSet::new();
         for poll in 0_u64.. {
@@ -175,8 +178,8 @@ impl Checker {
             led.retain(|shard| shard.group().can_propose() && shard.is_checked());
             let mut polled = self.poll(&led).await;
             for shard in led {
-                if poll % SLOW_POLLS == 0 && !shard.strays(&self.known.map()).is_empty() {
-                    self.begin(&mut tasks, &shard, Step::Sweep);
+                if poll % POLLS_PER_META_CHECK == 0 && !shard.strays(&self.current_map.map()).is_empty() {
+                    self.begin(&mut tasks, &shard, CheckStep::Sweep);
                 }
                 if let Some(step) =
                     next_step(&shard, self.node, polled.remove(&shard.id()).unwrap_or_default())
@@ -184,20 +187,21 @@ impl Checker {
                     self.begin(&mut tasks, &shard, step);
                 }
             }
-            self.poll_meta(poll % SLOW_POLLS == 0).await;
+            self.poll_meta(poll % POLLS_PER_META_CHECK == 0).await;
         }
     }
 
     /// Has a task take a step, unless one of its kind is under way or has just failed.
-    fn begin(self: &Arc<Self>, tasks: &mut JoinSet<()>, shard: &Arc<Shard>, step: Step) {
+    fn begin(self: &Arc<Self>, tasks: &mut JoinSet<()>, shard: &Arc<Shard>, step: CheckStep) {
         let kind = match step {
-            Step::HandOver | Step::Trace(_) | Step::Rebuild(_) => StepKind::Urgent,
-            Step::Check => StepKind::Routine,
-            Step::Sweep => StepKind::Sweep,
+            CheckStep::HandOver | CheckStep::Trace(_) | CheckStep::Rebuild(_) => CheckStepKind::Urgent,
+            CheckStep::Check => CheckStepKind::Routine,
+            CheckStep::Sweep => CheckStepKind::Sweep,
         };
         let tracked = self.tracked(shard.id());
         let mut progress = tracked.progress.lock();
-        let backs_off = kind != StepKind::Urgent && progress.retry_at.is_some_and(|at| Instant::now() < at);
+        let backs_off =
+            kind != CheckStepKind::Urgent && progress.retry_at.is_some_and(|at| Instant::now() < at);
         if backs_off || !progress.busy.insert(kind) {
             return;
         }
@@ -218,24 +222,24 @@ impl Checker {
         });
     }
 
-    async fn take(&self, shard: &Arc<Shard>, tracked: &Tracked, step: Step) -> Result<(), Status> {
+    async fn take(&self, shard: &Arc<Shard>, tracked: &ShardChecks, step: CheckStep) -> Result<(), Status> {
         match step {
-            Step::HandOver => {
+            CheckStep::HandOver => {
                 let target = shard
                     .group()
                     .transfer_target()
                     .ok_or_else(|| Status::unavailable("no other replica can lead"))?;
                 shard.group().transfer(target).await.map_err(|error| Status::unavailable(error.to_string()))
             }
-            Step::Trace(differing) => {
+            CheckStep::Trace(differing) => {
                 let _turn = tracked.urgent_turn().await;
                 self.trace(shard, differing).await
             }
-            Step::Rebuild(polled) => {
+            CheckStep::Rebuild(polled) => {
                 let _turn = tracked.urgent_turn().await;
                 rebuild::step(shard, &polled.built_from).await
             }
-            Step::Check => {
+            CheckStep::Check => {
                 let _permit = self.routine.acquire().await;
                 let _turn = tracked.turn.lock().await;
                 if !is_due(shard, self.node) {
@@ -244,7 +248,7 @@ impl Checker {
                 tokio::select! {
                     biased;
                     () = tracked.preempt.notified() => return Ok(()),
-                    checked = self.check(shard, Cause::Routine) => checked?,
+                    checked = self.check(shard, CheckCause::Routine) => checked?,
                 };
                 if is_due(shard, self.node) {
                     Err(Status::unavailable("a replica was not compared"))
@@ -252,11 +256,11 @@ impl Checker {
                     Ok(())
                 }
             }
-            Step::Sweep => self.sweep(shard).await,
+            CheckStep::Sweep => self.sweep(shard).await,
         }
     }
 
-    fn tracked(&self, shard: ShardId) -> Arc<Tracked> {
+    fn tracked(&self, shard: ShardId) -> Arc<ShardChecks> {
         Arc::clone(self.tracked.lock().entry(shard).or_default())
     }
 
@@ -288,23 +292,23 @@ impl Checker {
     }
 }
 
-impl Tracked {
+impl ShardChecks {
     async fn urgent_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.preempt.notify_waiters();
         self.turn.lock().await
     }
 }
 
-fn next_step(shard: &Shard, leader: NodeId, polled: Polled) -> Option<Step> {
+fn next_step(shard: &Shard, leader: NodeId, polled: PolledHashes) -> Option<CheckStep> {
     let verdict = shard.verdict();
     if verdict.fenced.contains(&leader) {
-        Some(Step::HandOver)
+        Some(CheckStep::HandOver)
     } else if !polled.differing.is_empty() {
-        Some(Step::Trace(polled.differing))
+        Some(CheckStep::Trace(polled.differing))
     } else if verdict.is_repairing() {
-        Some(Step::Rebuild(polled))
+        Some(CheckStep::Rebuild(polled))
     } else {
-        is_due(shard, leader).then_some(Step::Check)
+        is_due(shard, leader).then_some(CheckStep::Check)
     }
 }
 
@@ -321,13 +325,13 @@ fn members(status: &GroupStatus) -> BTreeSet<NodeId> {
 /// The leader, and the members that follow it closely.
 fn following(status: &GroupStatus, leader: NodeId) -> BTreeSet<NodeId> {
     /// A replica that lacks more entries is catching up.
-    const LAG_MAX: u64 = 10_000;
+    const LAG_ENTRIES_MAX: u64 = 10_000;
     let follows = |node: &NodeId| {
-        status.silent_for.get(node).is_some_and(|silence| *silence < ANSWER)
+        status.silent_for.get(node).is_some_and(|silence| *silence < RPC_TIMEOUT)
             && status
                 .matched
                 .get(node)
-                .is_some_and(|matched| *matched > 0 && matched + LAG_MAX >= status.last_index)
+                .is_some_and(|matched| *matched > 0 && matched + LAG_ENTRIES_MAX >= status.last_index)
             && !status.restoring.contains(node)
     };
     members(status).into_iter().filter(|node| *node == leader || follows(node)).collect()

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
-use crate::{member::Member, node::Process};
+use crate::{member::Member, node::NodeProcess};
 
 /// No fault lasts longer.
-const LONGEST: Duration = Duration::from_secs(600);
+const FAULT_DURATION_MAX: Duration = Duration::from_secs(600);
 
 /// How a node can be broken.
 #[derive(Clone)]
@@ -45,19 +45,19 @@ pub struct StopOrder {
 
 /// Faults that are to end by themselves.
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
-    cut: Mutex<Option<Ending>>,
-    slow: Mutex<Option<Ending>>,
+pub(crate) struct InjectedFaults {
+    cut: Mutex<Option<FaultGuard>>,
+    slow: Mutex<Option<FaultGuard>>,
 }
 
 /// Ends a fault when it is dropped, or when the fault's time is over.
-struct Ending {
+struct FaultGuard {
     end: Arc<dyn Fn() + Send + Sync>,
     timer: AbortHandle,
 }
 
-impl Ending {
-    fn after(lasts: Duration, end: impl Fn() + Send + Sync + 'static) -> Ending {
+impl FaultGuard {
+    fn after(lasts: Duration, end: impl Fn() + Send + Sync + 'static) -> FaultGuard {
         let end: Arc<dyn Fn() + Send + Sync> = Arc::new(end);
         let ends = Arc::clone(&end);
         let timer = tokio::spawn(async move {
@@ -65,24 +65,24 @@ impl Ending {
             tracing::warn!("a fault for a drill is over");
             ends();
         });
-        Ending { end, timer: timer.abort_handle() }
+        FaultGuard { end, timer: timer.abort_handle() }
     }
 }
 
-impl Drop for Ending {
+impl Drop for FaultGuard {
     fn drop(&mut self) {
         self.timer.abort();
         (self.end)();
     }
 }
 
-impl fmt::Debug for Ending {
+impl fmt::Debug for FaultGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Ending").finish_non_exhaustive()
     }
 }
 
-impl Faults {
+impl InjectedFaults {
     /// Ends all of them.
     pub(crate) fn heal(&self) {
         self.cut.lock().take();
@@ -94,7 +94,7 @@ impl Faults {
 ///
 /// # Errors
 /// If it does not allow that, or another node is meant.
-pub(crate) fn allowed(process: &Process, here: NodeId, meant: u64) -> Result<&Breakable, Status> {
+pub(crate) fn allowed(process: &NodeProcess, here: NodeId, meant: u64) -> Result<&Breakable, Status> {
     if meant != here.0 {
         return Err(Status::failed_precondition(format!("node {meant} was meant, and this is node {here}")));
     }
@@ -111,8 +111,11 @@ pub(crate) fn allowed(process: &Process, here: NodeId, meant: u64) -> Result<&Br
 /// If that is too long.
 pub(crate) fn duration(for_ms: u64) -> Result<Duration, Status> {
     let lasts = Duration::from_millis(for_ms);
-    if lasts > LONGEST {
-        return Err(Status::invalid_argument(format!("a fault lasts {} s at most", LONGEST.as_secs())));
+    if lasts > FAULT_DURATION_MAX {
+        return Err(Status::invalid_argument(format!(
+            "a fault lasts {} s at most",
+            FAULT_DURATION_MAX.as_secs()
+        )));
     }
     Ok(lasts)
 }
@@ -135,14 +138,14 @@ pub(crate) fn describe(fault: &Fault, node: NodeId) -> (&'static str, Vec<String
 pub(crate) fn begin(
     member: &Member,
     breakable: &Breakable,
-    faults: &Faults,
+    faults: &InjectedFaults,
     fault: &Fault,
     lasts: Duration,
 ) -> Result<(), Status> {
     match fault {
         Fault::Stop(stop) => (breakable.stop)(StopOrder { graceful: stop.graceful, pause: lasts }),
         Fault::CutOff(from) => {
-            let map = member.known.map();
+            let map = member.current_map.map();
             let address = |node: &u64| {
                 let known = map.nodes.get(&NodeId(*node)).map(|node| node.address.clone());
                 known.ok_or_else(|| Status::not_found(format!("node {node} is not known here")))
@@ -153,14 +156,14 @@ pub(crate) fn begin(
             cut.take();
             breakable.cuts.cut_off(addresses);
             let cuts = breakable.cuts.clone();
-            *cut = Some(Ending::after(lasts, move || cuts.cut_off(BTreeSet::new())));
+            *cut = Some(FaultGuard::after(lasts, move || cuts.cut_off(BTreeSet::new())));
         }
         Fault::SlowDisk(slow) => {
             let mut slowed = faults.slow.lock();
             slowed.take();
-            breakable.disk.set_delay(Duration::from_millis(slow.sync_ms).min(LONGEST));
+            breakable.disk.set_delay(Duration::from_millis(slow.sync_ms).min(FAULT_DURATION_MAX));
             let disk = Arc::clone(&breakable.disk);
-            *slowed = Some(Ending::after(lasts, move || disk.set_delay(Duration::ZERO)));
+            *slowed = Some(FaultGuard::after(lasts, move || disk.set_delay(Duration::ZERO)));
         }
     }
     Ok(())
@@ -178,9 +181,9 @@ mod tests {
         let slow = |lasts| {
             disk.set_delay(Duration::from_secs(1));
             let ends = Arc::clone(&disk);
-            Ending::after(lasts, move || ends.set_delay(Duration::ZERO))
+            FaultGuard::after(lasts, move || ends.set_delay(Duration::ZERO))
         };
-        let faults = Faults::default();
+        let faults = InjectedFaults::default();
         *faults.slow.lock() = Some(slow(Duration::from_secs(5)));
         tokio::time::sleep(Duration::from_secs(4)).await;
         assert_eq!(disk.sync_delay(), Duration::from_secs(1));

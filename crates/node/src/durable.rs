@@ -8,7 +8,7 @@ use std::{io, path::Path};
 use meridian_rt::disk::Disk;
 
 /// Larger than any file that this module writes.
-const LIMIT: u64 = 64 << 20;
+const FILE_BYTES_MAX: u64 = 64 << 20;
 const CHECKSUM_BYTES: usize = 4;
 
 /// Replaces the file `name` in `directory`.
@@ -40,7 +40,7 @@ pub(crate) fn read(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<
     };
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()));
     let length = file.len()?;
-    if length > LIMIT {
+    if length > FILE_BYTES_MAX {
         return Err(damaged());
     }
     let mut bytes = vec![0; usize::try_from(length).map_err(|_| damaged())?];

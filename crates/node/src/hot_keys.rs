@@ -29,7 +29,7 @@ use meridian_topology::{DatabaseId, NodeId, slot_of};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use call::Used;
+use call::CommandUsage;
 
 /// With more keys than this, or more bytes of keys, those are forgotten that are used least. The most used ones stay among them.
 const KEYS_MAX: usize = 16 << 10;
@@ -40,55 +40,55 @@ const KEY_BYTES_MAX: usize = 16 << 20;
 pub(crate) struct HotKeys {
     /// Whether anything is counted: looked at for every batch of commands.
     counts: AtomicBool,
-    databases: Mutex<BTreeMap<DatabaseId, Counted>>,
+    databases: Mutex<BTreeMap<DatabaseId, HotKeyCounts>>,
 }
 
 #[derive(Debug)]
-struct Counted {
-    wanted: Arc<Wanted>,
+struct HotKeyCounts {
+    wanted: Arc<HotKeysSampling>,
     since: Instant,
     started_ms: u64,
     cpu_before: [Duration; 2],
     /// What it was when this ended.
     ended: Option<(Instant, [Duration; 2])>,
-    all: Use,
-    selected: Use,
-    sampled: Use,
-    keys: HashMap<Bytes, Use>,
+    all: KeyUsage,
+    selected: KeyUsage,
+    sampled: KeyUsage,
+    keys: HashMap<Bytes, KeyUsage>,
     key_bytes: usize,
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct HotKeysSampling {
     asked: HotKeysWanted,
     slots: BTreeSet<u32>,
     until: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Use {
+struct KeyUsage {
     nanos: u64,
     bytes: u64,
     calls: u64,
 }
 
-impl Use {
-    fn add(&mut self, other: Use) {
+impl KeyUsage {
+    fn add(&mut self, other: KeyUsage) {
         self.nanos += other.nanos;
         self.bytes += other.bytes;
         self.calls += other.calls;
     }
 
-    fn told(self) -> HotKeysUse {
+    fn to_wire(self) -> HotKeysUse {
         HotKeysUse { nanos: self.nanos, bytes: self.bytes, calls: self.calls }
     }
 }
 
-type IsWanted = fn(&HotKeysWanted) -> bool;
-type Measure = fn(&Use) -> u64;
+type IsMeasureEnabled = fn(&HotKeysWanted) -> bool;
+type UsageMeasure = fn(&KeyUsage) -> u64;
 
 /// What keys are compared by.
-const MEASURES: [(IsWanted, Measure); 3] = [
+const MEASURES: [(IsMeasureEnabled, UsageMeasure); 3] = [
     (|wanted| wanted.cpu, |used| used.nanos),
     (|wanted| wanted.net, |used| used.bytes),
     (|wanted| wanted.calls, |used| used.calls),
@@ -106,9 +106,9 @@ impl HotKeys {
         let is_active = report.as_ref().is_some_and(|report| report.active);
         match (order, request.wanted) {
             (HotKeysOrder::Start, Some(wanted)) if !is_active => {
-                databases.insert(database, Counted::new(wanted));
+                databases.insert(database, HotKeyCounts::new(wanted));
             }
-            (HotKeysOrder::Stop, _) => databases.get_mut(&database).into_iter().for_each(Counted::end),
+            (HotKeysOrder::Stop, _) => databases.get_mut(&database).into_iter().for_each(HotKeyCounts::end),
             (HotKeysOrder::Reset, _) if !is_active => drop(databases.remove(&database)),
             _ => {}
         }
@@ -118,7 +118,7 @@ impl HotKeys {
     }
 
     /// What is to be counted of a database now.
-    fn wanted(&self, database: DatabaseId) -> Option<Arc<Wanted>> {
+    fn wanted(&self, database: DatabaseId) -> Option<Arc<HotKeysSampling>> {
         if !self.counts.load(Ordering::Relaxed) {
             return None;
         }
@@ -129,20 +129,20 @@ impl HotKeys {
     }
 }
 
-impl Counted {
-    fn new(asked: HotKeysWanted) -> Counted {
+impl HotKeyCounts {
+    fn new(asked: HotKeysWanted) -> HotKeyCounts {
         let since = Instant::now();
         let lasts = Some(Duration::from_millis(asked.duration_ms)).filter(|lasts| !lasts.is_zero());
         let slots = asked.slots.iter().copied().collect();
-        Counted {
-            wanted: Arc::new(Wanted { asked, slots, until: lasts.map(|lasts| since + lasts) }),
+        HotKeyCounts {
+            wanted: Arc::new(HotKeysSampling { asked, slots, until: lasts.map(|lasts| since + lasts) }),
             since,
             started_ms: wall_ms(),
             cpu_before: machine::processor_time(),
             ended: None,
-            all: Use::default(),
-            selected: Use::default(),
-            sampled: Use::default(),
+            all: KeyUsage::default(),
+            selected: KeyUsage::default(),
+            sampled: KeyUsage::default(),
             keys: HashMap::new(),
             key_bytes: 0,
         }
@@ -158,7 +158,7 @@ impl Counted {
         }
     }
 
-    fn add(&mut self, key: &[u8], used: Use) {
+    fn add(&mut self, key: &[u8], used: KeyUsage) {
         if let Some(known) = self.keys.get_mut(key) {
             return known.add(used);
         }
@@ -173,7 +173,7 @@ impl Counted {
 
     /// Keeps a quarter at most for each thing that is wanted.
     fn forget_rare(&mut self) {
-        let mut ahead: Vec<(Measure, u64)> = Vec::new();
+        let mut ahead: Vec<(UsageMeasure, u64)> = Vec::new();
         for (_, measure) in MEASURES.iter().filter(|(is_wanted, _)| is_wanted(&self.wanted.asked)) {
             let mut values: Vec<u64> = self.keys.values().map(measure).collect();
             let place = values.len() / 4;
@@ -197,9 +197,9 @@ impl Counted {
             duration_ms: until.saturating_duration_since(self.since).as_millis() as u64,
             user_ms: user,
             system_ms: system,
-            all: Some(self.all.told()),
-            selected: Some(self.selected.told()),
-            sampled: Some(self.sampled.told()),
+            all: Some(self.all.to_wire()),
+            selected: Some(self.selected.to_wire()),
+            sampled: Some(self.sampled.to_wire()),
             keys: self.ahead(),
         }
     }
@@ -210,50 +210,51 @@ impl Counted {
         let count = self.wanted.asked.count as usize * 4;
         let mut ahead = BTreeMap::new();
         for (_, measure) in MEASURES.iter().filter(|(is_wanted, _)| is_wanted(&self.wanted.asked)) {
-            let mut keys: Vec<(&Bytes, &Use)> = self.keys.iter().collect();
+            let mut keys: Vec<(&Bytes, &KeyUsage)> = self.keys.iter().collect();
             keys.sort_unstable_by_key(|(key, used)| (std::cmp::Reverse(measure(used)), *key));
             ahead.extend(keys.into_iter().take(count));
         }
-        let told = |(key, used): (&Bytes, &Use)| HotKey { key: key.clone(), used: Some(used.told()) };
-        ahead.into_iter().map(told).collect()
+        let to_wire =
+            |(key, used): (&Bytes, &KeyUsage)| HotKey { key: key.clone(), used: Some(used.to_wire()) };
+        ahead.into_iter().map(to_wire).collect()
     }
 }
 
 /// The part of a replica.
-pub(crate) struct OfReplica {
+pub(crate) struct HotKeysObserver {
     pub(crate) hot_keys: Arc<HotKeys>,
     pub(crate) node: NodeId,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
 
-impl std::fmt::Debug for OfReplica {
+impl std::fmt::Debug for HotKeysObserver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("OfReplica").field("node", &self.node).finish_non_exhaustive()
     }
 }
 
-impl Observer for OfReplica {
+impl Observer for HotKeysObserver {
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
         let wanted = self.hot_keys.wanted(database)?;
         if logged && self.leadership.borrow().leader != Some(self.node) {
             return None;
         }
         let hot_keys = &self.hot_keys;
-        Some(Box::new(Batch { hot_keys, database, wanted, last: Instant::now(), used: Vec::new() }))
+        Some(Box::new(ObservedBatch { hot_keys, database, wanted, last: Instant::now(), used: Vec::new() }))
     }
 }
 
 /// Commands that are executed together.
-struct Batch<'a> {
+struct ObservedBatch<'a> {
     hot_keys: &'a HotKeys,
     database: DatabaseId,
-    wanted: Arc<Wanted>,
+    wanted: Arc<HotKeysSampling>,
     /// When the command before was done.
     last: Instant,
-    used: Vec<Used>,
+    used: Vec<CommandUsage>,
 }
 
-impl Observed for Batch<'_> {
+impl Observed for ObservedBatch<'_> {
     fn executed(&mut self, call: &Record<'_>, reply: &[u8]) {
         let now = Instant::now();
         let took = now.saturating_duration_since(self.last);
@@ -267,9 +268,9 @@ impl Observed for Batch<'_> {
         if counted.ended.is_some() || !Arc::ptr_eq(&counted.wanted, &self.wanted) {
             return;
         }
-        let Wanted { asked, slots, .. } = &*self.wanted;
-        for Used { keys, nanos, bytes } in &self.used {
-            let used = Use { nanos: *nanos, bytes: *bytes, calls: 1 };
+        let HotKeysSampling { asked, slots, .. } = &*self.wanted;
+        for CommandUsage { keys, nanos, bytes } in &self.used {
+            let used = KeyUsage { nanos: *nanos, bytes: *bytes, calls: 1 };
             counted.all.add(used);
             let is_selected = |key: &Bytes| slots.contains(&u32::from(slot_of(key).number()));
             if !slots.is_empty() && !keys.iter().any(is_selected) {
@@ -281,7 +282,7 @@ impl Observed for Batch<'_> {
             }
             counted.sampled.add(used);
             let keys_count = keys.len() as u64;
-            let share = Use { nanos: nanos / keys_count, bytes: bytes / keys_count, calls: 1 };
+            let share = KeyUsage { nanos: nanos / keys_count, bytes: bytes / keys_count, calls: 1 };
             keys.iter().for_each(|key| counted.add(key, share));
         }
     }
@@ -299,9 +300,14 @@ mod tests {
 
     fn count(hot_keys: &HotKeys, key: &str, bytes: u64) {
         let wanted = hot_keys.wanted(DatabaseId::DEFAULT).expect("it counts");
-        let used = Used { keys: vec![Bytes::copy_from_slice(key.as_bytes())], nanos: 1, bytes };
-        let batch =
-            Batch { hot_keys, database: DatabaseId::DEFAULT, wanted, last: Instant::now(), used: vec![used] };
+        let used = CommandUsage { keys: vec![Bytes::copy_from_slice(key.as_bytes())], nanos: 1, bytes };
+        let batch = ObservedBatch {
+            hot_keys,
+            database: DatabaseId::DEFAULT,
+            wanted,
+            last: Instant::now(),
+            used: vec![used],
+        };
         Box::new(batch).end();
     }
 

@@ -1,7 +1,6 @@
 //! A process that belongs to a cluster: its replicas, what it knows, and the tasks that keep both up to date.
 
 mod announce;
-mod disk_space;
 mod handover;
 
 use std::{
@@ -26,31 +25,33 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    cache::MapCache,
-    conditions::Conditions,
+    cluster_map::{
+        current::{CurrentMap, FRESH_MAP_TIMEOUT, MapAddressBook},
+        file::MapFile,
+        poll::{self, MapPoller},
+        proxies::ProxyRegistry,
+        watch::follow,
+    },
     consistency::Checker,
-    dismissal,
-    follow::follow,
-    format,
-    hosting::{Hosting, has_other_voters},
-    known::{Addresses, Known, MAP_WITHIN},
-    losses, moves,
-    newest::{self, Asker},
+    grpc::peers::PeerClients,
+    health::{alerts, conditions::ConditionTracker, disk, heartbeat::HeartbeatSender},
+    lifecycle::{
+        decommission, format,
+        membership::{MembershipFences, ShardLeaderClient},
+        reconcile::{LocalReplicas, has_other_voters},
+    },
+    migration,
     node::{LogLimits, NodeOptions, StartError},
-    peers::Peers,
-    proxies::Proxies,
-    regroup::{Fences, Messenger},
-    report::Reporter,
     shard::{Shards, WritePart},
-    tasks::Tasks,
+    tasks::MemberTasks,
 };
 pub use announce::ClientListeners;
 
 /// Where a directory has its log, and its snapshots.
-const LOG: &str = "log";
-const SNAPSHOTS: &str = "snapshots";
+const LOG_FOLDER: &str = "log";
+const SNAPSHOTS_FOLDER: &str = "snapshots";
 /// How often a node that is not fit to lead hands leaderships over: where nobody is fit they go round, no faster than this.
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const HAND_OVER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A process's part in its cluster.
 pub struct Member {
@@ -62,10 +63,10 @@ pub struct Member {
     pub shards: Arc<Shards>,
     /// Compares the replicas of the shards that it leads.
     pub checker: Arc<Checker>,
-    pub(crate) known: Arc<Known>,
-    pub(crate) hosting: Arc<Hosting>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) tasks: Tasks,
+    pub(crate) current_map: Arc<CurrentMap>,
+    pub(crate) local_replicas: Arc<LocalReplicas>,
+    pub(crate) peers: Arc<PeerClients>,
+    pub(crate) tasks: MemberTasks,
     pub(crate) raft: Arc<Host>,
     pub(crate) log: Log,
     draining: watch::Sender<bool>,
@@ -81,7 +82,7 @@ pub struct Member {
     /// See [`NodeInfo::secret`].
     secret: u32,
     /// The proxies without a node that it hears of.
-    pub(crate) proxies: Proxies,
+    pub(crate) proxies: ProxyRegistry,
     /// Where it serves clients, once it does.
     client_listeners: watch::Sender<Option<ClientListeners>>,
 }
@@ -89,7 +90,7 @@ pub struct Member {
 impl Member {
     /// The shards whose replicas belong here and cannot be opened. The log says why.
     pub fn unopened(&self) -> Vec<ShardId> {
-        self.hosting.unopened.lock().iter().copied().collect()
+        self.local_replicas.unopened.lock().iter().copied().collect()
     }
 
     /// How long the parts of writes have taken on this node since it was started.
@@ -106,31 +107,31 @@ impl Member {
         id: NodeId,
     ) -> Result<Arc<Member>, StartError> {
         let disk: Arc<dyn Disk> = Arc::clone(&options.disk);
-        let cache = MapCache::new(Arc::clone(&disk), options.data.clone());
+        let cache = MapFile::new(Arc::clone(&disk), options.data.clone());
         let saved = cache.load().map_err(StartError::Disk)?;
         let mut map = saved.clone();
         let generation = begin_generation(options, id, &mut map);
-        let known = Arc::new(Known::new(map));
-        let peers = Arc::new(Peers::new(Arc::clone(&known), options.dialer.clone()));
+        let current_map = Arc::new(CurrentMap::new(map));
+        let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
         let (log, snapshots) = open_storage(options, &saved, id).await?;
-        let raft = start_raft(options, cluster, id, &known, &log, &snapshots);
-        let messenger = Arc::new(Messenger::new(cluster, id, Arc::clone(&peers)));
+        let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
+        let messenger = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::default());
         let format = shards.format().clone();
-        let tasks = Tasks::new();
-        let hosting = Arc::new(Hosting {
+        let tasks = MemberTasks::new();
+        let local_replicas = Arc::new(LocalReplicas {
             node: id,
-            known: Arc::clone(&known),
+            current_map: Arc::clone(&current_map),
             host: Arc::clone(&raft),
             shards: Arc::clone(&shards),
-            leaders: Arc::<Messenger>::clone(&messenger),
+            leaders: Arc::<ShardLeaderClient>::clone(&messenger),
             cache,
             control: watch::Sender::new(None),
             driver: Mutex::default(),
             tasks: tasks.clone(),
             groups: RwLock::default(),
             opened: watch::Sender::new(Epoch(0)),
-            revivals: Arc::default(),
+            restarts: Arc::default(),
             unfit: Mutex::default(),
             unopened: Mutex::default(),
             stalled_moves: Mutex::default(),
@@ -138,20 +139,20 @@ impl Member {
             replace_after: options.replace_after,
             rebalance_after: options.rebalance_after,
             turn: tokio::sync::Mutex::default(),
-            conditions: Conditions::new(id),
+            conditions: ConditionTracker::new(id),
             log: log.clone(),
             snapshots,
-            fences: Fences::default(),
+            fences: MembershipFences::default(),
             leading: Arc::new(watch::Sender::new(BTreeMap::new())),
         });
-        messenger.attach(&hosting);
+        messenger.attach(&local_replicas);
         let member = Arc::new(Member {
             id,
             cluster,
-            checker: Checker::of_member(options, cluster, &hosting, &peers),
+            checker: Checker::of_member(options, cluster, &local_replicas, &peers),
             shards,
-            known,
-            hosting,
+            current_map,
+            local_replicas,
             peers,
             tasks,
             raft,
@@ -163,7 +164,7 @@ impl Member {
             stranger: watch::Sender::new(None),
             generation,
             secret: options.secrets.fingerprint(),
-            proxies: Proxies::default(),
+            proxies: ProxyRegistry::default(),
             client_listeners: watch::Sender::new(None),
         });
         let found = member.raft.remains().map_err(StartError::Disk)?;
@@ -172,37 +173,39 @@ impl Member {
     }
 
     fn spawn_tasks(self: &Arc<Member>, options: &NodeOptions, found: Vec<ShardId>, saved: ClusterMap) {
-        let reporter = Reporter {
+        let reporter = HeartbeatSender {
             cluster: self.cluster,
-            hosting: Arc::clone(&self.hosting),
+            local_replicas: Arc::clone(&self.local_replicas),
             peers: Arc::clone(&self.peers),
             generation: self.generation,
             draining: self.draining.subscribe(),
             dismissed: self.stranger.clone(),
             reported: Default::default(),
         };
-        self.tasks.spawn("hosting", Arc::clone(&self.hosting).run(found, saved));
+        self.tasks.spawn("hosting", Arc::clone(&self.local_replicas).run(found, saved));
         self.tasks.spawn("reporter", reporter.run());
         self.tasks.spawn("follower", follow_map(Arc::clone(self), options.join.clone()));
-        let (known, peers, this) = (Arc::clone(&self.known), Arc::clone(&self.peers), self.id);
+        let (current_map, peers, this) = (Arc::clone(&self.current_map), Arc::clone(&self.peers), self.id);
+        self.tasks.spawn("newest map", async move {
+            poll::follow(&current_map, &peers, MapPoller::Node(this)).await
+        });
+        self.tasks.spawn("disk", disk::watch(Arc::clone(self)));
         self.tasks
-            .spawn("newest map", async move { newest::follow(&known, &peers, Asker::Node(this)).await });
-        self.tasks.spawn("disk", disk_space::watch(Arc::clone(self)));
-        self.tasks.spawn("losses", losses::watch(self.hosting.conditions.watch(), self.known.watch()));
+            .spawn("losses", alerts::watch(self.local_replicas.conditions.watch(), self.current_map.watch()));
         self.tasks.spawn("handover", handover::watch(Arc::clone(self)));
         self.tasks.spawn("announcer", announce::run(Arc::clone(self), options.join.clone()));
-        self.tasks.spawn("moves", moves::run(Arc::downgrade(self)));
+        self.tasks.spawn("moves", migration::run(Arc::downgrade(self)));
         self.tasks.spawn("consistency", Arc::clone(&self.checker).run());
         let member = Arc::clone(self);
         self.tasks.spawn("dismissal", async move {
-            let reason = dismissal::watch(Arc::clone(&member)).await;
+            let reason = decommission::watch(Arc::clone(&member)).await;
             member.stranger.send_replace(Some(reason));
         });
     }
 
     /// Writes what the map says that every node reads, once the directory is closed to versions that do not.
     pub(crate) fn follow_format(self: &Arc<Member>, directory: Arc<Mutex<Option<DataDir>>>) {
-        let follow = format::follow(self.known.watch(), directory, self.format.clone());
+        let follow = format::follow(self.current_map.watch(), directory, self.format.clone());
         let member = Arc::clone(self);
         self.tasks.spawn("format", async move {
             let unknown = follow.await;
@@ -214,18 +217,18 @@ impl Member {
 
     /// The map and its changes.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
-        self.known.watch()
+        self.current_map.watch()
     }
 
     /// Returns when the map is at least as new as that of the cluster at the start of this process, unless the cluster does not
     /// tell it within a moment.
     pub async fn fresh_map(&self) {
-        self.known.fresh(MAP_WITHIN).await;
+        self.current_map.fresh(FRESH_MAP_TIMEOUT).await;
     }
 
     /// The shards that this node leads and is ready to serve, meta among them, and the terms in which it does.
     pub fn leading(&self) -> watch::Receiver<BTreeMap<ShardId, u64>> {
-        self.hosting.leading.subscribe()
+        self.local_replicas.leading.subscribe()
     }
 
     /// Waits until this process turns out to have no place in its cluster, and says why: an address that it was given is
@@ -271,14 +274,14 @@ impl Member {
 
     /// This node's replica of meta, if it has one.
     pub(crate) fn control(&self) -> Option<Control> {
-        self.hosting.control.borrow().clone()
+        self.local_replicas.control.borrow().clone()
     }
 
     /// Who leads the meta group, as far as this node knows. A replica that was placed here again begins with an old vote.
     pub(crate) fn meta_leader(&self) -> Option<NodeId> {
-        let here = self.hosting.group(ShardId::META).map(|group| *group.leadership().borrow());
+        let here = self.local_replicas.group(ShardId::META).map(|group| *group.leadership().borrow());
         let here = here.and_then(|here| Some((here.term, here.leader?)));
-        let map = self.known.map();
+        let map = self.current_map.map();
         let in_map =
             map.shards.get(&ShardId::META).and_then(|meta| Some((meta.leader_term, meta.leader_hint?)));
         here.max(in_map).map(|(_, leader)| leader)
@@ -307,7 +310,7 @@ impl Member {
     pub(crate) async fn halt(&self) {
         self.tasks.stop();
         self.raft.halt().await;
-        self.hosting.leave_all();
+        self.local_replicas.leave_all();
         if let Err(error) = self.log.close().await {
             tracing::error!(%error, "the log was not closed well");
         }
@@ -329,11 +332,11 @@ fn start_raft(
     options: &NodeOptions,
     cluster: ClusterId,
     id: NodeId,
-    known: &Arc<Known>,
+    current_map: &Arc<CurrentMap>,
     log: &Log,
     snapshots: &Snapshots,
 ) -> Arc<Host> {
-    let addresses = Arc::new(Addresses(Arc::clone(known)));
+    let addresses = Arc::new(MapAddressBook(Arc::clone(current_map)));
     Host::new(HostOptions {
         timing: options.timing,
         dialer: options.dialer.clone(),
@@ -358,20 +361,20 @@ async fn open_storage(
     let log_options = LogOptions { is_only_copy, ..log_options(options.limits) };
     let map = map.clone();
     let opened = blocking::offload(move || {
-        let log = Log::open(Arc::clone(&disk), &data.join(LOG), log_options)?;
+        let log = Log::open(Arc::clone(&disk), &data.join(LOG_FOLDER), log_options)?;
         let has_copies = |group| has_other_voters(&map, ShardId(group), id);
-        Ok((log, Snapshots::open_with(disk, &data.join(SNAPSHOTS), has_copies)?))
+        Ok((log, Snapshots::open_with(disk, &data.join(SNAPSHOTS_FOLDER), has_copies)?))
     });
     opened.await.map_err(StartError::Storage)
 }
 
 /// Takes the map from the replica of meta here while there is one that is up to date, otherwise from others.
 async fn follow_map(member: Arc<Member>, seeds: Vec<String>) {
-    let mut control = member.hosting.control.subscribe();
+    let mut control = member.local_replicas.control.subscribe();
     loop {
         let here = control.borrow_and_update().clone();
         tokio::select! {
-            () = follow_here(&member.known, here.as_ref()) => {}
+            () = follow_here(&member.current_map, here.as_ref()) => {}
             () = follow_others(&member, here.as_ref(), &seeds) => {}
             changed = control.changed() => if changed.is_err() { return },
         }
@@ -380,7 +383,7 @@ async fn follow_map(member: Arc<Member>, seeds: Vec<String>) {
 
 /// Follows other nodes until the replica of meta here, if there is one, has caught up. Does not return.
 async fn follow_others(member: &Member, here: Option<&Control>, seeds: &[String]) {
-    let epoch = member.known.map().epoch;
+    let epoch = member.current_map.map().epoch;
     let caught_up = async {
         let Some(control) = here else { return std::future::pending().await };
         let current = |map: &Arc<ClusterMap>| map.epoch >= epoch && map.epoch > Epoch(0);
@@ -389,18 +392,18 @@ async fn follow_others(member: &Member, here: Option<&Control>, seeds: &[String]
     };
     tokio::select! {
         () = caught_up => {}
-        () = follow(&member.known, &member.peers, Some(member.id), seeds) => {}
+        () = follow(&member.current_map, &member.peers, Some(member.id), seeds) => {}
     }
     std::future::pending().await
 }
 
 /// Follows the replica of meta here. Returns when it is closed.
-async fn follow_here(known: &Known, here: Option<&Control>) {
+async fn follow_here(current_map: &CurrentMap, here: Option<&Control>) {
     let Some(control) = here else { return std::future::pending().await };
     let mut maps = control.map();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        known.offer(&map);
+        current_map.offer(&map);
         if maps.changed().await.is_err() {
             return;
         }

@@ -43,20 +43,21 @@ use tonic::{Status, service::Routes};
 
 use crate::{
     Secrets, VERSION,
-    admin::Admin,
-    cache::MapCache,
-    copies,
-    drills::{Breakable, Faults},
-    durable, exec,
-    founding::{self, Named},
-    gate::{Door, Gate, Guarded},
-    guard::Guard,
-    known::Known,
+    cluster_map::{current::CurrentMap, file::MapFile},
+    drills::{Breakable, InjectedFaults},
+    durable,
+    grpc::{
+        admin::AdminHandler,
+        exec, export,
+        guard::AccessGuard,
+        peers::{PeerClients, within},
+        pubsub,
+        server::{GuardedRouter, MemberRoutesCell, ServiceRouter},
+    },
+    health::status::Observer,
+    lifecycle::bootstrap::{self, SeedNodes},
     member::Member,
-    moves,
-    peers::{Peers, within},
-    pubsub,
-    status::Observer,
+    migration,
 };
 
 /// Name of the file that holds the token with which a process joins.
@@ -68,11 +69,11 @@ const EXEC_PREFIX: &str = "/meridian.exec.v1.ExecService/";
 /// Pause between attempts to join: first, and at most.
 const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(400));
 /// How long the cluster may take to take a node in.
-const JOIN_ANSWER: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new meta group may take to elect its only voter.
-const FOUNDING: Duration = Duration::from_secs(10);
+const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long requests that are under way may take to end at a shutdown.
-const DRAIN: Duration = Duration::from_millis(200);
+const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What a node is made of.
 pub struct NodeOptions {
@@ -193,7 +194,7 @@ pub enum InitError {
 }
 
 /// The state of a process, shared with its admin service.
-pub(crate) struct Process {
+pub(crate) struct NodeProcess {
     pub(crate) options: NodeOptions,
     pub(crate) started: Instant,
     /// Other machines can connect to its listener.
@@ -202,17 +203,17 @@ pub(crate) struct Process {
     /// Given up when the process stops, so that another may have it.
     directory: Arc<Mutex<Option<DataDir>>>,
     /// Not the gate itself, which holds this process.
-    door: Door,
-    pub(crate) faults: Faults,
+    door: MemberRoutesCell,
+    pub(crate) faults: InjectedFaults,
     /// Held while the process becomes a member.
     becoming: tokio::sync::Mutex<()>,
     /// Shown to others while this process makes a new cluster.
-    pub(crate) founding: Mutex<Option<u128>>,
+    pub(crate) bootstrap_guard: Mutex<Option<u128>>,
 }
 
 /// A running node.
 pub struct Node {
-    process: Arc<Process>,
+    process: Arc<NodeProcess>,
     stop: CancellationToken,
     server: JoinHandle<()>,
 }
@@ -229,7 +230,7 @@ impl Node {
         async move {
             let (disk, data) = (Arc::clone(&options.disk), options.data.clone());
             let opened = blocking::offload(move || DataDir::open(disk, &data, Format::NEWEST.0)).await;
-            let process = Arc::new(Process {
+            let process = Arc::new(NodeProcess {
                 options,
                 started: Instant::now(),
                 is_reachable: !listener
@@ -237,14 +238,14 @@ impl Node {
                     .is_ok_and(|local| local.ip().to_canonical().is_loopback()),
                 member: watch::Sender::new(None),
                 directory: Arc::new(Mutex::new(Some(opened.map_err(StartError::Storage)?))),
-                door: Door::default(),
-                faults: Faults::default(),
+                door: MemberRoutesCell::default(),
+                faults: InjectedFaults::default(),
                 becoming: tokio::sync::Mutex::default(),
-                founding: Mutex::default(),
+                bootstrap_guard: Mutex::default(),
             });
-            let admin = Routes::new(AdminServiceServer::new(Admin(Arc::clone(&process))));
-            let gate = Gate::new(admin, ADMIN_PREFIX, process.door.clone());
-            let gate = Guarded { gate, guard: Guard::new(Arc::clone(&process)) };
+            let admin = Routes::new(AdminServiceServer::new(AdminHandler(Arc::clone(&process))));
+            let gate = ServiceRouter::new(admin, ADMIN_PREFIX, process.door.clone());
+            let gate = GuardedRouter { gate, guard: AccessGuard::new(Arc::clone(&process)) };
             debug_assert!(ADMIN_PREFIX.contains(SERVICE_NAME));
             let stop = CancellationToken::new();
             if let Some((cluster, node)) = process.identity() {
@@ -321,7 +322,7 @@ impl Node {
                 member.halt().await;
             }
             let mut server = self.server;
-            if tokio::time::timeout(DRAIN, &mut server).await.is_err() {
+            if tokio::time::timeout(SHUTDOWN_DRAIN_TIMEOUT, &mut server).await.is_err() {
                 // Streams between processes have no end of their own.
                 server.abort();
             }
@@ -331,7 +332,7 @@ impl Node {
     }
 }
 
-async fn serve(gate: Guarded, listener: TcpListener, dialer: Dialer, stop: CancellationToken) {
+async fn serve(gate: GuardedRouter, listener: TcpListener, dialer: Dialer, stop: CancellationToken) {
     let incoming = dialer.incoming(listener);
     let served = net::server().serve_with_incoming_shutdown(gate, incoming, stop.cancelled()).await;
     if let Err(error) = served {
@@ -339,7 +340,7 @@ async fn serve(gate: Guarded, listener: TcpListener, dialer: Dialer, stop: Cance
     }
 }
 
-impl Process {
+impl NodeProcess {
     /// See [`Node::init`]. Also returns how many of the nodes in `join` are up, this one included.
     pub(crate) async fn init(
         &self,
@@ -348,25 +349,25 @@ impl Process {
     ) -> Result<(ClusterId, NodeId, u32), InitError> {
         let _becoming = self.becoming.lock().await;
         let existing = self.member.borrow().clone();
-        let (member, founding) = match existing {
+        let (member, bootstrap_guard) = match existing {
             Some(member) => (member, None),
             None => {
-                let founding = founding::begin(self).await?;
-                (self.found().await?, Some(founding))
+                let bootstrap_guard = bootstrap::begin(self).await?;
+                (self.found().await?, Some(bootstrap_guard))
             }
         };
         // A member without a map was made by an attempt that did not come to its end.
-        if member.known.map().epoch > Epoch(0) {
+        if member.current_map.map().epoch > Epoch(0) {
             return Err(InitError::Member(member.cluster));
         }
         let refused = |error: &dyn std::fmt::Display| InitError::Refused(error.to_string());
-        let group = member.hosting.open_meta().await.map_err(|error| refused(&error))?;
+        let group = member.local_replicas.open_meta().await.map_err(|error| refused(&error))?;
         match group.bootstrap([member.id].into()).await {
             Ok(()) | Err(meridian_raft::BootstrapError::NotEmpty) => {}
             Err(error) => return Err(refused(&error)),
         }
         let mut leadership = group.leadership();
-        let leads = tokio::time::timeout(FOUNDING, leadership.wait_for(|now| now.ready)).await;
+        let leads = tokio::time::timeout(FIRST_ELECTION_TIMEOUT, leadership.wait_for(|now| now.ready)).await;
         leads
             .map_err(|_| refused(&"the meta group has no leader"))?
             .map_err(|_| refused(&"the process stops"))?;
@@ -374,7 +375,9 @@ impl Process {
         let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
         // An attempt that is resumed asks nobody. Its list may name this node too.
         let listed = u32::try_from(self.options.join.len().max(1)).unwrap_or(u32::MAX);
-        let nodes = founding.as_ref().map_or(Named { all: listed, up: 1 }, |founding| founding.nodes);
+        let nodes = bootstrap_guard
+            .as_ref()
+            .map_or(SeedNodes { all: listed, up: 1 }, |bootstrap_guard| bootstrap_guard.nodes);
         let command = meta::Initialise {
             nodes: nodes.all,
             cluster: bytes_of_u128(member.cluster.0),
@@ -426,18 +429,18 @@ impl Process {
     async fn become_member(&self, cluster: ClusterId, node: NodeId) -> Result<Arc<Member>, StartError> {
         let member = Member::start(&self.options, cluster, node).await?;
         member.follow_format(Arc::clone(&self.directory));
-        if member.known.map().epoch == Epoch(0) {
+        if member.current_map.map().epoch == Epoch(0) {
             // The first node, whose map was not saved before a crash: meta's log may have it.
-            if let Err(error) = member.hosting.open_meta().await {
+            if let Err(error) = member.local_replicas.open_meta().await {
                 tracing::error!(%error, "the meta group's replica cannot be opened");
             }
         }
         let rest = Routes::new(member.raft.service())
             .add_service(exec::service(Arc::clone(&member.shards)))
             .add_service(pubsub::service(member.shards.hub()))
-            .add_service(moves::service::service(&member))
+            .add_service(crate::grpc::migration::service(&member))
             .add_service(member.checker.service())
-            .add_service(copies::service(&member, self.options.audit.clone()));
+            .add_service(export::service(&member, self.options.audit.clone()));
         self.door.open(rest, EXEC_PREFIX, cluster);
         self.member.send_replace(Some(Arc::clone(&member)));
         tracing::info!(%cluster, %node, address = self.options.address, "node started");
@@ -455,9 +458,10 @@ impl Process {
 
     /// Joins the cluster through any of the addresses, for as long as it takes, unless the process makes one itself.
     async fn join(&self) {
-        let peers = Peers::new(Arc::new(Known::new(ClusterMap::default())), self.options.dialer.clone());
+        let peers =
+            PeerClients::new(Arc::new(CurrentMap::new(ClusterMap::default())), self.options.dialer.clone());
         let mut backoff = JOIN_BACKOFF;
-        let mut told = String::new();
+        let mut last_logged = String::new();
         let mut is_first_round = true;
         // One for all attempts: with another generation each of them would change the map.
         let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
@@ -470,8 +474,8 @@ impl Process {
                 match self.join_through(&peers, address, node.clone()).await {
                     Ok(()) => return,
                     // Said once for every reason: the others may take a while to start.
-                    Err(status) if status.message() != told => {
-                        status.message().clone_into(&mut told);
+                    Err(status) if status.message() != last_logged => {
+                        status.message().clone_into(&mut last_logged);
                         tracing::info!(address, reason = status.message(), "not joined yet");
                     }
                     Err(_) => {}
@@ -484,7 +488,7 @@ impl Process {
         }
     }
 
-    async fn join_through(&self, peers: &Peers, address: &str, node: meta::Node) -> Result<(), Status> {
+    async fn join_through(&self, peers: &PeerClients, address: &str, node: meta::Node) -> Result<(), Status> {
         let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
         if let Some((cluster, node)) = self.identity() {
             // Taken in already; only the rest has failed.
@@ -493,12 +497,12 @@ impl Process {
         }
         let token = self.token().map_err(|error| internal(&error))?;
         let request = JoinRequest { node: Some(node), token: bytes_of_u128(token) };
-        let answer = within(JOIN_ANSWER, peers.at(address)?.join(request)).await?;
+        let answer = within(JOIN_TIMEOUT, peers.at(address)?.join(request)).await?;
         let map = answer.map.ok_or_else(|| internal(&"the answer holds no map"))?;
         let map = ClusterMap::try_from(map).map_err(|error| internal(&error))?;
         let (cluster, node) = (map.cluster, NodeId(answer.node));
         // The map first: a directory with an identity always knows its cluster.
-        let cache = MapCache::new(Arc::clone(&self.options.disk), self.options.data.clone());
+        let cache = MapFile::new(Arc::clone(&self.options.disk), self.options.data.clone());
         cache.save(&map).map_err(|error| internal(&error))?;
         self.claim(cluster, node).map_err(|error| internal(&error))?;
         self.become_member(cluster, node).await.map_err(|error| internal(&error))?;

@@ -6,26 +6,27 @@
 //! queued before it, so that the order in which a proxy sends is the order in which commands are executed. Reads that take
 //! long have a thread of their own.
 
-mod aside;
+mod blocked_clients;
 mod clock;
 pub(crate) mod consistency;
-pub(crate) mod copies;
 mod corruption;
 pub(crate) mod databases;
+mod engine_lock;
 mod evictions;
+pub(crate) mod export;
 mod fairness;
-mod freeing;
+mod follower_read;
 pub(crate) mod hashes;
+mod lazy_free;
 pub(crate) mod load;
+mod long_read;
 mod memory;
-pub(crate) mod moves;
-mod near;
+pub(crate) mod migration;
+mod notifications;
 mod proposer;
 mod scripts;
 mod state;
 mod tracking;
-mod turn;
-mod waiting;
 
 use std::{
     collections::BTreeMap,
@@ -51,15 +52,15 @@ use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::{clock::NodeClock, exec, hot_keys::HotKeys, notify};
+use crate::{grpc::exec, health::clock::NodeClock, hot_keys::HotKeys, shard::notifications};
 pub use load::WritePart;
 pub use memory::NodeMemory;
 use proposer::Proposer;
-use state::Read;
+use state::ReadAttempt;
 pub use state::ShardState;
 
 /// There is room for whatever comes.
-const UNLIMITED: u64 = u64::MAX;
+const UNLIMITED_ROOM: u64 = u64::MAX;
 
 /// A replica with its Raft group and its queue.
 pub struct Shard {
@@ -121,9 +122,9 @@ impl Shard {
             leadership,
             proposer,
             hub,
-            room: AtomicU64::new(UNLIMITED),
-            reserve: AtomicU64::new(UNLIMITED),
-            largest: AtomicU64::new(UNLIMITED),
+            room: AtomicU64::new(UNLIMITED_ROOM),
+            reserve: AtomicU64::new(UNLIMITED_ROOM),
+            largest: AtomicU64::new(UNLIMITED_ROOM),
             needs_tick: Arc::default(),
             format,
         });
@@ -131,8 +132,8 @@ impl Shard {
         shard.obey_verdict();
         tokio::spawn(consistency::obey_verdicts(Arc::downgrade(&shard)));
         tokio::spawn(tracking::while_leading(Arc::downgrade(&shard)));
-        tokio::spawn(waiting::look_after(Arc::downgrade(&shard)));
-        tokio::spawn(scripts::end_in_vain(Arc::downgrade(&shard)));
+        tokio::spawn(blocked_clients::supervise(Arc::downgrade(&shard)));
+        tokio::spawn(scripts::end_without_lease(Arc::downgrade(&shard)));
         shard
     }
 
@@ -189,11 +190,11 @@ impl Shard {
     pub fn limit_room(&self, room: Option<u64>, reserve: u64, largest: u64) {
         self.reserve.store(reserve, Ordering::Relaxed);
         self.largest.store(largest, Ordering::Relaxed);
-        self.room.store(room.unwrap_or(UNLIMITED), Ordering::Relaxed);
+        self.room.store(room.unwrap_or(UNLIMITED_ROOM), Ordering::Relaxed);
     }
 
     fn check_room(&self, commands: &[u8]) -> Result<(), Outcome> {
-        if self.room.load(Ordering::Relaxed) == UNLIMITED {
+        if self.room.load(Ordering::Relaxed) == UNLIMITED_ROOM {
             return Ok(());
         }
         let bytes = commands.len() as u64;
@@ -243,21 +244,23 @@ impl Replica for Shard {
         let answer =
             match self.state.read(database, slot_version, Moment::Now(clock.now_ms()), commands, replies) {
                 // A paused process may wake up here: what was read counts only if the lease still holds.
-                Read::Answered(Ok(looked)) if self.group.can_read() => {
-                    notify::publish(&self.hub, &looked.effects);
+                ReadAttempt::Answered(Ok(looked)) if self.group.can_read() => {
+                    notifications::publish(&self.hub, &looked.effects);
                     ReadAnswer::Done
                 }
-                Read::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => ReadAnswer::Malformed,
+                ReadAttempt::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => {
+                    ReadAnswer::Malformed
+                }
                 // Where else the database is served, the log tells in the order in which commands came.
-                Read::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Elsewhere))
-                | Read::Busy
-                | Read::Learns => ReadAnswer::Queue,
-                Read::Long | Read::Answered(Err(ReadError::Long))
+                ReadAttempt::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Elsewhere))
+                | ReadAttempt::Busy
+                | ReadAttempt::Learns => ReadAnswer::Queue,
+                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long))
                     if self.needs_tick.swap(false, Ordering::Relaxed) =>
                 {
                     ReadAnswer::Queue
                 }
-                Read::Long | Read::Answered(Err(ReadError::Long)) => ReadAnswer::Aside,
+                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => ReadAnswer::Aside,
             };
         if answer != ReadAnswer::Done {
             replies.truncate(start);
@@ -271,7 +274,7 @@ impl Replica for Shard {
         }
         // Taken before anything that comes later is queued: so that does not see an older state than this does.
         let Some(turn) = self.state.read_aside() else { return self.enqueue(batch) };
-        tokio::spawn(aside::LongRead::new(self, batch, turn).run());
+        tokio::spawn(long_read::LongRead::new(self, batch, turn).run());
         Ok(())
     }
 
@@ -282,7 +285,7 @@ impl Replica for Shard {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> NearAnswer {
-        self.answer_near(database, wanted, commands, replies)
+        self.answer_follower_read(database, wanted, commands, replies)
     }
 
     fn read_near_soon(
@@ -291,7 +294,7 @@ impl Replica for Shard {
         wanted: Wanted,
         commands: Bytes,
     ) -> BoxFuture<'static, Option<(Bytes, Shown)>> {
-        self.answer_near_soon(database, wanted, commands)
+        self.await_follower_read(database, wanted, commands)
     }
 
     fn enqueue(&self, batch: Batch) -> Result<(), Outcome> {

@@ -6,14 +6,14 @@ use tokio_util::sync::CancellationToken;
 
 /// Starts tasks and stops them all.
 #[derive(Clone)]
-pub(crate) struct Tasks {
+pub(crate) struct MemberTasks {
     stopped: CancellationToken,
     failed: watch::Sender<Option<&'static str>>,
 }
 
-impl Tasks {
-    pub(crate) fn new() -> Tasks {
-        Tasks { stopped: CancellationToken::new(), failed: watch::Sender::new(None) }
+impl MemberTasks {
+    pub(crate) fn new() -> MemberTasks {
+        MemberTasks { stopped: CancellationToken::new(), failed: watch::Sender::new(None) }
     }
 
     /// Runs a task until the member stops, or the handle aborts it.
@@ -60,7 +60,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_that_panics_is_named() {
-        let tasks = Tasks::new();
+        let tasks = MemberTasks::new();
         tasks.spawn("sound", std::future::pending());
         tasks.spawn("faulty", async { panic!("a bug") });
         assert_eq!(tasks.failed().await, "faulty");
@@ -68,7 +68,7 @@ mod tests {
 
     #[tokio::test]
     async fn stopping_is_no_failure() {
-        let tasks = Tasks::new();
+        let tasks = MemberTasks::new();
         tasks.spawn("sound", std::future::pending());
         let failed = tasks.clone();
         tasks.stop();

@@ -13,11 +13,11 @@ use tonic::Status;
 
 use super::{
     Checker,
-    digests::{Digests, part_to_wire, run_to_wire},
-    judge::{Cause, Round, judge},
+    digests::{ReplicaDigests, part_to_wire, run_to_wire},
+    judge::{CheckCause, CheckRound, judge},
     not_proposed, numbers,
 };
-use crate::{Shard, shard::consistency::Runs};
+use crate::{Shard, shard::consistency::SlotRuns};
 
 /// How fast replicas walk their state for a routine check, and for one that somebody waits for.
 const ROUTINE_BYTES_PER_SECOND: u64 = 8 << 20;
@@ -47,7 +47,7 @@ impl Checker {
             return Err(Status::failed_precondition("replicas are being rebuilt already"));
         }
         let mut digests =
-            self.check(&shard, from.map_or(Cause::Asked, |from| Cause::Repair { from })).await?;
+            self.check(&shard, from.map_or(CheckCause::Asked, |from| CheckCause::Repair { from })).await?;
         let trusted = from.unwrap_or(self.node);
         let runs = digests.differing_runs(trusted);
         if request.keys && !runs.is_empty() {
@@ -57,11 +57,16 @@ impl Checker {
     }
 
     /// The caller has the shard's turn.
-    pub(super) async fn check(&self, shard: &Arc<Shard>, cause: Cause) -> Result<Digests, Status> {
+    pub(super) async fn check(
+        &self,
+        shard: &Arc<Shard>,
+        cause: CheckCause,
+    ) -> Result<ReplicaDigests, Status> {
         let status = shard.group().status();
-        let rate = if cause == Cause::Routine { ROUTINE_BYTES_PER_SECOND } else { URGENT_BYTES_PER_SECOND };
-        let digests = self.digests(shard, &Runs::new(), rate).await?;
-        let round = Round {
+        let rate =
+            if cause == CheckCause::Routine { ROUTINE_BYTES_PER_SECOND } else { URGENT_BYTES_PER_SECOND };
+        let digests = self.digests(shard, &SlotRuns::new(), rate).await?;
+        let round = CheckRound {
             leader: self.node,
             term: status.term,
             index: digests.index,
@@ -70,7 +75,7 @@ impl Checker {
             voters: status.voters.len() as u64,
             totals: digests.totals(),
         };
-        let trusted = if let Cause::Repair { from } = cause {
+        let trusted = if let CheckCause::Repair { from } = cause {
             can_repair(&round, &status.voters, from)?
         } else {
             self.node
@@ -98,7 +103,7 @@ impl Checker {
                 shard.propose_verdict(round.term, &fence).await.map_err(not_proposed)?;
             }
             let unsaved = self.save_variants(shard, &found, trusted, &digests.differing_runs(trusted)).await;
-            if !matches!(cause, Cause::Repair { .. }) {
+            if !matches!(cause, CheckCause::Repair { .. }) {
                 after.pending.retain(|node| !unsaved.contains(node));
             }
         }
@@ -113,7 +118,7 @@ impl Checker {
         shard: &Arc<Shard>,
         differing: &BTreeSet<NodeId>,
         trusted: NodeId,
-        runs: &Runs,
+        runs: &SlotRuns,
     ) -> BTreeSet<NodeId> {
         let save = async |node: NodeId| {
             if node == self.node {
@@ -141,7 +146,11 @@ impl Checker {
 }
 
 /// Returns `from` if the shard can go on with its state.
-pub(super) fn can_repair(round: &Round, voters: &BTreeSet<NodeId>, from: NodeId) -> Result<NodeId, Status> {
+pub(super) fn can_repair(
+    round: &CheckRound,
+    voters: &BTreeSet<NodeId>,
+    from: NodeId,
+) -> Result<NodeId, Status> {
     let refuse = |why: String| Err(Status::failed_precondition(format!("nothing was repaired: {why}")));
     if !round.members.contains(&from) {
         return refuse(format!("node {from} has no replica of the shard"));
@@ -171,7 +180,7 @@ fn log(shard: ShardId, before: &Verdict, after: &Verdict, found: &BTreeSet<NodeI
     }
 }
 
-fn report(digests: &Digests, trusted: NodeId) -> CheckResponse {
+fn report(digests: &ReplicaDigests, trusted: NodeId) -> CheckResponse {
     let replicas = digests.replicas.iter().map(|(node, digest)| match digest {
         Ok(digest) => {
             ComparedReplica { node: node.0, digest: bytes_of_u128(digest.total()), error: String::new() }

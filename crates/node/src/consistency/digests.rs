@@ -15,14 +15,14 @@ use meridian_rt::random;
 use meridian_topology::{DatabaseId, NodeId};
 use tonic::{Status, Streaming};
 
-use super::{ANSWER, Checker, members, not_proposed};
-use crate::{Shard, peers::within, shard::consistency::Runs};
+use super::{Checker, RPC_TIMEOUT, members, not_proposed};
+use crate::{Shard, grpc::peers::within, shard::consistency::SlotRuns};
 
 /// A replica that is at work says so every second.
-const SILENCE: Duration = Duration::from_secs(20);
+const DIGEST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The digests of the replicas of a shard.
-pub(super) struct Digests {
+pub(super) struct ReplicaDigests {
     /// Not before the entry as of which they are.
     pub(super) index: u64,
     /// Of every member its digest, or why there is none.
@@ -37,9 +37,9 @@ impl Checker {
     pub(super) async fn digests(
         &self,
         shard: &Shard,
-        detail: &Runs,
+        detail: &SlotRuns,
         bytes_per_second: u64,
-    ) -> Result<Digests, Status> {
+    ) -> Result<ReplicaDigests, Status> {
         let id = random::next_u64() | 1;
         let request = DigestRequest {
             cluster: bytes_of_u128(self.cluster.0),
@@ -58,7 +58,7 @@ impl Checker {
         let read = read.into_iter().map(|digest| digest.map_err(|status| reason(&status)));
         let mut replicas: BTreeMap<_, _> = others.into_iter().zip(read).collect();
         replicas.insert(self.node, own.map_err(|error| error.to_string()));
-        Ok(Digests { index, replicas })
+        Ok(ReplicaDigests { index, replicas })
     }
 
     /// Returns once the replica waits for the entry.
@@ -68,7 +68,7 @@ impl Checker {
         request: DigestRequest,
     ) -> Result<Streaming<DigestResponse>, Status> {
         // The service registers the check before it answers.
-        within(ANSWER, self.peers.consistency(node)?.digest(request)).await
+        within(RPC_TIMEOUT, self.peers.consistency(node)?.digest(request)).await
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn reason(status: &Status) -> String {
 async fn read_digest(mut stream: Streaming<DigestResponse>) -> Result<Digest, Status> {
     let (mut digest, broken) = (Digest::default(), || Status::unavailable("the digest has no end"));
     loop {
-        let message = tokio::time::timeout(SILENCE, stream.message())
+        let message = tokio::time::timeout(DIGEST_KEEPALIVE_TIMEOUT, stream.message())
             .await
             .map_err(|_| broken())??
             .ok_or_else(broken)?;
@@ -100,7 +100,7 @@ async fn read_digest(mut stream: Streaming<DigestResponse>) -> Result<Digest, St
     }
 }
 
-impl Digests {
+impl ReplicaDigests {
     /// The totals of the replicas that have answered.
     pub(super) fn totals(&self) -> BTreeMap<NodeId, u128> {
         self.answered().map(|(node, digest)| (node, digest.total())).collect()
@@ -133,8 +133,8 @@ impl Digests {
         differences
     }
 
-    /// The runs of slots among the [differences](Digests::differences).
-    pub(super) fn differing_runs(&self, trusted: NodeId) -> Runs {
+    /// The runs of slots among the [differences](ReplicaDigests::differences).
+    pub(super) fn differing_runs(&self, trusted: NodeId) -> SlotRuns {
         let run = |part: &DigestPart| match part {
             DigestPart::Slots { database, first } => Some((*database, *first)),
             _ => None,

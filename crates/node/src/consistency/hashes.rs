@@ -14,16 +14,16 @@ use meridian_proto::{
 use meridian_topology::{NodeId, ShardId};
 use tonic::Status;
 
-use super::{ANSWER, Checker, following, judge::Cause, not_proposed};
+use super::{Checker, RPC_TIMEOUT, following, judge::CheckCause, not_proposed};
 use crate::{
     Shard,
-    peers::within,
-    shard::hashes::{HASHES_KEPT, Hashes},
+    grpc::peers::within,
+    shard::hashes::{HASHES_KEPT, RollingHashes},
 };
 
 /// The answers of the other replicas of a shard.
 #[derive(Debug, Default)]
-pub(super) struct Polled {
+pub(super) struct PolledHashes {
     /// Those that are not fenced and whose hash differs, each with the index at which it does.
     pub(super) differing: BTreeMap<NodeId, u64>,
     /// See [`Shard::built_from`].
@@ -32,7 +32,7 @@ pub(super) struct Polled {
 
 impl Checker {
     /// Asks every node once, for all of these shards. Replicas that are known to be equal up to the last entry are left out.
-    pub(super) async fn poll(&self, led: &[Arc<Shard>]) -> BTreeMap<ShardId, Polled> {
+    pub(super) async fn poll(&self, led: &[Arc<Shard>]) -> BTreeMap<ShardId, PolledHashes> {
         let mut wanted: BTreeMap<NodeId, Vec<HashesWanted>> = BTreeMap::new();
         for shard in led {
             let (status, up_to) = (shard.group().status(), shard.hashes(0, u64::MAX).index);
@@ -52,7 +52,7 @@ impl Checker {
         let asked = wanted
             .into_iter()
             .map(|(node, shards)| async move { (node, self.ask_hashes(node, shards).await) });
-        let mut polled: BTreeMap<ShardId, Polled> = BTreeMap::new();
+        let mut polled: BTreeMap<ShardId, PolledHashes> = BTreeMap::new();
         for (node, answer) in join_all(asked).await {
             // A node that does not answer is asked again with the next poll.
             for replica in answer.into_iter().flat_map(|answer| answer.shards) {
@@ -79,7 +79,7 @@ impl Checker {
         shards: Vec<HashesWanted>,
     ) -> Result<HashesResponse, Status> {
         let request = HashesRequest { cluster: bytes_of_u128(self.cluster.0), shards };
-        within(ANSWER, self.peers.consistency(node)?.hashes(request)).await
+        within(RPC_TIMEOUT, self.peers.consistency(node)?.hashes(request)).await
     }
 
     /// Fences replicas whose hashes differ, finds the entry, and has a full check decide.
@@ -110,13 +110,13 @@ impl Checker {
             // Clients got this leader's replies to the entries of its term.
             blamed.extend(entry.filter(|(of_entry, _)| *of_entry == term).map(|_| node));
         }
-        self.check(shard, Cause::Mismatch { blamed }).await.map(drop)
+        self.check(shard, CheckCause::Mismatch { blamed }).await.map(drop)
     }
 
     async fn first_difference(&self, shard: &Shard, node: NodeId, index: u64) -> Option<u64> {
         let wanted = HashesWanted { shard: shard.id().0, count: HASHES_KEPT, up_to: index };
         let replica = self.ask_hashes(node, vec![wanted]).await.ok()?.shards.pop()?;
-        let other = Hashes { index: replica.index, values: replica.hashes.into() };
+        let other = RollingHashes { index: replica.index, values: replica.hashes.into() };
         shard.hashes(HASHES_KEPT, index).first_difference(&other, index)
     }
 }

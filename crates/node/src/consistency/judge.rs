@@ -16,7 +16,7 @@ const REBUILD_INTERVAL_MS: u64 = 3_600_000;
 
 /// Why a check runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum CheckCause {
     Routine,
     /// Rolling hashes differ; those of `blamed` since an entry that this leader has answered.
     Mismatch {
@@ -32,7 +32,7 @@ pub(super) enum Cause {
 
 /// The digests of one check, and its circumstances.
 #[derive(Clone, Debug)]
-pub(super) struct Round {
+pub(super) struct CheckRound {
     pub(super) leader: NodeId,
     pub(super) term: u64,
     pub(super) index: u64,
@@ -62,14 +62,14 @@ pub(super) fn is_due(
 }
 
 /// The verdict after a round; `None` if the round decides nothing.
-pub(super) fn judge(before: &Verdict, round: &Round, cause: &Cause) -> Option<Verdict> {
-    let trusted = if let Cause::Repair { from } = cause { *from } else { round.leader };
+pub(super) fn judge(before: &Verdict, round: &CheckRound, cause: &CheckCause) -> Option<Verdict> {
+    let trusted = if let CheckCause::Repair { from } = cause { *from } else { round.leader };
     let right = round.totals.get(&trusted)?;
     let (agreeing, differing): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
         round.totals.keys().partition(|node| round.totals[node] == *right);
     let has_passed = agreeing == round.members;
     // A fenced leader is no measure for the others.
-    if before.fenced.contains(&trusted) && !has_passed && !matches!(cause, Cause::Repair { .. }) {
+    if before.fenced.contains(&trusted) && !has_passed && !matches!(cause, CheckCause::Repair { .. }) {
         return None;
     }
     let silent: BTreeSet<NodeId> = before
@@ -103,11 +103,11 @@ pub(super) fn judge(before: &Verdict, round: &Round, cause: &Cause) -> Option<Ve
 /// Those of the differing replicas that are known to be wrong.
 fn to_rebuild(
     before: &Verdict,
-    round: &Round,
-    cause: &Cause,
+    round: &CheckRound,
+    cause: &CheckCause,
     differing: &BTreeSet<NodeId>,
 ) -> BTreeSet<NodeId> {
-    if matches!(cause, Cause::Repair { .. }) {
+    if matches!(cause, CheckCause::Repair { .. }) {
         return differing.clone();
     }
     if before.inherited
@@ -116,7 +116,7 @@ fn to_rebuild(
         return BTreeSet::new();
     }
     let is_blamed = |node: &NodeId| match cause {
-        Cause::Mismatch { blamed } => {
+        CheckCause::Mismatch { blamed } => {
             blamed.iter().any(|blamed| round.totals.get(blamed) == round.totals.get(node))
         }
         _ => false,
@@ -140,9 +140,9 @@ mod tests {
     }
 
     /// Node 1 leads in term 7. A total of 0 stands for no answer.
-    fn round(totals: [u128; 3]) -> Round {
+    fn round(totals: [u128; 3]) -> CheckRound {
         let totals = (1..).map(NodeId).zip(totals).filter(|(_, total)| *total != 0).collect();
-        Round {
+        CheckRound {
             leader: NodeId(1),
             term: 7,
             index: 50,
@@ -154,11 +154,11 @@ mod tests {
     }
 
     fn passed() -> Verdict {
-        judge(&Verdict::default(), &round([5, 5, 5]), &Cause::Routine).unwrap()
+        judge(&Verdict::default(), &round([5, 5, 5]), &CheckCause::Routine).unwrap()
     }
 
     /// The replicas that are fenced, and those that are rebuilt.
-    fn outcome(before: &Verdict, totals: [u128; 3], cause: &Cause) -> [BTreeSet<NodeId>; 2] {
+    fn outcome(before: &Verdict, totals: [u128; 3], cause: &CheckCause) -> [BTreeSet<NodeId>; 2] {
         let after = judge(before, &round(totals), cause).unwrap();
         [after.fenced, after.pending]
     }
@@ -166,12 +166,12 @@ mod tests {
     #[test]
     fn a_silent_replica_is_neither_equal_nor_unfenced() {
         let before = Verdict { inherited: true, fenced: nodes(&[3]), recheck: true, ..Verdict::default() };
-        let after = judge(&before, &round([5, 5, 0]), &Cause::Routine).unwrap();
+        let after = judge(&before, &round([5, 5, 0]), &CheckCause::Routine).unwrap();
         assert!(after.inherited && after.recheck);
         assert_eq!((after.passed_ms, &after.compared, &after.fenced), (0, &nodes(&[1, 2]), &nodes(&[3])));
         assert!(!is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2]), NOW_MS));
         assert!(is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2, 3]), NOW_MS));
-        let after = judge(&after, &round([5, 5, 5]), &Cause::Routine).unwrap();
+        let after = judge(&after, &round([5, 5, 5]), &CheckCause::Routine).unwrap();
         assert_eq!((after.is_suspect(), after.passed_ms, after.snapshot_index), (false, NOW_MS, 50));
     }
 
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn the_leader_is_right_about_entries_that_it_has_answered() {
-        let cause = Cause::Mismatch { blamed: nodes(&[2]) };
+        let cause = CheckCause::Mismatch { blamed: nodes(&[2]) };
         assert_eq!(outcome(&passed(), [5, 6, 5], &cause), [nodes(&[2]), nodes(&[2])]);
         assert_eq!(outcome(&passed(), [5, 6, 6], &cause), [nodes(&[2, 3]), nodes(&[2, 3])]);
         let lately = Verdict { rebuilt_ms: NOW_MS - 1000, ..passed() };
@@ -197,14 +197,14 @@ mod tests {
 
     #[test]
     fn a_difference_of_unknown_origin_waits_for_an_administrator() {
-        assert_eq!(outcome(&passed(), [5, 5, 6], &Cause::Routine), [nodes(&[3]), nodes(&[3])]);
-        assert_eq!(outcome(&passed(), [5, 6, 6], &Cause::Routine), [nodes(&[2, 3]), nodes(&[])]);
+        assert_eq!(outcome(&passed(), [5, 5, 6], &CheckCause::Routine), [nodes(&[3]), nodes(&[3])]);
+        assert_eq!(outcome(&passed(), [5, 6, 6], &CheckCause::Routine), [nodes(&[2, 3]), nodes(&[])]);
         for before in [Verdict { checked_term: 6, ..passed() }, Verdict { inherited: true, ..passed() }] {
-            assert_eq!(outcome(&before, [5, 5, 6], &Cause::Routine), [nodes(&[3]), nodes(&[])]);
+            assert_eq!(outcome(&before, [5, 5, 6], &CheckCause::Routine), [nodes(&[3]), nodes(&[])]);
         }
         let waiting = Verdict { fenced: nodes(&[2, 3]), ..passed() };
         assert_eq!(
-            outcome(&waiting, [5, 6, 6], &Cause::Repair { from: NodeId(2) }),
+            outcome(&waiting, [5, 6, 6], &CheckCause::Repair { from: NodeId(2) }),
             [nodes(&[1]), nodes(&[1])]
         );
     }
@@ -212,6 +212,6 @@ mod tests {
     #[test]
     fn a_fenced_leader_judges_nobody() {
         let before = Verdict { fenced: nodes(&[1]), ..passed() };
-        assert_eq!(judge(&before, &round([5, 6, 6]), &Cause::Asked), None);
+        assert_eq!(judge(&before, &round([5, 6, 6]), &CheckCause::Asked), None);
     }
 }

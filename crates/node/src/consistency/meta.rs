@@ -18,16 +18,18 @@ use meridian_rt::{clock::Instant, net::sha256};
 use meridian_topology::{Format, NodeId, ShardId};
 use tonic::Status;
 
-use super::{ANSWER, Checker, check::can_repair, digests::reason, following, judge::Round, members, numbers};
-use crate::{VERSION, peers::within};
+use super::{
+    Checker, RPC_TIMEOUT, check::can_repair, digests::reason, following, judge::CheckRound, members, numbers,
+};
+use crate::{VERSION, grpc::peers::within};
 
 /// How often replicas are asked until they are at the same index, and the pause in between.
-const ATTEMPTS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(100);
+const COMPARE_ATTEMPTS_MAX: u32 = 20;
+const COMPARE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The findings of the leader of the meta group.
 #[derive(Debug, Default)]
-pub(super) struct Compared {
+pub(super) struct MetaComparison {
     term: u64,
     equal: BTreeSet<NodeId>,
     differing: BTreeSet<NodeId>,
@@ -35,7 +37,7 @@ pub(super) struct Compared {
     passed: Option<(u64, Instant)>,
 }
 
-impl Compared {
+impl MetaComparison {
     pub(super) fn status(&self, mismatches: u64) -> ConsistencyStatus {
         ConsistencyStatus {
             diverged: numbers(&self.differing),
@@ -51,11 +53,11 @@ impl Compared {
 }
 
 /// Of every member its hash, or why there is none.
-type Hashes = BTreeMap<NodeId, Result<u64, String>>;
+type MetaHashes = BTreeMap<NodeId, Result<u64, String>>;
 
 impl Checker {
     fn control(&self) -> Option<Control> {
-        self.hosting.upgrade()?.control.borrow().clone()
+        self.local_replicas.upgrade()?.control.borrow().clone()
     }
 
     /// The hash of the replica on this node.
@@ -66,8 +68,9 @@ impl Checker {
     }
 
     fn led_meta(&self) -> Option<Control> {
-        self.control()
-            .filter(|control| control.group().can_propose() && self.known.map().format >= Format::CONSISTENCY)
+        self.control().filter(|control| {
+            control.group().can_propose() && self.current_map.map().format >= Format::CONSISTENCY
+        })
     }
 
     /// Compares the replicas if one was not compared in this term, or with `is_time` if there are new entries.
@@ -78,7 +81,7 @@ impl Checker {
             let tracked = self.tracked(ShardId::META);
             let meta = &mut tracked.progress.lock().meta;
             if meta.term != status.term {
-                *meta = Compared { term: status.term, ..Compared::default() };
+                *meta = MetaComparison { term: status.term, ..MetaComparison::default() };
             }
             meta.passed = meta
                 .passed
@@ -92,7 +95,7 @@ impl Checker {
         }
     }
 
-    async fn compare_meta(&self, control: &Control) -> Option<(u64, Hashes)> {
+    async fn compare_meta(&self, control: &Control) -> Option<(u64, MetaHashes)> {
         let (status, own) = (control.group().status(), self.meta_hash()?);
         let (index, own, following) = (own.index, own.hashes[0], following(&status, self.node));
         let hash = async |node: NodeId| {
@@ -115,7 +118,7 @@ impl Checker {
             hash.ok_or_else(|| "it is at another entry".to_owned())
         };
         let members = members(&status);
-        let hashes: Hashes =
+        let hashes: MetaHashes =
             members.iter().copied().zip(join_all(members.iter().map(|node| hash(*node))).await).collect();
         let tracked = self.tracked(ShardId::META);
         let progress = &mut *tracked.progress.lock();
@@ -144,11 +147,11 @@ impl Checker {
         };
         let control = self.led_meta().ok_or_else(not_led)?;
         let (mut index, mut hashes) = self.compare_meta(&control).await.ok_or_else(not_led)?;
-        for _ in 1..ATTEMPTS {
+        for _ in 1..COMPARE_ATTEMPTS_MAX {
             if hashes.values().all(Result::is_ok) {
                 break;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(COMPARE_RETRY_DELAY).await;
             (index, hashes) = self.compare_meta(&control).await.ok_or_else(not_led)?;
         }
         let repairing = match from {
@@ -170,15 +173,27 @@ impl Checker {
     }
 
     /// Hands over if this leader is wrong, else has one replica rebuilt. Whether there was anything to do.
-    async fn repair_meta(&self, control: &Control, hashes: &Hashes, from: NodeId) -> Result<bool, Status> {
+    async fn repair_meta(
+        &self,
+        control: &Control,
+        hashes: &MetaHashes,
+        from: NodeId,
+    ) -> Result<bool, Status> {
         let (group, status) = (control.group(), control.group().status());
         let totals = hashes
             .iter()
             .filter_map(|(node, hash)| Some((*node, u128::from(*hash.as_ref().ok()?))))
             .collect();
         let members = hashes.keys().copied().collect();
-        let round =
-            Round { leader: self.node, term: status.term, index: 0, now_ms: 0, members, voters: 0, totals };
+        let round = CheckRound {
+            leader: self.node,
+            term: status.term,
+            index: 0,
+            now_ms: 0,
+            members,
+            voters: 0,
+            totals,
+        };
         can_repair(&round, &status.voters, from)?;
         let Some((wrong, _)) = hashes.iter().find(|(_, hash)| **hash != hashes[&from]) else {
             return Ok(false);
@@ -189,12 +204,14 @@ impl Checker {
         }
         // The new replica must not replay the entries that made the old one differ.
         group.shorten_log();
-        for _ in 0..ATTEMPTS {
+        for _ in 0..COMPARE_ATTEMPTS_MAX {
             if group.status().purged >= status.applied {
                 let request = ReplaceRequest { cluster: bytes_of_u128(self.cluster.0) };
-                return within(ANSWER, self.peers.consistency(*wrong)?.replace(request)).await.map(|_| true);
+                return within(RPC_TIMEOUT, self.peers.consistency(*wrong)?.replace(request))
+                    .await
+                    .map(|_| true);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(COMPARE_RETRY_DELAY).await;
         }
         Err(Status::failed_precondition("nothing was repaired: the leader has written no snapshot"))
     }

@@ -17,24 +17,24 @@ use tonic::Status;
 use super::Checker;
 use crate::{
     Shard,
-    shard::{consistency::Runs, copies::Export},
+    shard::{consistency::SlotRuns, export::ReplicaExport},
 };
 
 /// The folder in the data directory.
-const FOLDER: &str = "salvage";
+const SALVAGE_FOLDER: &str = "salvage";
 /// A file is given up before it leaves the log less than this, or than a quarter of a small disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// The folder of a node.
 #[derive(Clone)]
-pub(super) struct Salvage {
+pub(super) struct SalvageFolder {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
 }
 
-impl Salvage {
-    pub(super) fn new(disk: Arc<dyn Disk>, data: &Path) -> Salvage {
-        Salvage { disk, folder: data.join(FOLDER) }
+impl SalvageFolder {
+    pub(super) fn new(disk: Arc<dyn Disk>, data: &Path) -> SalvageFolder {
+        SalvageFolder { disk, folder: data.join(SALVAGE_FOLDER) }
     }
 
     /// The paths of the files that are whole.
@@ -48,7 +48,7 @@ impl Salvage {
     }
 
     /// Writes the keys of a replica in these runs, one file for each database. Returns the paths.
-    pub(super) async fn save_runs(&self, shard: &Arc<Shard>, runs: &Runs) -> Result<Vec<String>, Status> {
+    pub(super) async fn save_runs(&self, shard: &Arc<Shard>, runs: &SlotRuns) -> Result<Vec<String>, Status> {
         let mut databases: BTreeMap<DatabaseId, BTreeSet<Slot>> = BTreeMap::new();
         for (database, first) in runs {
             databases
@@ -73,7 +73,7 @@ impl Salvage {
     ) -> Result<(String, u64), Status> {
         let now_ms = shard.now_ms();
         let path = self.folder.join(format!("{kind}-shard-{}-database-{database}-{now_ms}.rdb", shard.id()));
-        let export = Export::begin(Arc::clone(shard), database, slots)
+        let export = ReplicaExport::begin(Arc::clone(shard), database, slots)
             .map_err(|error| Status::aborted(error.to_string()))?;
         let (this, name) = (self.clone(), path.display().to_string());
         let written = blocking::offload(move || {
@@ -90,7 +90,7 @@ impl Salvage {
         Ok((name, keys))
     }
 
-    fn write(&self, path: &Path, mut export: Export, now_s: u64) -> io::Result<u64> {
+    fn write(&self, path: &Path, mut export: ReplicaExport, now_s: u64) -> io::Result<u64> {
         self.disk.create_dir_all(&self.folder)?;
         let (file, mut rdb) = (self.disk.open(path, true)?, RdbWriter::new(export.rdb_version().into()));
         let (mut offset, mut keys) = (0, 0);
@@ -115,7 +115,7 @@ impl Salvage {
 impl Checker {
     /// Exports the stray keys of a shard that this node leads, and then has them removed.
     pub(super) async fn sweep(&self, shard: &Arc<Shard>) -> Result<(), Status> {
-        let map = self.known.map();
+        let map = self.current_map.map();
         for (database, runs) in shard.strays(&map) {
             let (id, name) =
                 (shard.id(), map.databases.get(&database).map(|database| database.name.as_str()));

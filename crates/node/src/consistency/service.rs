@@ -27,22 +27,25 @@ use super::{
 };
 use crate::{
     Shard, VERSION,
-    access::Caller,
-    admin::audited,
-    cluster_id::{self, OnMismatch},
+    grpc::{
+        access::GrpcCaller,
+        admin::audited,
+        cluster_id::{self, OnMismatch},
+    },
 };
 
 /// How often a replica says that it is at work.
-const KEEPALIVE: Duration = Duration::from_secs(1);
+const DIGEST_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The sums in one message.
 const SUMS_PER_MESSAGE: usize = 4096;
 /// A request with all runs of thousands of databases fits.
-const MESSAGE_BYTES: usize = 64 << 20;
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 impl Checker {
     /// The gRPC service for other nodes and administrators.
     pub fn service(self: &Arc<Self>) -> ConsistencyServer<impl Consistency + use<>> {
-        ConsistencyServer::new(Service(Arc::downgrade(self))).max_decoding_message_size(MESSAGE_BYTES)
+        ConsistencyServer::new(ConsistencyHandler(Arc::downgrade(self)))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     fn replica(&self, shard: u32) -> Result<Arc<Shard>, Status> {
@@ -64,9 +67,9 @@ impl Checker {
     }
 }
 
-struct Service(Weak<Checker>);
+struct ConsistencyHandler(Weak<Checker>);
 
-impl Service {
+impl ConsistencyHandler {
     fn checker(&self, cluster: &[u8]) -> Result<Arc<Checker>, Status> {
         let checker = self.0.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))?;
         cluster_id::check(checker.cluster, cluster, OnMismatch::FailedPrecondition)?;
@@ -75,7 +78,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl Consistency for Service {
+impl Consistency for ConsistencyHandler {
     type DigestStream = BoxStream<'static, Result<DigestResponse, Status>>;
 
     async fn hashes(&self, request: Request<HashesRequest>) -> Result<Response<HashesResponse>, Status> {
@@ -94,7 +97,7 @@ impl Consistency for Service {
         let digesting = self.checker(&cluster)?.replica(shard)?.expect_check(id, detail);
         let steps = stream::unfold(Some(digesting.finish(bytes_per_second).boxed()), async |finishing| {
             let mut finishing = finishing?;
-            Some(match tokio::time::timeout(KEEPALIVE, &mut finishing).await {
+            Some(match tokio::time::timeout(DIGEST_KEEPALIVE_INTERVAL, &mut finishing).await {
                 Err(_) => (vec![Ok(DigestResponse::default())], Some(finishing)),
                 Ok(Ok(digest)) => (messages(&digest).into_iter().map(Ok).collect(), None),
                 Ok(Err(error)) => (vec![Err(Status::failed_precondition(error.to_string()))], None),
@@ -113,8 +116,8 @@ impl Consistency for Service {
     }
 
     async fn replace(&self, request: Request<ReplaceRequest>) -> Result<Response<ReplaceResponse>, Status> {
-        let hosting = self.checker(&request.get_ref().cluster)?.hosting.upgrade();
-        hosting
+        let local_replicas = self.checker(&request.get_ref().cluster)?.local_replicas.upgrade();
+        local_replicas
             .ok_or_else(|| Status::unavailable("this process is stopping"))?
             .unfit
             .lock()
@@ -129,7 +132,7 @@ impl Consistency for Service {
         let (shard, from) = (request.get_ref().shard, request.get_ref().repair_from);
         let names =
             [format!("shard {shard}")].into_iter().chain((from != 0).then(|| format!("from node {from}")));
-        let event = Caller::of(&request).event(
+        let event = GrpcCaller::of(&request).event(
             if from == 0 { "check" } else { "check --repair" },
             "",
             names.collect(),

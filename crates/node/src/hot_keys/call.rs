@@ -8,7 +8,7 @@ use meridian_command::{
 
 /// A command that names keys.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Used {
+pub(super) struct CommandUsage {
     /// At least one.
     pub(super) keys: Vec<Bytes>,
     pub(super) nanos: u64,
@@ -16,7 +16,7 @@ pub(super) struct Used {
 }
 
 /// Adds what a command has used, or the commands of a transaction, which share time and reply.
-pub(super) fn used(call: &Record<'_>, nanos: u64, reply_bytes: u64, all: &mut Vec<Used>) {
+pub(super) fn used(call: &Record<'_>, nanos: u64, reply_bytes: u64, all: &mut Vec<CommandUsage>) {
     let call = without_key(call.clone());
     let args = call.args();
     if call.head.command == EngineCommand::ExecuteAll {
@@ -34,7 +34,7 @@ pub(super) fn used(call: &Record<'_>, nanos: u64, reply_bytes: u64, all: &mut Ve
     let keys: Vec<Bytes> = positions.iter().map(|at| Bytes::copy_from_slice(words[*at])).collect();
     if !keys.is_empty() {
         let sent = head_bytes(words.len()) + words.iter().map(|word| bulk_bytes(word.len())).sum::<u64>();
-        all.push(Used { keys, nanos, bytes: sent + reply_bytes });
+        all.push(CommandUsage { keys, nanos, bytes: sent + reply_bytes });
     }
 }
 

@@ -14,12 +14,12 @@ use meridian_topology::{Format, NodeInfo};
 use tonic::Code;
 
 use super::Member;
-use crate::peers::within;
+use crate::grpc::peers::within;
 
 /// Pause between rounds of announcing something: first, and at most.
 const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// How long a node may take to answer an announcement.
-const ANSWER: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where clients reach the listeners of a process, as `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,10 +40,10 @@ impl Member {
     /// Writes down in the map what a node says of itself, if this node leads the meta group. Returns whether the map has it.
     pub(crate) async fn record_node(&self, node: meta::Node) -> Result<bool, control::Error> {
         let Some(control) = self.control() else { return Ok(false) };
-        let told = NodeInfo::from(node.clone());
-        let is_known = control.map().borrow().nodes.get(&told.id).is_some_and(|known| {
-            known.generation > told.generation
-                || known.generation == told.generation && serves_alike(known, &told)
+        let announced = NodeInfo::from(node.clone());
+        let is_known = control.map().borrow().nodes.get(&announced.id).is_some_and(|known| {
+            known.generation > announced.generation
+                || known.generation == announced.generation && serves_alike(known, &announced)
         });
         if !control.group().leadership().borrow().ready {
             return Ok(false);
@@ -60,7 +60,7 @@ impl Member {
 
     /// This node as the map is to have it, if that lacks where clients are served or that the node has a secret.
     fn news(&self) -> Option<NodeInfo> {
-        let map = self.known.map();
+        let map = self.current_map.map();
         let known = map.nodes.get(&self.id).filter(|_| map.format >= Format::LISTENERS)?;
         let mut node = known.clone();
         if let Some(ClientListeners { usual, named }) = self.client_listeners.borrow().clone() {
@@ -82,9 +82,9 @@ fn serves_alike(one: &NodeInfo, other: &NodeInfo) -> bool {
 /// Announces that this node has started, until the meta group has taken it down; then where it serves clients, whenever the
 /// map says something else. Does not return.
 pub(super) async fn run(member: Arc<Member>, seeds: Vec<String>) {
-    let own = |member: &Member| member.known.map().nodes.get(&member.id).cloned();
+    let own = |member: &Member| member.current_map.map().nodes.get(&member.id).cloned();
     until_recorded(&member, &seeds, || Some(own(&member))).await;
-    let (mut maps, mut listeners) = (member.known.watch(), member.client_listeners.subscribe());
+    let (mut maps, mut listeners) = (member.current_map.watch(), member.client_listeners.subscribe());
     loop {
         maps.mark_unchanged();
         listeners.mark_unchanged();
@@ -103,7 +103,7 @@ async fn until_recorded(member: &Member, seeds: &[String], news: impl Fn() -> Op
     let mut backoff = ANNOUNCE_BACKOFF;
     while let Some(node) = news() {
         if let Some(node) = node
-            && tell(member, seeds, (&node).into()).await
+            && announce_once(member, seeds, (&node).into()).await
         {
             return;
         }
@@ -112,11 +112,11 @@ async fn until_recorded(member: &Member, seeds: &[String], news: impl Fn() -> Op
 }
 
 /// Tells all nodes once; whether the map has it.
-async fn tell(member: &Member, seeds: &[String], node: meta::Node) -> bool {
+async fn announce_once(member: &Member, seeds: &[String], node: meta::Node) -> bool {
     if let Ok(true) = member.record_node(node.clone()).await {
         return true;
     }
-    let map = member.known.map();
+    let map = member.current_map.map();
     let others = map.nodes.values().filter(|other| other.id != member.id).map(|other| other.address.clone());
     let mut addresses: Vec<String> = others.chain(seeds.iter().cloned()).collect();
     addresses.sort_unstable();
@@ -127,7 +127,7 @@ async fn tell(member: &Member, seeds: &[String], node: meta::Node) -> bool {
         .iter()
         .map(|address| async move {
             let mut client = member.peers.at(address)?;
-            let answer = within(ANSWER, client.announce(request.clone())).await;
+            let answer = within(RPC_TIMEOUT, client.announce(request.clone())).await;
             answer.inspect_err(|status| {
                 // Only what was configured counts: an address of the map may have passed to somebody else.
                 if status.code() == Code::FailedPrecondition && seeds.contains(address) {
@@ -140,7 +140,7 @@ async fn tell(member: &Member, seeds: &[String], node: meta::Node) -> bool {
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(answer) => {
-                answer.nodes.into_iter().for_each(|node| member.known.learn(&NodeInfo::from(node)));
+                answer.nodes.into_iter().for_each(|node| member.current_map.learn(&NodeInfo::from(node)));
                 recorded |= answer.recorded;
             }
             Err(status) => tracing::debug!(status = status.message(), "announcement not heard"),

@@ -11,7 +11,7 @@ use super::{HAND_OVER_INTERVAL, Member};
 /// Watches for as long as the node runs.
 pub(super) async fn watch(member: Arc<Member>) {
     let (mut standing, mut unreachable) =
-        (member.shards.clock().standing(), member.hosting.unreachable.subscribe());
+        (member.shards.clock().standing(), member.local_replicas.unreachable.subscribe());
     loop {
         // Both senders live as long as the member.
         tokio::select! {

@@ -11,12 +11,12 @@ use std::sync::{
 
 use meridian_rt::clock::steady_micros;
 
-use crate::clock::NodeClock;
+use crate::health::clock::NodeClock;
 
 /// By this part of its speed the time of a shard that is ahead goes more slowly.
-const SLOWER_PART: u64 = 100;
+const SLEW_RATE_DIVISOR: u64 = 100;
 /// For as long as this at most after an entry.
-const SLOWER_MAX: u64 = 1_000_000;
+const SLEW_WINDOW_MAX_US: u64 = 1_000_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -70,8 +70,8 @@ impl ShardClock {
     fn by_log(&self, node: Option<i64>, steady: u64) -> i64 {
         let ahead = self.ahead.load(Ordering::Relaxed);
         let Some(node) = node.filter(|node| ahead > *node) else { return ahead };
-        let passed = steady.saturating_sub(self.looked.load(Ordering::Relaxed)).min(SLOWER_MAX);
-        ahead.saturating_sub_unsigned(passed / SLOWER_PART).max(node)
+        let passed = steady.saturating_sub(self.looked.load(Ordering::Relaxed)).min(SLEW_WINDOW_MAX_US);
+        ahead.saturating_sub_unsigned(passed / SLEW_RATE_DIVISOR).max(node)
     }
 
     /// An entry was applied after which the shard's time is this. Not called twice at once.

@@ -17,32 +17,32 @@ use meridian_topology::{DatabaseId, Format};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use super::{Shard, ShardState, hashes::Hashes, proposer::own_entry};
+use super::{Shard, ShardState, hashes::RollingHashes, proposer::own_entry};
 
 /// How long a replica waits for the entry of a check.
-const ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
+const CHECK_ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs of slots, by database and first slot.
-pub(crate) type Runs = BTreeSet<(DatabaseId, u16)>;
+pub(crate) type SlotRuns = BTreeSet<(DatabaseId, u16)>;
 
 /// Kept beside the engine, so that nobody has to wait for its lock.
 #[derive(Debug, Default)]
-pub(super) struct Consistency {
-    hashes: Mutex<Hashes>,
+pub(super) struct ReplicaConsistency {
+    hashes: Mutex<RollingHashes>,
     verdict: watch::Sender<Verdict>,
     /// The checks whose entries are waited for, by id. Others, as in a replay, begin no digest.
-    expected: Mutex<BTreeMap<u64, Expected>>,
+    expected: Mutex<BTreeMap<u64, ExpectedCheck>>,
     /// The index of the first snapshot that was restored.
     first_restore: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Expected {
-    detail: Runs,
+struct ExpectedCheck {
+    detail: SlotRuns,
     begun: oneshot::Sender<(Copying, Digest)>,
 }
 
-impl Consistency {
+impl ReplicaConsistency {
     /// Called with the engine's lock after every entry.
     pub(super) fn applied(&self, index: u64, engine: &Engine) {
         let Some(hash) = engine.rolling_hash() else { return };
@@ -54,7 +54,7 @@ impl Consistency {
 
     /// The same after a restore.
     pub(super) fn restored(&self, engine: &Engine) {
-        *self.hashes.lock() = Hashes::default();
+        *self.hashes.lock() = RollingHashes::default();
         self.applied(engine.index(), engine);
         if self.first_restore.load(Ordering::Relaxed) == 0 {
             self.first_restore.store(engine.index(), Ordering::Relaxed);
@@ -63,9 +63,9 @@ impl Consistency {
 
     /// The same after the entry of a check.
     pub(super) fn begin_check(&self, id: u64, engine: &mut Engine) {
-        let Some(Expected { detail, begun }) = self.expected.lock().remove(&id) else { return };
+        let Some(ExpectedCheck { detail, begun }) = self.expected.lock().remove(&id) else { return };
         if let Some(digest) = engine.begin_digest(id, detail) {
-            // If the check was given up meanwhile, dropping its `Digesting` ends the walk.
+            // If the check was given up meanwhile, dropping its `PendingDigest` ends the walk.
             drop(begun.send(digest));
         }
     }
@@ -73,7 +73,7 @@ impl Consistency {
 
 /// Why a replica has no digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoDigest {
+pub(crate) enum DigestError {
     #[error("the replica is too far behind")]
     Behind,
     #[error("the replica has restored a snapshot meanwhile")]
@@ -83,24 +83,24 @@ pub(crate) enum NoDigest {
 }
 
 /// A digest that waits for its entry, or is being computed. Dropping it ends both.
-pub(crate) struct Digesting {
+pub(crate) struct PendingDigest {
     state: Arc<ShardState>,
     id: u64,
     begun: oneshot::Receiver<(Copying, Digest)>,
 }
 
-impl Digesting {
+impl PendingDigest {
     /// Waits for the entry, and walks the state as of then.
-    pub(crate) async fn finish(mut self, bytes_per_second: u64) -> Result<Digest, NoDigest> {
-        let begun = tokio::time::timeout(ENTRY_TIMEOUT, &mut self.begun).await;
-        let (copying, mut digest) = begun.ok().and_then(Result::ok).ok_or(NoDigest::Behind)?;
-        while let Some(mut copied) = self.state.copied(&copying).map_err(|_| NoDigest::Restored)? {
+    pub(crate) async fn finish(mut self, bytes_per_second: u64) -> Result<Digest, DigestError> {
+        let begun = tokio::time::timeout(CHECK_ENTRY_TIMEOUT, &mut self.begun).await;
+        let (copying, mut digest) = begun.ok().and_then(Result::ok).ok_or(DigestError::Behind)?;
+        while let Some(mut copied) = self.state.copied(&copying).map_err(|_| DigestError::Restored)? {
             loop {
                 let (began, added);
                 began = Instant::now();
                 (added, digest, copied) =
                     blocking::offload(move || (digest.add_next(&mut copied), digest, copied)).await;
-                let Some(bytes) = added.map_err(|_| NoDigest::Unreadable)? else { break };
+                let Some(bytes) = added.map_err(|_| DigestError::Unreadable)? else { break };
                 tokio::time::sleep_until(
                     began + Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64),
                 )
@@ -111,7 +111,7 @@ impl Digesting {
     }
 }
 
-impl Drop for Digesting {
+impl Drop for PendingDigest {
     fn drop(&mut self) {
         // In this order: the walk begins with the engine's lock, while it is still expected.
         self.state.consistency().expected.lock().remove(&self.id);
@@ -131,7 +131,7 @@ impl Shard {
     }
 
     /// The last `count` rolling hashes up to an index.
-    pub(crate) fn hashes(&self, count: u32, up_to: u64) -> Hashes {
+    pub(crate) fn hashes(&self, count: u32, up_to: u64) -> RollingHashes {
         self.state.consistency().hashes.lock().last(count, up_to)
     }
 
@@ -151,10 +151,10 @@ impl Shard {
     }
 
     /// Has a digest begin once the entry of the check `id` is applied, with the sums of single keys in `detail`.
-    pub(crate) fn expect_check(&self, id: u64, detail: Runs) -> Digesting {
+    pub(crate) fn expect_check(&self, id: u64, detail: SlotRuns) -> PendingDigest {
         let (sender, begun) = oneshot::channel();
-        self.state.consistency().expected.lock().insert(id, Expected { detail, begun: sender });
-        Digesting { state: Arc::clone(&self.state), id, begun }
+        self.state.consistency().expected.lock().insert(id, ExpectedCheck { detail, begun: sender });
+        PendingDigest { state: Arc::clone(&self.state), id, begun }
     }
 
     /// Proposes the entry of a check. Returns an index that is not before it.

@@ -4,16 +4,17 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-const MARK: &[u8] = b"corrupt-me";
+const CORRUPTION_MARKER: &[u8] = b"corrupt-me";
 
 /// The entry that this replica applies. With the variable `CORRUPT_REPLICA`, it has `corrupt-mE` in place of `corrupt-me`.
 pub(super) fn corrupted(payload: &Bytes) -> Option<Bytes> {
-    static IS_ON: LazyLock<bool> = LazyLock::new(|| std::env::var_os("CORRUPT_REPLICA").is_some());
-    if !cfg!(debug_assertions) || !*IS_ON {
+    static IS_CORRUPTION_ENABLED: LazyLock<bool> =
+        LazyLock::new(|| std::env::var_os("CORRUPT_REPLICA").is_some());
+    if !cfg!(debug_assertions) || !*IS_CORRUPTION_ENABLED {
         return None;
     }
-    let at = payload.windows(MARK.len()).position(|bytes| bytes == MARK)?;
+    let at = payload.windows(CORRUPTION_MARKER.len()).position(|bytes| bytes == CORRUPTION_MARKER)?;
     let mut changed = payload.to_vec();
-    changed[at + MARK.len() - 1] = b'E';
+    changed[at + CORRUPTION_MARKER.len() - 1] = b'E';
     Some(changed.into())
 }

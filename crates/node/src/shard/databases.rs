@@ -19,11 +19,11 @@ use meridian_raft::{ProposeError, Reply};
 use meridian_topology::{ClusterMap, Database, DatabaseId};
 use tokio::sync::watch;
 
-use super::{Shard, Shards, state::Applied};
-use crate::notify;
+use super::{Shard, Shards, state::AppliedEntry};
+use crate::shard::notifications;
 
 /// Pause before something is proposed again.
-const RETRY: Duration = Duration::from_secs(1);
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// So many databases are seen to by one entry.
 const DATABASES_PER_ENTRY: usize = 100;
 
@@ -41,7 +41,7 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
         tokio::select! {
             changed = maps.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if !is_done => {}
+            () = tokio::time::sleep(PROPOSE_RETRY_DELAY), if !is_done => {}
         }
     }
 }
@@ -88,7 +88,7 @@ impl Shard {
             // A leader gets its lease back, or fails to hand over, without any change of the leadership.
             return !self.group.leadership().borrow().ready;
         }
-        let missing: Vec<(DatabaseId, Vec<Call>)> = self.state.look(|engine| {
+        let missing: Vec<(DatabaseId, Vec<InternalCommand>)> = self.state.with_engine(|engine| {
             let missing = self.databases(map).map(|(id, database)| (id, missing(engine, id, database)));
             missing.filter(|(_, calls)| !calls.is_empty()).take(DATABASES_PER_ENTRY).collect()
         });
@@ -99,7 +99,7 @@ impl Shard {
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         for (database, calls) in missing {
             let mut commands = Vec::new();
-            for Call(command, args) in &calls {
+            for InternalCommand(command, args) in &calls {
                 let head = wire::Head { command: *command, protocol: Protocol::Resp2, numbered: 0 };
                 wire::encode(&mut commands, head, args.iter().map(String::as_bytes));
             }
@@ -112,13 +112,13 @@ impl Shard {
     }
 
     /// Has an entry of the leader's own applied, beside those of the queue.
-    pub(super) async fn commit(&self, entry: Bytes) -> Result<Applied, ProposeError> {
+    pub(super) async fn commit(&self, entry: Bytes) -> Result<AppliedEntry, ProposeError> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let hub = Arc::clone(&self.hub);
         let done = Box::new(move |result: Result<Reply, ProposeError>| {
             let applied = result.map(|reply| {
-                let applied = reply.downcast::<Applied>().expect("a shard replies with what it did");
-                notify::publish(&hub, &applied.effects);
+                let applied = reply.downcast::<AppliedEntry>().expect("a shard replies with what it did");
+                notifications::publish(&hub, &applied.effects);
                 *applied
             });
             // Whoever waits may have gone away.
@@ -134,7 +134,7 @@ impl Shard {
             return Vec::new();
         }
         // The report must not wait for a long command: the node would count as lost.
-        let held = self.state.look_soon(|engine| {
+        let held = self.state.try_with_engine(|engine| {
             let sizes: BTreeMap<_, _> = engine.sizes().collect();
             let held = self.all_databases(map).map(|(id, database)| {
                 let size = sizes.get(&id).copied().unwrap_or_default();
@@ -161,19 +161,20 @@ impl Shards {
 }
 
 /// A command of the cluster itself.
-struct Call(EngineCommand, Vec<String>);
+struct InternalCommand(EngineCommand, Vec<String>);
 
-fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<Call> {
-    let set = |name: &str, value: String| Call(EngineCommand::Setting, vec![name.to_owned(), value]);
+fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
+    let set =
+        |name: &str, value: String| InternalCommand(EngineCommand::Setting, vec![name.to_owned(), value]);
     if database.dropped {
         if !engine.holds(id) {
             return Vec::new();
         }
         let none = Settings::default().eviction_name().to_owned();
         return vec![
-            Call(EngineCommand::Flushall, Vec::new()),
-            Call(EngineCommand::ScriptFlush, Vec::new()),
-            Call(EngineCommand::FunctionFlush, Vec::new()),
+            InternalCommand(EngineCommand::Flushall, Vec::new()),
+            InternalCommand(EngineCommand::ScriptFlush, Vec::new()),
+            InternalCommand(EngineCommand::FunctionFlush, Vec::new()),
             set("maxmemory", "0".to_owned()),
             set("maxmemory-policy", none),
             set("notify-keyspace-events", String::new()),
@@ -218,9 +219,9 @@ mod tests {
         const SHOP: DatabaseId = DatabaseId(3);
         let mut engine = Engine::new(7);
         let mut index = 0;
-        let mut apply = |engine: &mut Engine, calls: &[Call]| {
+        let mut apply = |engine: &mut Engine, calls: &[InternalCommand]| {
             let mut commands = Vec::new();
-            for Call(command, args) in calls {
+            for InternalCommand(command, args) in calls {
                 let head = wire::Head { command: *command, protocol: Protocol::Resp2, numbered: 0 };
                 wire::encode(&mut commands, head, args.iter().map(String::as_bytes));
             }
@@ -238,7 +239,7 @@ mod tests {
         let calls = missing(&engine, SHOP, &database);
         apply(&mut engine, &calls);
         assert!(missing(&engine, SHOP, &database).is_empty());
-        apply(&mut engine, &[Call(EngineCommand::Set, vec!["key".into(), "value".into()])]);
+        apply(&mut engine, &[InternalCommand(EngineCommand::Set, vec!["key".into(), "value".into()])]);
         assert!(engine.holds(SHOP));
         database.dropped = true;
         let calls = missing(&engine, SHOP, &database);

@@ -25,7 +25,7 @@ const VICTIM_BYTES: usize = ENTRY_BYTES / 2;
 
 /// A shard that has nothing to evict waits for others on its node to make room, until the limit is exceeded by this
 /// part of it.
-const GRACE_PART: usize = 8;
+const OVERSHOOT_DIVISOR: usize = 8;
 
 /// What the leader remembers between choices: for the node's limit, and for every database that has exceeded its own.
 #[derive(Debug)]
@@ -87,11 +87,11 @@ impl Evictions {
         if total <= limit {
             return;
         }
-        let wanted = share(total - limit, own, total).saturating_sub(evictor.under_way_bytes());
+        let wanted = share(total - limit, own, total).saturating_sub(evictor.in_flight_bytes());
         let (victims, policy) = state.victims(evictor, state.clock().now_ms(), wanted, count_max);
         self.victims.extend(victims);
         let others = policy.is_some_and(|policy| memory.node().keys(policy.volatile) > 0);
-        let waits = others && total - limit <= limit / GRACE_PART;
+        let waits = others && total - limit <= limit / OVERSHOOT_DIVISOR;
         if evictor.is_idle() && !waits {
             self.full.push(DatabaseId::DEFAULT);
         }
@@ -105,7 +105,7 @@ impl Evictions {
         count_max: usize,
     ) {
         let now_ms = state.clock().now_ms();
-        state.look(|engine| {
+        state.with_engine(|engine| {
             let sizes: BTreeMap<DatabaseId, usize> =
                 engine.sizes().map(|(database, size)| (database, size.bytes)).collect();
             for database in engine.over_limit() {
@@ -113,7 +113,7 @@ impl Evictions {
                 let excess = sizes.get(&database).map_or(0, |bytes| bytes.saturating_sub(limit));
                 let new = || Evictor::new(meridian_rt::random::next_u64());
                 let evictor = evictors.entry(database).or_insert_with(new);
-                let wanted = excess.saturating_sub(evictor.under_way_bytes());
+                let wanted = excess.saturating_sub(evictor.in_flight_bytes());
                 let left = count_max.saturating_sub(self.victims.len()).max(1);
                 self.victims.extend(engine.victims_of(database, evictor, now_ms, wanted, left));
                 if evictor.is_idle() {
@@ -204,7 +204,7 @@ mod tests {
     use meridian_topology::ShardId;
 
     use super::*;
-    use crate::shard::{NodeMemory, state::Applied};
+    use crate::shard::{NodeMemory, state::AppliedEntry};
 
     struct Leader {
         state: Arc<ShardState>,
@@ -229,7 +229,7 @@ mod tests {
             let entry = builder.finish();
             self.index += 1;
             follower.apply(self.index, &entry);
-            let applied = self.state.apply(self.index, &entry).downcast::<Applied>().unwrap();
+            let applied = self.state.apply(self.index, &entry).downcast::<AppliedEntry>().unwrap();
             self.evictor.settled(evictions.victims);
             assert_eq!(applied.sections.len(), sections + 1);
             match applied.sections.last().unwrap() {

@@ -23,11 +23,11 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Work that takes longer is followed by a rest of its database.
-const LONG: Duration = Duration::from_millis(50);
+const LONG_WORK_THRESHOLD: Duration = Duration::from_millis(50);
 /// The rest lasts this fraction of the work.
-const REST_SHARE: u32 = 4;
+const REST_DIVISOR: u32 = 4;
 /// A claim ends after this time unless its read is sent again.
-const CLAIM: Duration = Duration::from_millis(500);
+const CLAIM_TTL: Duration = Duration::from_millis(500);
 
 /// The rests of databases after long entries and long reads.
 #[derive(Debug, Default)]
@@ -36,21 +36,21 @@ pub(super) struct Fairness {
     applied: AtomicU64,
     /// Long entries in which a database has overrun its budget: the index, and the end of the rest.
     overruns: Mutex<VecDeque<(u64, Instant)>>,
-    readers: Mutex<BTreeMap<DatabaseId, Readers>>,
-    claims: Mutex<Claims>,
+    readers: Mutex<BTreeMap<DatabaseId, LongReaders>>,
+    claims: Mutex<ReadClaims>,
     /// The number of entries with commands of clients that were applied or have failed.
     completed: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Claims {
+struct ReadClaims {
     /// The number of entries with commands of clients that were proposed.
     proposed: u64,
-    by_database: BTreeMap<DatabaseId, Claim>,
+    by_database: BTreeMap<DatabaseId, ReadClaim>,
 }
 
 #[derive(Debug)]
-struct Claim {
+struct ReadClaim {
     /// The claim is granted once this many entries have completed.
     fence: u64,
     until: Instant,
@@ -59,23 +59,23 @@ struct Claim {
 }
 
 /// Keeps a claim from ending while its read runs.
-struct Granted<'f> {
+struct ClaimGuard<'f> {
     fairness: &'f Fairness,
     database: DatabaseId,
     begun: Instant,
 }
 
-impl Drop for Granted<'_> {
+impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         let (now, took) = (Instant::now(), self.begun.elapsed());
-        if took > LONG {
+        if took > LONG_WORK_THRESHOLD {
             self.fairness
-                .with_readers(self.database, |readers| readers.rests_until = now + took / REST_SHARE);
+                .with_readers(self.database, |readers| readers.rests_until = now + took / REST_DIVISOR);
         }
         if let Some(claim) = self.fairness.claims.lock().by_database.get_mut(&self.database) {
             claim.running -= 1;
             // A short read may have used the claim of another one.
-            if took > LONG {
+            if took > LONG_WORK_THRESHOLD {
                 claim.until = now;
             }
         }
@@ -84,7 +84,7 @@ impl Drop for Granted<'_> {
 
 /// The long reads of one database.
 #[derive(Debug)]
-struct Readers {
+struct LongReaders {
     permits: Arc<Semaphore>,
     rests_until: Instant,
 }
@@ -92,10 +92,10 @@ struct Readers {
 impl Fairness {
     /// An entry is applied. `overrun` is the time that it took, if a database has overrun its budget in it.
     pub(super) fn applied(&self, index: u64, overrun: Option<Duration>) {
-        if let Some(took) = overrun.filter(|took| *took > LONG) {
+        if let Some(took) = overrun.filter(|took| *took > LONG_WORK_THRESHOLD) {
             let (now, mut overruns) = (Instant::now(), self.overruns.lock());
             overruns.retain(|(_, until)| *until > now);
-            overruns.push_back((index, now + took / REST_SHARE));
+            overruns.push_back((index, now + took / REST_DIVISOR));
         }
         self.applied.store(index, Ordering::Release);
     }
@@ -114,7 +114,7 @@ impl Fairness {
         if self.rests(database) {
             return None;
         }
-        let permit = tokio::time::timeout(LONG, permits.acquire_owned()).await.ok()?.ok()?;
+        let permit = tokio::time::timeout(LONG_WORK_THRESHOLD, permits.acquire_owned()).await.ok()?.ok()?;
         (!self.rests(database)).then_some(permit)
     }
 
@@ -162,23 +162,23 @@ impl Fairness {
     }
 
     fn claim(&self, database: DatabaseId) {
-        let (mut claims, until) = (self.claims.lock(), Instant::now() + CLAIM);
+        let (mut claims, until) = (self.claims.lock(), Instant::now() + CLAIM_TTL);
         let fence = claims.proposed;
-        claims.by_database.entry(database).or_insert(Claim { fence, until, running: 0 }).until = until;
+        claims.by_database.entry(database).or_insert(ReadClaim { fence, until, running: 0 }).until = until;
     }
 
-    fn granted(&self, database: DatabaseId) -> Option<Granted<'_>> {
+    fn granted(&self, database: DatabaseId) -> Option<ClaimGuard<'_>> {
         let mut claims = self.claims.lock();
         let claim = claims.by_database.get_mut(&database)?;
         if claim.fence > self.completed.load(Ordering::Acquire) {
             return None;
         }
         claim.running += 1;
-        Some(Granted { fairness: self, database, begun: Instant::now() })
+        Some(ClaimGuard { fairness: self, database, begun: Instant::now() })
     }
 
-    fn with_readers<R>(&self, database: DatabaseId, change: impl FnOnce(&mut Readers) -> R) -> R {
-        let new = || Readers {
+    fn with_readers<R>(&self, database: DatabaseId, change: impl FnOnce(&mut LongReaders) -> R) -> R {
+        let new = || LongReaders {
             permits: Arc::new(Semaphore::new(blocking::parallelism().div_ceil(2))),
             rests_until: Instant::now(),
         };
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(fairness.begin_entry(), [database]);
         fairness.end_entry();
         assert_eq!(fairness.read(database, true, long), Ok(vec![database]));
-        tokio::time::advance(CLAIM).await;
+        tokio::time::advance(CLAIM_TTL).await;
         assert_eq!(fairness.begin_entry(), []);
     }
 

@@ -7,13 +7,13 @@ pub(crate) const HASHES_KEPT: u32 = 65_536;
 
 /// The hashes of entries that follow each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Hashes {
+pub(crate) struct RollingHashes {
     /// The index of the last.
     pub(crate) index: u64,
     pub(crate) values: VecDeque<u64>,
 }
 
-impl Hashes {
+impl RollingHashes {
     /// Adds the hash of an entry. Earlier ones are forgotten unless it is the next.
     pub(super) fn push(&mut self, index: u64, hash: u64) {
         if index != self.index + 1 {
@@ -32,17 +32,17 @@ impl Hashes {
     }
 
     /// The last `count` of those up to an index.
-    pub(super) fn last(&self, count: u32, up_to: u64) -> Hashes {
+    pub(super) fn last(&self, count: u32, up_to: u64) -> RollingHashes {
         let index = self.index.min(up_to);
         let end = self.values.len().saturating_sub(usize::try_from(self.index - index).unwrap_or(usize::MAX));
-        Hashes {
+        RollingHashes {
             index,
             values: self.values.range(end.saturating_sub(count as usize)..end).copied().collect(),
         }
     }
 
     /// The entry at which two replicas began to differ, given that they do at `index`. `None` if that is too long ago.
-    pub(crate) fn first_difference(&self, other: &Hashes, index: u64) -> Option<u64> {
+    pub(crate) fn first_difference(&self, other: &RollingHashes, index: u64) -> Option<u64> {
         let pairs = (1..=index).rev().map_while(|index| Some((index, self.get(index)? == other.get(index)?)));
         pairs.into_iter().find(|(_, is_equal)| *is_equal).map(|(index, _)| index + 1)
     }
@@ -52,8 +52,8 @@ impl Hashes {
 mod tests {
     use super::*;
 
-    fn hashes(indexes: std::ops::RangeInclusive<u64>, hash: impl Fn(u64) -> u64) -> Hashes {
-        let mut hashes = Hashes::default();
+    fn hashes(indexes: std::ops::RangeInclusive<u64>, hash: impl Fn(u64) -> u64) -> RollingHashes {
+        let mut hashes = RollingHashes::default();
         indexes.for_each(|index| hashes.push(index, hash(index)));
         hashes
     }
@@ -65,10 +65,10 @@ mod tests {
             [4464, 4465, 70_000, 70_001].map(|index| all.get(index)),
             [None, Some(8930), Some(140_000), None]
         );
-        assert_eq!(all.last(2, 5000), Hashes { index: 5000, values: [9998, 10_000].into() });
+        assert_eq!(all.last(2, 5000), RollingHashes { index: 5000, values: [9998, 10_000].into() });
         assert!(all.last(2, 10).values.is_empty());
         all.push(80_000, 1);
-        assert_eq!(all.last(9, u64::MAX), Hashes { index: 80_000, values: [1].into() });
+        assert_eq!(all.last(9, u64::MAX), RollingHashes { index: 80_000, values: [1].into() });
     }
 
     #[test]

@@ -11,11 +11,11 @@ use meridian_topology::ShardId;
 use super::{Shards, proposer::WriteTimes};
 
 /// Over a shorter time nothing can be said.
-const MEASURED_OVER: Duration = Duration::from_millis(500);
+const LOAD_WINDOW_MIN: Duration = Duration::from_millis(500);
 
 /// For how long each shard had applied entries, and when that was read.
 #[derive(Debug)]
-pub(crate) struct Measured {
+pub(crate) struct LoadSample {
     at: Instant,
     busy: BTreeMap<ShardId, Duration>,
 }
@@ -50,14 +50,14 @@ impl Shards {
 
     /// How busy the shards were that this node leads, since the last time that something was said of it. Nothing if that was
     /// just now.
-    pub(crate) fn loads(&self, before: &mut Option<Measured>) -> Vec<ShardLoad> {
+    pub(crate) fn loads(&self, before: &mut Option<LoadSample>) -> Vec<ShardLoad> {
         let now = Instant::now();
-        if before.as_ref().is_some_and(|before| now < before.at + MEASURED_OVER) {
+        if before.as_ref().is_some_and(|before| now < before.at + LOAD_WINDOW_MIN) {
             return Vec::new();
         }
         let shards = self.all();
         let busy = shards.iter().map(|shard| (shard.id(), shard.state.busy())).collect();
-        let Some(before) = before.replace(Measured { at: now, busy }) else { return Vec::new() };
+        let Some(before) = before.replace(LoadSample { at: now, busy }) else { return Vec::new() };
         let elapsed = now.saturating_duration_since(before.at);
         let led = shards.iter().filter(|shard| shard.group.can_read());
         let load = led.filter_map(|shard| {

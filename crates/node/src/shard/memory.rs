@@ -58,17 +58,17 @@ impl NodeMemory {
 
 /// The part of one replica. Dropped, it is taken off.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct ReplicaMemory {
     node: Arc<NodeMemory>,
     bytes: AtomicUsize,
     keys: AtomicUsize,
     expiring: AtomicUsize,
 }
 
-impl Part {
-    pub(super) fn new(node: Arc<NodeMemory>) -> Part {
+impl ReplicaMemory {
+    pub(super) fn new(node: Arc<NodeMemory>) -> ReplicaMemory {
         let [bytes, keys, expiring] = [0; 3].map(AtomicUsize::new);
-        Part { node, bytes, keys, expiring }
+        ReplicaMemory { node, bytes, keys, expiring }
     }
 
     pub(super) fn node(&self) -> &Arc<NodeMemory> {
@@ -103,7 +103,7 @@ fn replace(sum: &AtomicUsize, part: &AtomicUsize, new: usize) -> usize {
     sum.fetch_add(difference, Ordering::Relaxed).wrapping_add(difference)
 }
 
-impl Drop for Part {
+impl Drop for ReplicaMemory {
     fn drop(&mut self) {
         self.set(0, 0, 0, None);
     }
@@ -117,7 +117,7 @@ mod tests {
     fn parts_add_up_and_wake_when_there_is_too_much() {
         let node = Arc::new(NodeMemory::default());
         let pressure = node.pressure();
-        let (one, other) = (Part::new(Arc::clone(&node)), Part::new(Arc::clone(&node)));
+        let (one, other) = (ReplicaMemory::new(Arc::clone(&node)), ReplicaMemory::new(Arc::clone(&node)));
         one.set(100, 5, 2, Some(150));
         other.set(50, 1, 1, Some(150));
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (150, 6, 3));

@@ -1,13 +1,13 @@
 //! Packs what has gathered in a shard's queue into log entries.
 //!
 //! Batching follows the load: with nothing in flight a command is proposed at once; otherwise the queue gathers until it
-//! is worth an entry or an entry completes (Nagle's rule). Where entries take long, the next one leaves sooner ([`pace`]).
+//! is worth an entry or an entry completes (Nagle's rule). Where entries take long, the next one leaves sooner ([`pacing`]).
 //!
-//! When an entry completes, the queue may wait a moment for those who were answered ([`gather`]). The command of a client that is
+//! When an entry completes, the queue may wait a moment for those who were answered ([`linger`]). The command of a client that is
 //! alone is proposed by the task that brings it.
 
-mod gather;
-mod pace;
+mod linger;
+mod pacing;
 
 use std::{
     collections::VecDeque,
@@ -40,23 +40,23 @@ use meridian_topology::{DatabaseId, Format, NodeId, ShardId, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use gather::Gather;
-use pace::{ENTRIES_IN_FLIGHT, Pace};
+use linger::Linger;
+use pacing::{ENTRIES_IN_FLIGHT_MAX, EntryPacer};
 
 use super::{
     ShardState,
     evictions::{Evictions, Evictors, throttle},
-    scripts::{Lanes, is_script_read, take_out},
-    state::Applied,
+    scripts::{ScriptLanes, is_script_read, take_out},
+    state::AppliedEntry,
 };
-use crate::notify;
+use crate::shard::notifications;
 
 /// With an entry in flight, so many commands or bytes are worth the next one. With 32 commands, pipelines of clients that go to
 /// the leaders themselves take a seventh more processor time; with 256, those through one process take a sixteenth more.
 const COMMANDS_WORTH_AN_ENTRY: usize = 128;
 const BYTES_WORTH_AN_ENTRY: usize = 64 << 10;
 /// An entry is closed when it holds so many bytes; one larger batch still makes one entry.
-const ENTRY_CLOSED_AT: usize = 1 << 20;
+const ENTRY_TARGET_BYTES: usize = 1 << 20;
 /// Keys that are to go for want of memory share an entry with commands if they have no more bytes than this.
 const VICTIMS_BESIDE_COMMANDS: usize = ENTRY_ROOM / 2;
 
@@ -64,24 +64,24 @@ const VICTIMS_BESIDE_COMMANDS: usize = ENTRY_ROOM / 2;
 const _: () = assert!(ENTRY_BYTES <= meridian_storage::ENTRY_BYTES_MAX, "the log takes every entry");
 const _: () = assert!(PART_BYTES + ENTRY_ROOM <= ENTRY_BYTES, "the largest part makes an entry");
 /// The queue refuses more than this.
-const QUEUE_BYTES: usize = 128 << 20;
+const QUEUE_BYTES_MAX: usize = 128 << 20;
 /// What falls due is reclaimed together, so many milliseconds after the first of it: where keys expire all the time, an entry
 /// for every few of them would take more than all else. Nobody sees a key after its time. 10 and 40 ms make no clear
 /// difference to memory or latency.
-const RECLAIM_TOGETHER_MS: u64 = 20;
+const EXPIRY_BATCH_DELAY_MS: u64 = 20;
 /// A replica that does not lead, or not safely, looks so often whether it has come to lead and must tick.
-const FOLLOWER_TICK_WAIT: Duration = Duration::from_millis(200);
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct Proposer {
-    queue: Arc<Queue>,
+    queue: Arc<ProposalQueue>,
     state: Arc<ShardState>,
     group: Group,
 }
 
 #[derive(Debug)]
-struct Queue {
-    waiting: Mutex<Waiting>,
+struct ProposalQueue {
+    waiting: Mutex<QueuedBatches>,
     /// Whoever proposes has it, so that the log gets everything in the order in which it was taken.
     turn: Mutex<()>,
     in_flight: AtomicUsize,
@@ -90,7 +90,7 @@ struct Queue {
     /// When the last tick came to nothing. The key is due all the same, and nobody is to be asked again at once.
     tick_refused: Mutex<Option<clock::Instant>>,
     /// There is something to propose, or an entry has completed.
-    stirred: Notify,
+    wakeup: Notify,
     /// Chooses what goes when there is no room.
     evictor: Mutex<Evictors>,
     /// Where keyspace events are published.
@@ -112,7 +112,7 @@ pub(super) struct WriteTimes {
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueuedBatches {
     batches: VecDeque<Batch>,
     commands: usize,
     bytes: usize,
@@ -125,12 +125,12 @@ struct Waiting {
     /// The first of them had to wait for an entry of its own, and for nothing else.
     held_back: bool,
     /// Who is waited for after an entry has completed.
-    gather: Gather,
+    linger: Linger,
     /// How far apart entries are while others are in flight, and when the last one left.
-    pace: Pace,
+    pacer: EntryPacer,
     left_at: Option<clock::Instant>,
     /// Nothing is proposed meanwhile.
-    hold: Option<Hold>,
+    hold: Option<WriteHold>,
     /// How often that was wanted.
     holds: u64,
     closed: bool,
@@ -138,14 +138,14 @@ struct Waiting {
 
 /// See [`Proposer::hold`].
 #[derive(Debug)]
-struct Hold {
+struct WriteHold {
     number: u64,
     until: clock::Instant,
     /// Told once everything is applied that was proposed before; false if that failed.
     begun: Option<oneshot::Sender<bool>>,
 }
 
-impl Waiting {
+impl QueuedBatches {
     /// Whether there is something to do once an entry has completed.
     fn is_waited_for(&self) -> bool {
         !self.batches.is_empty() || self.hold.is_some()
@@ -161,7 +161,7 @@ impl Waiting {
 
     /// When the next entry may leave, however little is in it, while others are in flight.
     fn paced_until(&self) -> Option<clock::Instant> {
-        Some(self.left_at? + self.pace.distance()?)
+        Some(self.left_at? + self.pacer.distance()?)
     }
 
     fn is_its_turn(&self, now: clock::Instant) -> bool {
@@ -178,13 +178,13 @@ impl Proposer {
         hub: Arc<Hub>,
         format: WrittenFormat,
     ) -> Proposer {
-        let queue = Arc::new(Queue {
+        let queue = Arc::new(ProposalQueue {
             waiting: Mutex::default(),
             turn: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             ticking: AtomicBool::new(false),
             tick_refused: Mutex::default(),
-            stirred: Notify::new(),
+            wakeup: Notify::new(),
             evictor: Mutex::new(Evictors::new(random::next_u64())),
             hub,
             format,
@@ -198,7 +198,7 @@ impl Proposer {
     pub(super) fn push(&self, batch: Batch) -> Result<(), Batch> {
         self.queue.add(batch)?;
         if !self.propose_alone() {
-            self.queue.stirred.notify_one();
+            self.queue.wakeup.notify_one();
         }
         Ok(())
     }
@@ -223,7 +223,10 @@ impl Proposer {
     /// Holds back what waits and what comes, for so long at most. `None` if somebody does already.
     ///
     /// The receiver is told when everything is applied here that was proposed before; false if that failed.
-    pub(super) fn hold(self: &Arc<Self>, at_most: Duration) -> Option<(Held, oneshot::Receiver<bool>)> {
+    pub(super) fn hold(
+        self: &Arc<Self>,
+        at_most: Duration,
+    ) -> Option<(WriteHoldGuard, oneshot::Receiver<bool>)> {
         let (begun, is_held) = oneshot::channel();
         let mut waiting = self.queue.waiting.lock();
         if waiting.closed || waiting.is_held() {
@@ -231,10 +234,10 @@ impl Proposer {
         }
         waiting.holds += 1;
         let number = waiting.holds;
-        waiting.hold = Some(Hold { number, until: clock::Instant::now() + at_most, begun: Some(begun) });
+        waiting.hold = Some(WriteHold { number, until: clock::Instant::now() + at_most, begun: Some(begun) });
         drop(waiting);
-        self.queue.stirred.notify_one();
-        Some((Held { proposer: Arc::clone(self), number }, is_held))
+        self.queue.wakeup.notify_one();
+        Some((WriteHoldGuard { proposer: Arc::clone(self), number }, is_held))
     }
 
     /// What the parts of writes have taken.
@@ -244,7 +247,7 @@ impl Proposer {
 
     /// Hands out an outcome once an entry is applied whose time is not before now.
     pub(super) fn answer_after_next(&self, ticket: Ticket, outcome: Outcome) {
-        let held = Arc::new(Late(Mutex::new(Some((ticket, outcome)))));
+        let held = Arc::new(DeferredOutcome(Mutex::new(Some((ticket, outcome)))));
         let nothing = Batch {
             database: DatabaseId::DEFAULT,
             session: 0,
@@ -264,12 +267,12 @@ impl Proposer {
 
 /// Commands that are held back, until this is dropped or their time is over.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct WriteHoldGuard {
     proposer: Arc<Proposer>,
     number: u64,
 }
 
-impl Held {
+impl WriteHoldGuard {
     /// Lets them go on. Whether all were held back until now.
     pub(super) fn release(&self) -> bool {
         let queue = &self.proposer.queue;
@@ -280,12 +283,12 @@ impl Held {
             waiting.hold = None;
         }
         drop(waiting);
-        queue.stirred.notify_one();
+        queue.wakeup.notify_one();
         was_held
     }
 }
 
-impl Drop for Held {
+impl Drop for WriteHoldGuard {
     fn drop(&mut self) {
         self.release();
     }
@@ -293,9 +296,9 @@ impl Drop for Held {
 
 /// An outcome that waits for an entry.
 #[derive(Debug)]
-struct Late(Mutex<Option<(Ticket, Outcome)>>);
+struct DeferredOutcome(Mutex<Option<(Ticket, Outcome)>>);
 
-impl Sink for Late {
+impl Sink for DeferredOutcome {
     fn complete(self: Arc<Self>, _: u64, entry: Outcome) {
         let Some((ticket, outcome)) = self.0.lock().take() else { return };
         let outcome = if matches!(entry, Outcome::Done(_)) { outcome } else { entry };
@@ -319,31 +322,31 @@ impl Drop for Proposer {
                 }
             });
         }
-        self.queue.stirred.notify_one();
+        self.queue.wakeup.notify_one();
     }
 }
 
-async fn run(shard: ShardId, node: NodeId, queue: Weak<Queue>, state: Arc<ShardState>, group: Group) {
+async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Arc<ShardState>, group: Group) {
     let mut pressure = state.memory().node().pressure();
     loop {
         let Some(queue) = queue.upgrade() else { return };
         let wake = tokio::select! {
             biased;
-            () = queue.stirred.notified() => Wake::Stirred,
-            () = state.due_moved() => Wake::DueMoved,
+            () = queue.wakeup.notified() => WakeReason::Stirred,
+            () = state.due_moved() => WakeReason::DueMoved,
             // The sender lives in the state.
-            Ok(()) = pressure.changed() => Wake::Pressed,
-            () = sleep_until(queue.gathered_at()) => Wake::Stirred,
-            () = sleep_until(tick_due(&queue, &state, &group)) => Wake::Due,
+            Ok(()) = pressure.changed() => WakeReason::Pressed,
+            () = sleep_until(queue.gathered_at()) => WakeReason::Stirred,
+            () = sleep_until(tick_due(&queue, &state, &group)) => WakeReason::Due,
             // Then other things are due.
-            () = state.clock().node().known(), if !state.clock().is_known() => Wake::DueMoved,
+            () = state.clock().node().known(), if !state.clock().is_known() => WakeReason::DueMoved,
         };
         if !state.clock().is_known() {
             learn_time(node, &state, &group).await;
         }
         let _turn = queue.turn.lock();
         match wake {
-            Wake::Stirred => {
+            WakeReason::Stirred => {
                 while let Some(drained) = queue.drain() {
                     propose(&queue, &state, &group, drained);
                 }
@@ -354,8 +357,8 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<Queue>, state: Arc<ShardS
                     return;
                 }
             }
-            Wake::DueMoved | Wake::Pressed => {}
-            Wake::Due => {
+            WakeReason::DueMoved | WakeReason::Pressed => {}
+            WakeReason::Due => {
                 tracing::trace!(%shard, "proposing a tick: something falls due");
                 propose_tick(&queue, &state, &group);
             }
@@ -375,7 +378,7 @@ async fn learn_time(node: NodeId, state: &ShardState, group: &Group) {
     }
 }
 
-enum Wake {
+enum WakeReason {
     Stirred,
     DueMoved,
     Pressed,
@@ -384,19 +387,19 @@ enum Wake {
 
 /// When a tick has to be proposed so that what falls due is reclaimed, and who waits for time to pass is served; never while
 /// another is under way.
-fn tick_due(queue: &Queue, state: &ShardState, group: &Group) -> Option<clock::Instant> {
+fn tick_due(queue: &ProposalQueue, state: &ShardState, group: &Group) -> Option<clock::Instant> {
     if queue.ticking.load(Ordering::Acquire) {
         return None;
     }
-    let at = state.next_due_ms()?.saturating_add(RECLAIM_TOGETHER_MS);
+    let at = state.next_due_ms()?.saturating_add(EXPIRY_BATCH_DELAY_MS);
     let wait = Duration::from_millis(at.saturating_sub(state.clock().now_ms()));
-    let wait = if group.can_propose() { wait } else { wait.max(FOLLOWER_TICK_WAIT) };
+    let wait = if group.can_propose() { wait } else { wait.max(FOLLOWER_POLL_INTERVAL) };
     let due = clock::Instant::now() + wait;
     let refused = *queue.tick_refused.lock();
-    Some(refused.map_or(due, |refused| due.max(refused + FOLLOWER_TICK_WAIT)))
+    Some(refused.map_or(due, |refused| due.max(refused + FOLLOWER_POLL_INTERVAL)))
 }
 
-fn propose_tick(queue: &Arc<Queue>, state: &ShardState, group: &Group) {
+fn propose_tick(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
     if !group.can_propose() {
         return;
     }
@@ -411,13 +414,13 @@ fn propose_tick(queue: &Arc<Queue>, state: &ShardState, group: &Group) {
                 announce(&queue.hub, reply);
             }
             queue.ticking.store(false, Ordering::Release);
-            queue.stirred.notify_one();
+            queue.wakeup.notify_one();
         }),
     );
 }
 
 /// Proposes an entry that does nothing, and tells when it is applied.
-fn propose_mark(queue: &Queue, state: &ShardState, group: &Group, applied: oneshot::Sender<bool>) {
+fn propose_mark(queue: &ProposalQueue, state: &ShardState, group: &Group, applied: oneshot::Sender<bool>) {
     let entry = own_entry(queue.format.get(), state).finish();
     let hub = Arc::clone(&queue.hub);
     group.propose(
@@ -431,7 +434,7 @@ fn propose_mark(queue: &Queue, state: &ShardState, group: &Group, applied: onesh
 }
 
 /// Makes room without waiting for a command, unless that is under way.
-fn relieve(queue: &Arc<Queue>, state: &ShardState, group: &Group) {
+fn relieve(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
     if !state.is_limited() || !group.can_propose() || !queue.evictor.lock().is_idle() {
         return;
     }
@@ -442,7 +445,7 @@ fn relieve(queue: &Arc<Queue>, state: &ShardState, group: &Group) {
 }
 
 /// Proposes an entry that only makes room.
-fn propose_evictions(queue: &Arc<Queue>, state: &ShardState, group: &Group, evictions: Evictions) {
+fn propose_evictions(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group, evictions: Evictions) {
     let mut builder = own_entry(queue.format.get(), state);
     evictions.begin(&mut builder);
     let queue = Arc::clone(queue);
@@ -475,11 +478,11 @@ fn header(state: &ShardState) -> Header {
     Header { time_ms: state.clock().now_ms(), seed: random::next_u64() }
 }
 
-impl Queue {
+impl ProposalQueue {
     /// Takes in a batch; gives it back if the queue is full, or the node does not write its commands yet.
     fn add(&self, batch: Batch) -> Result<(), Batch> {
         let mut waiting = self.waiting.lock();
-        if waiting.bytes > QUEUE_BYTES || waiting.closed || self.is_too_early(&batch) {
+        if waiting.bytes > QUEUE_BYTES_MAX || waiting.closed || self.is_too_early(&batch) {
             return Err(batch);
         }
         waiting.since.get_or_insert_with(clock::Instant::now);
@@ -501,7 +504,7 @@ impl Queue {
     /// Takes what makes the next entry, if it is time for one.
     fn drain(&self) -> Option<Vec<Batch>> {
         let in_flight = self.in_flight.load(Ordering::Acquire);
-        if in_flight >= ENTRIES_IN_FLIGHT {
+        if in_flight >= ENTRIES_IN_FLIGHT_MAX {
             return None;
         }
         let mut waiting = self.waiting.lock();
@@ -511,24 +514,24 @@ impl Queue {
         let (now, commands) = (clock::Instant::now(), waiting.commands);
         let is_time = match in_flight {
             _ if waiting.held_back => true,
-            0 => !waiting.gather.waits(commands, now),
+            0 => !waiting.linger.waits(commands, now),
             _ => waiting.is_worth_an_entry() || waiting.is_its_turn(now),
         };
         if waiting.batches.is_empty() || !is_time {
             return None;
         }
-        waiting.gather.end(commands, now);
+        waiting.linger.end(commands, now);
         waiting.held_back = false;
         waiting.left_at = Some(now);
         if let Some(since) = waiting.since.take() {
             self.times.queue.add(now.saturating_duration_since(since));
         }
-        if waiting.bytes <= ENTRY_CLOSED_AT && waiting.scripts == 0 {
+        if waiting.bytes <= ENTRY_TARGET_BYTES && waiting.scripts == 0 {
             waiting.bytes = 0;
             waiting.commands = 0;
             return Some(mem::take(&mut waiting.batches).into());
         }
-        let (mut taken, mut lanes) = (Vec::new(), Lanes::default());
+        let (mut taken, mut lanes) = (Vec::new(), ScriptLanes::default());
         let mut bytes = 0;
         while let Some(batch) = waiting.batches.pop_front() {
             bytes += batch.commands.len();
@@ -542,7 +545,7 @@ impl Queue {
             let Some(next) = waiting.batches.front() else { break };
             let (held_back, next) = (lanes.hold_back(next), next.commands.len());
             waiting.held_back = held_back;
-            if held_back || bytes + next > ENTRY_CLOSED_AT {
+            if held_back || bytes + next > ENTRY_TARGET_BYTES {
                 break;
             }
         }
@@ -574,8 +577,8 @@ impl Queue {
         }
         match self.in_flight.load(Ordering::Acquire) {
             _ if waiting.batches.is_empty() => None,
-            0 => waiting.gather.until(),
-            in_flight => waiting.paced_until().filter(|_| in_flight < ENTRIES_IN_FLIGHT),
+            0 => waiting.linger.until(),
+            in_flight => waiting.paced_until().filter(|_| in_flight < ENTRIES_IN_FLIGHT_MAX),
         }
     }
 
@@ -583,7 +586,7 @@ impl Queue {
     fn settled(&self, victims: Vec<Victim>) {
         if !victims.is_empty() {
             self.evictor.lock().settled(victims);
-            self.stirred.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
@@ -592,21 +595,21 @@ impl Queue {
         let now = clock::Instant::now();
         let mut waiting = self.waiting.lock();
         if is_applied {
-            waiting.pace.took(took, now);
+            waiting.pacer.took(took, now);
         }
         let expected = commands + waiting.commands;
-        waiting.gather.begin(expected, took, now);
+        waiting.linger.begin(expected, took, now);
         // Under the lock: whoever adds something either is seen here, or sees that nothing is in flight.
         self.in_flight.fetch_sub(1, Ordering::AcqRel);
         let is_waited_for = waiting.is_waited_for();
         drop(waiting);
         if is_waited_for || is_limited {
-            self.stirred.notify_one();
+            self.wakeup.notify_one();
         }
     }
 }
 
-fn propose(queue: &Arc<Queue>, state: &Arc<ShardState>, group: &Group, batches: Vec<Batch>) {
+fn propose(queue: &Arc<ProposalQueue>, state: &Arc<ShardState>, group: &Group, batches: Vec<Batch>) {
     let commands = batches.iter().map(|batch| batch.count as usize).sum();
     // Before the memory is looked at: an overrun is forgiven only by an entry that knows its result.
     let admitted = state.fairness().admitted();
@@ -618,7 +621,7 @@ fn propose(queue: &Arc<Queue>, state: &Arc<ShardState>, group: &Group, batches: 
 }
 
 fn propose_with(
-    queue: &Arc<Queue>,
+    queue: &Arc<ProposalQueue>,
     state: &Arc<ShardState>,
     group: &Group,
     mut batches: Vec<Batch>,
@@ -677,9 +680,9 @@ fn propose_with(
 }
 
 /// Publishes the events of an entry, and answers what it did.
-fn announce(hub: &Hub, reply: Reply) -> Applied {
-    let applied = reply.downcast::<Applied>().expect("a shard's state machine replies with what it did");
-    notify::publish(hub, &applied.effects);
+fn announce(hub: &Hub, reply: Reply) -> AppliedEntry {
+    let applied = reply.downcast::<AppliedEntry>().expect("a shard's state machine replies with what it did");
+    notifications::publish(hub, &applied.effects);
     *applied
 }
 

@@ -6,7 +6,7 @@
 //!
 //! The script does not run in the middle of its entry. What the entry's own scripts do depends on which ran before them (see
 //! `Batch` of `meridian_script`), and must be the same on replicas that do not run this one. So it sees all of its entry, and
-//! an entry ends where a client goes on whose script is in it ([`Lanes`]). Commands of other clients may share the entry:
+//! an entry ends where a client goes on whose script is in it ([`ScriptLanes`]). Commands of other clients may share the entry:
 //! they and the script are under way together, and nobody can tell which comes first.
 
 use std::{
@@ -33,19 +33,19 @@ use tokio::sync::watch;
 
 use super::{
     Shard,
-    aside::all_deferred,
     fairness::Fairness,
-    state::{Applied, Replicated},
-    tracking::{DOUBTS, LOOK},
+    long_read::all_deferred,
+    state::{AppliedEntry, ReplicatedState},
+    tracking::{FAILED_LEASE_POLLS_MAX, LEASE_POLL_INTERVAL},
 };
 
 /// Time and reply bytes of one database's reads behind one entry. Its further reads are deferred.
-const ENTRY_SHARE: Duration = Duration::from_millis(50);
-const ENTRY_REPLY_BYTES: usize = 8 << 20;
+const ENTRY_READ_TIME_MAX: Duration = Duration::from_millis(50);
+const ENTRY_REPLY_BYTES_MAX: usize = 8 << 20;
 
 /// The scripts that this replica runs outside the log, and those that it will.
 #[derive(Debug)]
-pub(super) struct Scripts {
+pub(super) struct ReadOnlyScripts {
     running: Arc<RunningScripts>,
     /// Told whenever something begins that may take long.
     begun: watch::Sender<()>,
@@ -66,10 +66,10 @@ pub(super) struct ScriptRead {
     may_defer: bool,
 }
 
-impl Scripts {
-    pub(super) fn new(running: Arc<RunningScripts>) -> Scripts {
+impl ReadOnlyScripts {
+    pub(super) fn new(running: Arc<RunningScripts>) -> ReadOnlyScripts {
         let (begun, _) = watch::channel(());
-        Scripts { running, begun, placed: Mutex::default(), entries: AtomicUsize::new(0) }
+        ReadOnlyScripts { running, begun, placed: Mutex::default(), entries: AtomicUsize::new(0) }
     }
 
     /// Those that run. They can be ended while others wait for the replica's state.
@@ -111,17 +111,17 @@ impl Scripts {
     /// Executes the reads of an entry on the state that it has left, and notes their replies with what the entry did.
     pub(super) fn read(
         &self,
-        state: &Replicated,
+        state: &ReplicatedState,
         fairness: &Fairness,
         reads: Vec<ScriptRead>,
-        applied: &mut Applied,
+        applied: &mut AppliedEntry,
     ) {
         let mut spent: BTreeMap<DatabaseId, (Duration, usize)> = BTreeMap::new();
         for ScriptRead { section, database, count, commands, may_defer } in reads {
             // Whatever else became of the section is true of the reads as well.
             let Some(SectionResult::Done(learned)) = applied.sections.get(section) else { continue };
             let (took, replied) = spent.entry(database).or_default();
-            let has_had_its_share = *took > ENTRY_SHARE || *replied > ENTRY_REPLY_BYTES;
+            let has_had_its_share = *took > ENTRY_READ_TIME_MAX || *replied > ENTRY_REPLY_BYTES_MAX;
             if may_defer
                 && (has_had_its_share || fairness.rests(database) || deferred::find(learned).is_some())
             {
@@ -176,9 +176,9 @@ pub(super) fn take_out(batches: &mut [Batch], own_sections: usize) -> Vec<Script
 
 /// The connections whose scripts are in an entry that is being filled.
 #[derive(Debug, Default)]
-pub(super) struct Lanes(Vec<u32>);
+pub(super) struct ScriptLanes(Vec<u32>);
 
-impl Lanes {
+impl ScriptLanes {
     pub(super) fn add(&mut self, batch: &Batch) {
         self.0.push(batch.lane);
     }
@@ -194,21 +194,21 @@ impl Lanes {
 
 /// Ends what runs outside the log of a replica that does not lead, or has not been sure to for a while: its replies do not
 /// count, nobody else can end it, and what the new leader sends waits behind it.
-pub(super) async fn end_in_vain(shard: Weak<Shard>) {
+pub(super) async fn end_without_lease(shard: Weak<Shard>) {
     let Some(mut begun) = shard.upgrade().map(|shard| shard.state.scripts().begun.subscribe()) else {
         return;
     };
     while begun.changed().await.is_ok() {
         let mut doubts = 0;
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
             let Some(shard) = shard.upgrade() else { return };
             let running = shard.state.scripts().running();
             if running.is_idle() {
                 break;
             }
             doubts = if shard.group.can_read() { 0 } else { doubts + 1 };
-            if doubts >= DOUBTS {
+            if doubts >= FAILED_LEASE_POLLS_MAX {
                 tracing::info!(shard = %shard.id, "scripts are ended: this node no longer leads, or is cut off");
                 running.give_up();
             }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     fn apply(state: &ShardState, index: u64, payload: &Bytes) -> Vec<(usize, Outcome)> {
-        state.apply(index, payload).downcast::<Applied>().unwrap().read
+        state.apply(index, payload).downcast::<AppliedEntry>().unwrap().read
     }
 
     #[test]
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_client_goes_on_behind_its_scripts_and_others_beside_them() {
-        let mut lanes = Lanes::default();
+        let mut lanes = ScriptLanes::default();
         assert!(!lanes.hold_back(&set(1, 0, b"")));
         lanes.add(&script(1, b"return 1"));
         assert!(lanes.hold_back(&set(1, 1, b"")), "its own write");

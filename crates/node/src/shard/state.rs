@@ -23,26 +23,26 @@ use meridian_topology::{DatabaseId, ShardId, Slot};
 use tokio::sync::Notify;
 
 use super::{
+    blocked_clients::{CommandOrigin, LateReplyRequests},
     clock::ShardClock,
-    consistency::Consistency,
+    consistency::ReplicaConsistency,
     corruption::corrupted,
+    engine_lock::{EngineLock, OwnedReadGuard},
     fairness::Fairness,
-    freeing::Freeing,
-    memory::{NodeMemory, Part},
-    scripts::Scripts,
+    lazy_free::LazyFreeCounters,
+    memory::{NodeMemory, ReplicaMemory},
+    scripts::ReadOnlyScripts,
     tracking::Trackers,
-    turn::{Aside, Turns},
-    waiting::{Origin, Questions},
 };
-use crate::clock::NodeClock;
+use crate::health::clock::NodeClock;
 
 /// How many bytes of a snapshot are made under one hold of the lock.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
 /// An entry that takes longer is logged.
-const SLOW_ENTRY: Duration = Duration::from_secs(1);
+const SLOW_ENTRY_THRESHOLD: Duration = Duration::from_secs(1);
 /// Nothing falls due.
-const NEVER: u64 = u64::MAX;
+const NEVER_DUE: u64 = u64::MAX;
 
 /// The state machine of one replica.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub struct ShardState {
     this: Weak<ShardState>,
     shard: ShardId,
     hash_seed: u128,
-    engine: Turns<Replicated>,
+    engine: EngineLock<ReplicatedState>,
     /// Of the last entry that is applied: set before anybody is answered.
     index: AtomicU64,
     /// Another entry is applied.
@@ -58,7 +58,7 @@ pub struct ShardState {
     next_due_ms: AtomicU64,
     due_moved: Notify,
     clock: ShardClock,
-    memory: Part,
+    memory: ReplicaMemory,
     /// What data may take on the node; 0 is no limit.
     memory_limit: AtomicUsize,
     /// Databases hold more than they may.
@@ -66,13 +66,13 @@ pub struct ShardState {
     /// The keys that the node's eviction policy may take: see [`Evictable`].
     evictable: AtomicU8,
     fairness: Fairness,
-    questions: Questions,
+    questions: LateReplyRequests,
     trackers: Trackers,
-    scripts: Scripts,
+    scripts: ReadOnlyScripts,
     /// How long entries have been applied, in nanoseconds.
     busy_nanos: AtomicU64,
-    freeing: Arc<Freeing>,
-    consistency: Consistency,
+    freeing: Arc<LazyFreeCounters>,
+    consistency: ReplicaConsistency,
 }
 
 /// The keys that an eviction policy may take.
@@ -83,7 +83,7 @@ enum Evictable {
 }
 
 /// What came of an attempt to read.
-pub(super) enum Read {
+pub(super) enum ReadAttempt {
     /// What came of it.
     Answered(Result<Looked, ReadError>),
     /// An entry is being applied that takes long.
@@ -95,12 +95,12 @@ pub(super) enum Read {
 }
 
 #[derive(Debug)]
-pub(super) struct Replicated {
+pub(super) struct ReplicatedState {
     engine: Engine,
     applied: u64,
 }
 
-impl Replicated {
+impl ReplicatedState {
     /// Answers reads that were planned with a version of the database's slots.
     pub(super) fn read(
         &self,
@@ -133,28 +133,28 @@ impl ShardState {
     ) -> Arc<ShardState> {
         let mut engine = Engine::new(hash_seed);
         engine.on_long(blocking::leave_worker);
-        let scripts = Scripts::new(Arc::clone(engine.running_scripts()));
+        let scripts = ReadOnlyScripts::new(Arc::clone(engine.running_scripts()));
         let state = Arc::new_cyclic(|this| ShardState {
             this: Weak::clone(this),
             shard,
             hash_seed,
-            engine: Turns::new(Replicated { engine, applied: 0 }),
+            engine: EngineLock::new(ReplicatedState { engine, applied: 0 }),
             index: AtomicU64::new(0),
             moved: Notify::new(),
-            next_due_ms: AtomicU64::new(NEVER),
+            next_due_ms: AtomicU64::new(NEVER_DUE),
             due_moved: Notify::new(),
             clock: ShardClock::new(clock),
-            memory: Part::new(memory),
+            memory: ReplicaMemory::new(memory),
             memory_limit: AtomicUsize::new(0),
             over_limit: AtomicBool::new(false),
             evictable: AtomicU8::new(Evictable::None as u8),
             fairness: Fairness::default(),
-            questions: Questions::default(),
+            questions: LateReplyRequests::default(),
             trackers: Trackers::default(),
             scripts,
             busy_nanos: AtomicU64::new(0),
             freeing: Arc::default(),
-            consistency: Consistency::default(),
+            consistency: ReplicaConsistency::default(),
         });
         state.note_memory(&state.engine.read().engine);
         state
@@ -168,15 +168,19 @@ impl ShardState {
         moment: Moment,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> Read {
-        let Some(state) = self.engine.read_soon() else { return Read::Busy };
+    ) -> ReadAttempt {
+        let Some(state) = self.engine.read_soon() else { return ReadAttempt::Busy };
         if state.engine.effort(database, commands) > Effort::Short && blocking::has_threads() {
             // Found out by the read itself, it would be too late: writes of the client may have followed it by then.
-            return if state.engine.has_new_script(database, commands) { Read::Learns } else { Read::Long };
+            return if state.engine.has_new_script(database, commands) {
+                ReadAttempt::Learns
+            } else {
+                ReadAttempt::Long
+            };
         }
         let allowance = if blocking::has_threads() { Allowance::Quick } else { Allowance::Full };
         let mode = ReadMode { allowance, may_defer: false };
-        Read::Answered(state.read(database, slot_version, moment, mode, commands, replies))
+        ReadAttempt::Answered(state.read(database, slot_version, moment, mode, commands, replies))
     }
 
     /// See [`Engine::observe`].
@@ -185,18 +189,22 @@ impl ShardState {
     }
 
     /// A turn to read the state as it is now, on another thread.
-    pub(super) fn read_aside(&self) -> Option<Aside<Replicated>> {
-        self.engine.read_aside()
+    pub(super) fn read_aside(&self) -> Option<OwnedReadGuard<ReplicatedState>> {
+        self.engine.read_blocking()
     }
 
     /// Hands the ticket the reply to a command whose client waits, once there is one; the outcome if there is one now.
     /// `None` if somebody keeps the state for longer than a moment.
-    pub(super) fn await_reply_soon(&self, origin: Origin, ticket: &Ticket) -> Option<Result<(), Outcome>> {
+    pub(super) fn await_reply_soon(
+        &self,
+        origin: CommandOrigin,
+        ticket: &Ticket,
+    ) -> Option<Result<(), Outcome>> {
         Some(self.questions.put(&self.engine.read_soon()?.engine, origin, ticket))
     }
 
     /// The same, however long it takes.
-    pub(super) fn await_reply(&self, origin: Origin, ticket: &Ticket) -> Result<(), Outcome> {
+    pub(super) fn await_reply(&self, origin: CommandOrigin, ticket: &Ticket) -> Result<(), Outcome> {
         self.questions.put(&self.engine.read().engine, origin, ticket)
     }
 
@@ -231,12 +239,12 @@ impl ShardState {
     }
 
     /// Who asks for late replies.
-    pub(super) fn questions(&self) -> &Questions {
+    pub(super) fn questions(&self) -> &LateReplyRequests {
         &self.questions
     }
 
     /// Looks at who waits and who asks, while nothing is applied.
-    pub(super) fn look_at_waiters<R>(&self, look: impl FnOnce(&Questions, &Engine) -> R) -> R {
+    pub(super) fn with_waiters<R>(&self, look: impl FnOnce(&LateReplyRequests, &Engine) -> R) -> R {
         look(&self.questions, &self.engine.read().engine)
     }
 
@@ -251,7 +259,7 @@ impl ShardState {
     }
 
     /// The scripts that it runs outside the log.
-    pub(super) fn scripts(&self) -> &Scripts {
+    pub(super) fn scripts(&self) -> &ReadOnlyScripts {
         &self.scripts
     }
 
@@ -280,7 +288,7 @@ impl ShardState {
         self.engine.write().engine.begin_export(database, random::next_u64())
     }
 
-    pub(super) fn consistency(&self) -> &Consistency {
+    pub(super) fn consistency(&self) -> &ReplicaConsistency {
         &self.consistency
     }
 
@@ -299,7 +307,7 @@ impl ShardState {
     }
 
     /// What this replica takes, and all of the node.
-    pub(super) fn memory(&self) -> &Part {
+    pub(super) fn memory(&self) -> &ReplicaMemory {
         &self.memory
     }
 
@@ -357,16 +365,16 @@ impl ShardState {
     }
 
     /// Looks at the state, which takes no time, while nothing is applied.
-    pub(super) fn look<R>(&self, look: impl FnOnce(&Engine) -> R) -> R {
+    pub(super) fn with_engine<R>(&self, look: impl FnOnce(&Engine) -> R) -> R {
         look(&self.engine.read().engine)
     }
 
     /// The same, unless a long command holds the engine.
-    pub(super) fn look_soon<R>(&self, look: impl FnOnce(&Engine) -> R) -> Option<R> {
+    pub(super) fn try_with_engine<R>(&self, look: impl FnOnce(&Engine) -> R) -> Option<R> {
         Some(look(&self.engine.read_soon()?.engine))
     }
 
-    /// See [`Freeing::counts`].
+    /// See [`LazyFreeCounters::counts`].
     pub(super) fn freed_values(&self) -> (u64, u64) {
         self.freeing.counts()
     }
@@ -392,7 +400,7 @@ impl ShardState {
 
     /// When there is something to reclaim, in milliseconds since 1970.
     pub(super) fn next_due_ms(&self) -> Option<u64> {
-        Some(self.next_due_ms.load(Ordering::Acquire)).filter(|at| *at != NEVER)
+        Some(self.next_due_ms.load(Ordering::Acquire)).filter(|at| *at != NEVER_DUE)
     }
 
     /// Returns when there is something to reclaim earlier than there was.
@@ -401,7 +409,7 @@ impl ShardState {
     }
 
     fn note_due(&self, next: Option<u64>) {
-        let next = next.unwrap_or(NEVER);
+        let next = next.unwrap_or(NEVER_DUE);
         if next < self.next_due_ms.swap(next, Ordering::AcqRel) {
             self.due_moved.notify_one();
         }
@@ -439,11 +447,11 @@ impl StateMachine for ShardState {
             self.fairness.applied(index, applied.overrun.then(|| begun.elapsed()));
             self.questions.note(&state.engine);
             let (sections, effects) = (applied.sections, applied.effects);
-            let outcome = Applied { sections, read: Vec::new(), effects, took: Duration::ZERO };
+            let outcome = AppliedEntry { sections, read: Vec::new(), effects, took: Duration::ZERO };
             (outcome, applied.late, applied.garbage, state.engine.next_due_ms())
         };
         // Before anybody is answered.
-        self.trackers.tell(&outcome.effects);
+        self.trackers.invalidate(&outcome.effects);
         self.freeing.free(garbage);
         self.hand_out(late);
         self.note_due(next_due);
@@ -455,7 +463,7 @@ impl StateMachine for ShardState {
         outcome.took = begun.elapsed();
         let took = u64::try_from(outcome.took.as_nanos()).unwrap_or(u64::MAX);
         self.busy_nanos.fetch_add(took, Ordering::Relaxed);
-        if outcome.took > SLOW_ENTRY {
+        if outcome.took > SLOW_ENTRY_THRESHOLD {
             let (shard, commands) = (self.shard, entry::describe(payload));
             tracing::warn!(%shard, index, took = ?outcome.took, commands, "slow log entry");
         }
@@ -477,7 +485,7 @@ impl StateMachine for ShardState {
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {
         self.engine.write().engine.begin_snapshot();
         let state = self.this.upgrade().expect("a method of it runs");
-        Box::new(Walk { state })
+        Box::new(EngineSnapshotSource { state })
     }
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
@@ -491,7 +499,7 @@ impl StateMachine for ShardState {
         engine.on_long(blocking::leave_worker);
         let next_due = engine.next_due_ms();
         self.clock.applied(engine.time_ms());
-        let mut restored = Replicated { applied: engine.index(), engine };
+        let mut restored = ReplicatedState { applied: engine.index(), engine };
         let replaced = {
             let mut state = self.engine.write();
             let index = restored.applied;
@@ -517,24 +525,24 @@ impl StateMachine for ShardState {
 }
 
 /// Walks the state as of the moment the snapshot began; the engine keeps it apart from later writes.
-struct Walk {
+struct EngineSnapshotSource {
     state: Arc<ShardState>,
 }
 
-impl SnapshotSource for Walk {
+impl SnapshotSource for EngineSnapshotSource {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.state.engine.write().engine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
     }
 }
 
-impl Drop for Walk {
+impl Drop for EngineSnapshotSource {
     fn drop(&mut self) {
         self.state.engine.write().engine.abandon_snapshot();
     }
 }
 
 /// What an entry did.
-pub(super) struct Applied {
+pub(super) struct AppliedEntry {
     /// The outcome of every section, in order.
     pub(super) sections: Vec<SectionResult>,
     /// What became of reads that only this replica has executed, by the sections that stand for them.

@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use super::Shard;
 
 /// How often a leader that would do something in vain otherwise looks whether it still leads.
-pub(super) const LOOK: Duration = Duration::from_millis(250);
+pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// After so many looks in vain it is taken for cut off: others may have changed keys since.
-pub(super) const DOUBTS: u32 = 4;
+pub(super) const FAILED_LEASE_POLLS_MAX: u32 = 4;
 
 /// The trackers of a replica.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl Trackers {
     }
 
     /// Tells all of them what an entry did.
-    pub(super) fn tell(&self, effects: &[Effect]) {
+    pub(super) fn invalidate(&self, effects: &[Effect]) {
         if effects.is_empty() || !self.any() {
             return;
         }
@@ -134,7 +134,7 @@ pub(super) async fn while_leading(shard: Weak<Shard>) {
         let on = tokio::select! {
             changed = leadership.changed() => changed.is_ok(),
             changed = any.changed() => changed.is_ok(),
-            () = tokio::time::sleep(LOOK), if tracked => true,
+            () = tokio::time::sleep(LEASE_POLL_INTERVAL), if tracked => true,
         };
         let Some(shard) = shard.upgrade().filter(|_| on) else { return };
         if !shard.state.trackers().any() {
@@ -143,7 +143,7 @@ pub(super) async fn while_leading(shard: Weak<Shard>) {
         }
         let leader = leadership.borrow_and_update().leader;
         doubts = if shard.leads().is_ok() { 0 } else { doubts + 1 };
-        if leader != Some(node) || doubts >= DOUBTS {
+        if leader != Some(node) || doubts >= FAILED_LEASE_POLLS_MAX {
             doubts = 0;
             shard.state.end_tracking();
         }

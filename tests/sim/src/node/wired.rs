@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use meridian_node::{
-    Checker, Shards, exec,
+    Checker, Shards, grpc::exec,
     shard::{Shard, ShardState},
 };
 use meridian_raft::{AddressBook, BootstrapError, Host, HostOptions};

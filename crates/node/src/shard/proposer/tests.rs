@@ -30,14 +30,14 @@ fn batch(lane: u32, command: EngineCommand, args: &[&[u8]]) -> Batch {
     }
 }
 
-fn queue() -> Queue {
-    Queue {
+fn queue() -> ProposalQueue {
+    ProposalQueue {
         waiting: Mutex::default(),
         turn: Mutex::default(),
         in_flight: AtomicUsize::new(0),
         ticking: AtomicBool::new(false),
         tick_refused: Mutex::default(),
-        stirred: Notify::new(),
+        wakeup: Notify::new(),
         evictor: Mutex::new(Evictors::new(1)),
         hub: Arc::default(),
         format: WrittenFormat::default(),
@@ -77,13 +77,13 @@ fn between_regions_a_command_does_not_wait_for_the_entry_before_it() {
     add();
     assert!(queue.drain().is_none() && queue.gathered_at().is_none(), "nothing says that entries take long");
     // A sixteenth of that is 100 ms.
-    queue.waiting.lock().pace.took(Duration::from_millis(1600), clock::Instant::now());
+    queue.waiting.lock().pacer.took(Duration::from_millis(1600), clock::Instant::now());
     assert!(queue.drain().is_none() && queue.gathered_at().is_some(), "the last one left 50 ms ago");
     last_left(100);
     assert!(queue.drain().is_some());
     add();
     assert!(queue.drain().is_none(), "one has just left");
     last_left(100);
-    queue.in_flight.store(ENTRIES_IN_FLIGHT, Ordering::Relaxed);
+    queue.in_flight.store(ENTRIES_IN_FLIGHT_MAX, Ordering::Relaxed);
     assert!(queue.drain().is_none() && queue.gathered_at().is_none(), "so many are enough");
 }

@@ -1,0 +1,116 @@
+//! Takes a newer map from any node that has one.
+//!
+//! The usual source of a process, one node or its own replica of meta, may be cut off from the others and not know it. So every
+//! process keeps a question open at every node, which that answers when its map is newer.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use meridian_proto::{
+    admin::{AwaitEpochRequest, ProxyState},
+    convert::bytes_of_u128,
+};
+use meridian_topology::{ClusterMap, Epoch, NodeId};
+use tonic::Status;
+
+use crate::{
+    cluster_map::{current::CurrentMap, watch},
+    grpc::peers::{PeerClients, within},
+};
+
+/// How long a question stays open.
+pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an answer may take besides.
+const RPC_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
+/// A newer map has so long to come in the usual way, before it is fetched.
+const FETCH_DELAY: Duration = Duration::from_millis(100);
+/// Pause after a node has not answered.
+const POLL_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The process that asks.
+#[derive(Clone, Debug)]
+pub(crate) enum MapPoller {
+    Node(NodeId),
+    /// A proxy without a node. Its questions confirm which map it has.
+    Proxy(ProxyState),
+    /// A process that serves no clients.
+    Other,
+}
+
+/// Follows the newest map of all nodes. Does not return.
+pub(crate) async fn follow(current_map: &CurrentMap, peers: &PeerClients, asker: MapPoller) {
+    let mut maps = current_map.watch();
+    loop {
+        let map = Arc::clone(&maps.borrow_and_update());
+        if let Some(tls) = peers.dialer().tls() {
+            tls.set_revoked(map.administrators.revoked.keys().cloned().collect());
+        }
+        let addresses = sources(&map, &asker);
+        let is_other = |next: &Arc<ClusterMap>| {
+            next.administrators != map.administrators || sources(next, &asker) != addresses
+        };
+        let polls = join_all(addresses.iter().map(|address| poll(current_map, peers, &asker, address)));
+        // The sender lives in `known`.
+        let changed = async { drop(maps.wait_for(is_other).await) };
+        tokio::select! {
+            biased;
+            () = changed => {}
+            _ = polls, if !addresses.is_empty() => {}
+        }
+    }
+}
+
+/// Tells all nodes that a proxy serves no clients any more.
+pub(crate) async fn leave(current_map: &CurrentMap, peers: &PeerClients, proxy: ProxyState) {
+    let map = current_map.map();
+    let proxy = Some(ProxyState { ended: true, ..proxy });
+    let request =
+        AwaitEpochRequest { cluster: bytes_of_u128(map.cluster.0), proxy, ..AwaitEpochRequest::default() };
+    let request = &request;
+    let told = sources(&map, &MapPoller::Other).into_iter().map(|address| async move {
+        within(RPC_TIMEOUT_MARGIN, peers.at(&address)?.await_epoch(request.clone())).await
+    });
+    for status in join_all(told).await.into_iter().filter_map(Result::err) {
+        tracing::debug!(status = status.message(), "a node was not told that this proxy ends");
+    }
+}
+
+fn sources(map: &ClusterMap, asker: &MapPoller) -> Vec<String> {
+    let is_other =
+        |id: NodeId| !matches!(asker, MapPoller::Node(this) if *this == id) && !map.has_dismissed(id);
+    map.nodes.values().filter(|node| is_other(node.id)).map(|node| node.address.clone()).collect()
+}
+
+async fn poll(current_map: &CurrentMap, peers: &PeerClients, asker: &MapPoller, address: &str) {
+    loop {
+        if let Err(status) = ask(current_map, peers, asker, address).await {
+            tracing::trace!(address, status = status.message(), "cannot ask for a newer map here");
+            tokio::time::sleep(POLL_RETRY_DELAY).await;
+        }
+    }
+}
+
+async fn ask(
+    current_map: &CurrentMap,
+    peers: &PeerClients,
+    asker: &MapPoller,
+    address: &str,
+) -> Result<(), Status> {
+    let (mut maps, map) = (current_map.watch(), current_map.map());
+    let request = AwaitEpochRequest {
+        cluster: bytes_of_u128(map.cluster.0),
+        epoch: map.epoch.0 + 1,
+        timeout_ms: u64::try_from(LONG_POLL_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
+        proxy: match asker {
+            MapPoller::Proxy(proxy) => Some(ProxyState { epoch: map.epoch.0, ..proxy.clone() }),
+            MapPoller::Node(_) | MapPoller::Other => None,
+        },
+        with_proxies: false,
+    };
+    drop(map);
+    let theirs = Epoch(
+        within(LONG_POLL_TIMEOUT + RPC_TIMEOUT_MARGIN, peers.at(address)?.await_epoch(request)).await?.epoch,
+    );
+    let has_come = tokio::time::timeout(FETCH_DELAY, maps.wait_for(|map| map.epoch >= theirs)).await.is_ok();
+    if has_come { Ok(()) } else { watch::begin(current_map, peers, address).await.map(drop) }
+}

@@ -1,0 +1,119 @@
+//! Follows the cluster map by stream from whichever node can be reached: for processes without a replica of meta.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_proto::{
+    admin::{WatchMapRequest, WatchMapResponse},
+    convert::bytes_of_u128,
+};
+use meridian_rt::Backoff;
+use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
+use tonic::{Code, Status, Streaming};
+
+use crate::{
+    cluster_map::current::CurrentMap,
+    grpc::peers::{PeerClients, within},
+};
+
+/// Pause after every source has failed: first, and at most.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// How long a node may take to send its map.
+const FIRST_MAP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Follows the map from one node after the other, for ever.
+///
+/// `seeds` are asked when no node of the map can be reached.
+pub(crate) async fn follow(
+    current_map: &CurrentMap,
+    peers: &PeerClients,
+    this: Option<NodeId>,
+    seeds: &[String],
+) {
+    let (mut backoff, mut has_warned) = (RECONNECT_BACKOFF, false);
+    loop {
+        for source in sources(&current_map.map(), this, seeds) {
+            match watch(current_map, peers, this, &source).await {
+                Ok(()) => backoff.reset(),
+                Err(status) if status.code() == Code::Unauthenticated && !has_warned => {
+                    has_warned = true;
+                    tracing::warn!(
+                        source,
+                        reason = status.message(),
+                        "this process is refused: see cluster_secret and node_cert"
+                    );
+                }
+                Err(status) => {
+                    tracing::debug!(source, status = status.message(), "cannot follow the map here")
+                }
+            }
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Nodes with a replica of meta first, then the others, then the seeds.
+fn sources(map: &ClusterMap, this: Option<NodeId>, seeds: &[String]) -> Vec<String> {
+    let first: BTreeSet<NodeId> =
+        map.shards.get(&ShardId::META).iter().flat_map(|meta| meta.voters()).collect();
+    let mut nodes: Vec<_> =
+        map.nodes.values().filter(|node| Some(node.id) != this && !map.has_dismissed(node.id)).collect();
+    // Spread over the sources, yet the same at every try: by distance from the own number.
+    let own = this.map_or(0, |node| node.0);
+    nodes.sort_by_key(|node| (!first.contains(&node.id), node.id.0.wrapping_sub(own)));
+    let mut sources: Vec<String> = nodes.into_iter().map(|node| node.address.clone()).collect();
+    sources.extend(seeds.iter().filter(|seed| !sources.contains(seed)).cloned().collect::<Vec<_>>());
+    sources
+}
+
+/// Takes the map of a source. Returns the stream of its later ones.
+pub(crate) async fn begin(
+    current_map: &CurrentMap,
+    peers: &PeerClients,
+    source: &str,
+) -> Result<Streaming<WatchMapResponse>, Status> {
+    let cluster = current_map.map().cluster;
+    let cluster =
+        if cluster == ClusterId::default() { bytes::Bytes::new() } else { bytes_of_u128(cluster.0) };
+    let mut client = peers.at(source)?;
+    let mut maps = within(FIRST_MAP_TIMEOUT, client.watch_map(WatchMapRequest { cluster })).await?;
+    let first = tokio::time::timeout(FIRST_MAP_TIMEOUT, maps.message());
+    let first = first.await.map_err(|_| Status::deadline_exceeded("no map arrived"))??;
+    take(current_map, first)?;
+    Ok(maps)
+}
+
+/// Follows one source until it ends; an error only if it gave no map at all.
+async fn watch(
+    current_map: &CurrentMap,
+    peers: &PeerClients,
+    this: Option<NodeId>,
+    source: &str,
+) -> Result<(), Status> {
+    let mut maps = begin(current_map, peers, source).await?;
+    if this.is_none() {
+        current_map.note_fresh();
+    }
+    tracing::debug!(source, "following the map");
+    loop {
+        let next = match maps.message().await {
+            Ok(Some(next)) => next,
+            Ok(None) => return Ok(()),
+            Err(status) => {
+                tracing::debug!(source, status = status.message(), "the map's source is gone");
+                return Ok(());
+            }
+        };
+        take(current_map, Some(next))?;
+    }
+}
+
+fn take(current_map: &CurrentMap, message: Option<WatchMapResponse>) -> Result<(), Status> {
+    let map = message.and_then(|message| message.map).ok_or_else(|| Status::unavailable("no map yet"))?;
+    let map = ClusterMap::try_from(map).map_err(|error| Status::internal(error.to_string()))?;
+    let cluster = current_map.map().cluster;
+    if cluster != ClusterId::default() && map.cluster != cluster {
+        return Err(Status::failed_precondition(format!("it belongs to the cluster {}", map.cluster)));
+    }
+    current_map.offer(&map);
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! Decides who may call what on the gRPC listener of a node.
+//!
+//! A caller is known by its certificate, by the token of an administrator, or by the cluster secret. Without any of them it is
+//! let in only while the secret is not required. A node requires it once the map shows that all other nodes send it, so it can be
+//! switched on node by node.
+
+use std::sync::Arc;
+
+use meridian_audit::Event;
+use meridian_proto::meta;
+use meridian_rt::net::{Bearer, sha256, tls::Remote};
+use meridian_topology::{AdminRole, ClusterMap, Epoch, Format, NodeId};
+use tonic::Request;
+
+/// The cluster secrets of a process.
+#[derive(Clone, Default)]
+pub struct Secrets {
+    /// The hashes of the headers that are accepted, that of the one that is sent first. Comparing hashes tells nothing of a
+    /// secret by its time.
+    accepted: Vec<String>,
+    is_optional: bool,
+}
+
+impl Secrets {
+    /// The first of `secrets` is sent, and all are accepted. While one node has `is_optional`, no node requires any.
+    pub fn new(secrets: &[&str], is_optional: bool) -> Secrets {
+        let hash = |secret: &&str| sha256(Bearer::header_of_secret(secret).as_bytes());
+        Secrets { accepted: secrets.iter().map(hash).collect(), is_optional }
+    }
+
+    /// See [`NodeInfo::secret`](meridian_topology::NodeInfo::secret).
+    pub(crate) fn fingerprint(&self) -> u32 {
+        self.accepted.first().filter(|_| !self.is_optional).map_or(0, |hash| fingerprint(hash))
+    }
+
+    /// Whether this process has a secret.
+    pub(crate) fn is_set(&self) -> bool {
+        !self.accepted.is_empty()
+    }
+
+    /// Whether callers need a credential.
+    pub(crate) fn are_required(&self, map: &ClusterMap, this: Option<NodeId>) -> bool {
+        let others = map.nodes.values().filter(|node| Some(node.id) != this && !map.has_dismissed(node.id));
+        let others: Vec<u32> = others.map(|node| node.secret).collect();
+        let is_accepted = |other: &u32| self.accepted.iter().any(|hash| fingerprint(hash) == *other);
+        // If the others agree on another one, this node has the wrong one: that must not open it.
+        let is_agreed = others.iter().all(|other| *other != 0 && *other == others[0]);
+        self.fingerprint() != 0
+            && (map.epoch == Epoch(0) || others.is_empty() || map.format >= Format::ACCESS)
+            && (is_agreed || others.iter().all(is_accepted))
+    }
+}
+
+/// So few bits tell a mistyped secret from the right one, and help nobody to guess it.
+fn fingerprint(hash: &str) -> u32 {
+    u32::from_str_radix(&hash[..4], 16).expect("a hash has hexadecimal digits") + 1
+}
+
+/// The rights of a caller. Each rank has those of the ranks before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum CallerRank {
+    Administrator(AdminRole),
+    Node,
+}
+
+/// The rank that a call needs. A call that is not named here is for nodes alone.
+fn needed(path: &str) -> CallerRank {
+    let (service, method) = path.rsplit_once('/').unwrap_or_default();
+    CallerRank::Administrator(match (service.rsplit('.').next().unwrap_or_default(), method) {
+        (
+            "AdminService",
+            "Status" | "WatchMap" | "AwaitEpoch" | "ListDatabases" | "ListNodes" | "ListReplicas",
+        )
+        // `status` asks whether drills are allowed; the service lets it break nothing.
+        | ("AdminService", "Break")
+        | ("ExecService", "Statistics") => AdminRole::View,
+        // A backup asks through `Exec` who leads; the service lets it do nothing else.
+        ("Copies", _) | ("ExecService", "Exec") => AdminRole::Backup,
+        (
+            "AdminService",
+            "Init" | "ChangeUsers" | "SetNodeState" | "ChangeDatabase" | "MoveDatabase" | "GoOnAlone",
+        )
+        | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore")
+        | ("Consistency", "Check")
+ | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
+        _ => return CallerRank::Node,
+    })
+}
+
+/// The credentials of one call.
+#[derive(Clone)]
+pub(crate) struct CallCredentials {
+    pub(crate) remote: Remote,
+    pub(crate) authorization: String,
+    pub(crate) path: String,
+    /// See [`Bearer::ROLE_HEADER`].
+    pub(crate) role: Option<AdminRole>,
+}
+
+/// The maker of a call, among the extensions of its request.
+#[derive(Clone, Debug)]
+pub(crate) struct GrpcCaller {
+    rank: CallerRank,
+    /// For the audit log.
+    name: Arc<str>,
+    remote: Remote,
+}
+
+impl CallCredentials {
+    /// Lets the call in. An error has the code `Unauthenticated` in any case: a node that is told `PermissionDenied` takes
+    /// itself for dismissed, and ends.
+    ///
+    /// # Errors
+    /// The caller as far as it is known, and the reason.
+    pub(crate) fn check(
+        &self,
+        secrets: &Secrets,
+        map: &ClusterMap,
+        this: Option<NodeId>,
+        now_ms: u64,
+    ) -> Result<GrpcCaller, (GrpcCaller, String)> {
+        let mut caller = GrpcCaller { rank: CallerRank::Node, name: "".into(), remote: self.remote.clone() };
+        if let Some(certificate) = &self.remote.certificate {
+            caller.name = format!("certificate {}", certificate.name).into();
+            if map.administrators.revoked.contains_key(&certificate.key) {
+                return Err((caller, "the certificate is revoked".to_owned()));
+            }
+            if !certificate.is_for_servers {
+                caller.rank = CallerRank::Administrator(AdminRole::Admin);
+            }
+        }
+        if let Some(token) = self.authorization.strip_prefix(Bearer::TOKEN_SCHEME) {
+            let (name, secret) = token.rsplit_once('.').unwrap_or_default();
+            let known =
+                map.administrators.tokens.get(name).filter(|known| known.hash == sha256(secret.as_bytes()));
+            let Some(known) = known.filter(|known| !known.token.has_expired(now_ms)) else {
+                return Err((
+                    caller,
+                    "the token of the administrator is wrong, revoked or expired".to_owned(),
+                ));
+            };
+            (caller.rank, caller.name) = (CallerRank::Administrator(known.role), name.into());
+        } else if self.remote.certificate.is_none() {
+            if secrets.accepted.contains(&sha256(self.authorization.as_bytes())) {
+                caller.name = "cluster secret".into();
+            } else if secrets.are_required(map, this) {
+                let reason = match self.authorization.is_empty() {
+                    true => {
+                        "the cluster needs a credential: set MERIDIAN_ADMIN_TOKEN or --admin-token-file, or the cluster \
+                             secret with --cluster-secret-file"
+                    }
+                    false => "the cluster secret is wrong",
+                };
+                return Err((caller, reason.to_owned()));
+            }
+        }
+        match needed(&self.path).max(CallerRank::Administrator(self.role.unwrap_or(AdminRole::View))) {
+            needed if caller.rank >= needed => Ok(caller),
+            CallerRank::Administrator(role) => Err((caller, format!("this needs the role {role}"))),
+            CallerRank::Node => Err((caller, "only a node may do this".to_owned())),
+        }
+    }
+}
+
+impl GrpcCaller {
+    /// The maker of a request. One that has not come through the listener is this process.
+    pub(crate) fn of<T>(request: &Request<T>) -> GrpcCaller {
+        let own = || GrpcCaller { rank: CallerRank::Node, name: "".into(), remote: Remote::default() };
+        request.extensions().get().cloned().unwrap_or_else(own)
+    }
+
+    /// Whether it may change the cluster and its data.
+    pub(crate) fn may_change(&self) -> bool {
+        self.rank >= CallerRank::Administrator(AdminRole::Admin)
+    }
+
+    pub(crate) fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    /// Takes the hashes of passwords out of databases, unless the caller may copy the data anyway.
+    pub(crate) fn redact<'d>(&self, databases: impl IntoIterator<Item = &'d mut meta::Database>) {
+        if self.rank < CallerRank::Administrator(AdminRole::Backup) {
+            let users = databases.into_iter().flat_map(|database| &mut database.users);
+            users.for_each(|user| user.rules.retain(|rule| !rule.starts_with(b"#")));
+        }
+    }
+
+    /// An audit record of a command of this caller.
+    pub(crate) fn event(&self, command: &str, database: &str, names: Vec<String>) -> Event {
+        Event {
+            user: self.name.to_string(),
+            from: self.remote.address.map(|address| address.to_string()).unwrap_or_default(),
+            via: "grpc",
+            database: database.to_owned(),
+            command: command.to_owned(),
+            names,
+            allowed: true,
+            ..Event::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_rt::net::tls::Certificate;
+    use meridian_topology::{Administrator, NodeInfo, Token};
+
+    use super::*;
+
+    const VOTE: &str = "/meridian.raft.v1.RaftService/Vote";
+    const PATHS: [&str; 4] = [
+        "/meridian.admin.v1.AdminService/Status",
+        "/meridian.copies.v1.Copies/Copy",
+        "/meridian.admin.v1.AdminService/ChangeDatabase",
+        VOTE,
+    ];
+
+    fn map(secrets: &[u32]) -> ClusterMap {
+        let node = |(id, secret): (u64, &u32)| {
+            (NodeId(id), NodeInfo::from(meta::Node { id, secret: *secret, ..meta::Node::default() }))
+        };
+        let nodes = (2..).zip(secrets).map(node).collect();
+        ClusterMap { epoch: Epoch(1), format: Format::NEWEST, nodes, ..ClusterMap::default() }
+    }
+
+    #[test]
+    fn the_secret_is_required_once_all_other_nodes_send_it() {
+        let secrets = Secrets::new(&["new", "old"], false);
+        let [new, old, other] = ["new", "old", "other"].map(|one| Secrets::new(&[one], false).fingerprint());
+        for (others, required) in [
+            (&[][..], true),
+            (&[new, 0], false),
+            (&[0, 0], false),
+            (&[new, old], true),
+            (&[new, other], false),
+            (&[other, other], true),
+        ] {
+            assert_eq!(secrets.are_required(&map(others), Some(NodeId(1))), required, "{others:?}");
+        }
+        assert!(!Secrets::new(&["new"], true).are_required(&map(&[new]), None));
+    }
+
+    #[test]
+    fn every_credential_opens_the_calls_of_its_rank_and_no_others() {
+        let (secrets, mut map) = (Secrets::new(&["secret"], false), map(&[]));
+        for (role, expires_ms) in
+            [(AdminRole::View, None), (AdminRole::Backup, None), (AdminRole::Admin, Some(10))]
+        {
+            let token = Token { expires_ms, ..Token::default() };
+            map.administrators
+                .tokens
+                .insert(role.to_string(), Administrator { role, hash: sha256(b"x"), token });
+        }
+        map.administrators.revoked.insert("lost".to_owned(), String::new());
+        let open = |authorization: &str, certificate: Option<(&str, bool)>, now_ms| {
+            let certificate = certificate.map(|(key, is_for_servers)| {
+                Arc::new(Certificate { name: "n".into(), key: key.into(), is_for_servers })
+            });
+            let shown = |path: &str| CallCredentials {
+                role: None,
+                remote: Remote { address: None, certificate: certificate.clone() },
+                authorization: authorization.to_owned(),
+                path: path.to_owned(),
+            };
+            PATHS.iter().filter(|path| shown(path).check(&secrets, &map, None, now_ms).is_ok()).count()
+        };
+        let secret = Bearer::header_of_secret("secret");
+        let by_header = ["", "Bearer view.y", "Bearer view.x", "Bearer backup.x", "Bearer admin.x", &secret];
+        assert_eq!(by_header.map(|header| open(header, None, 0)), [0, 0, 1, 2, 3, 4]);
+        assert_eq!(open("Bearer admin.x", None, 10), 0);
+        let certificates = [("lost", true), ("key", false), ("key", true)];
+        assert_eq!(certificates.map(|certificate| open(&secret, Some(certificate), 0)), [0, 3, 4]);
+    }
+}

@@ -1,0 +1,453 @@
+//! The admin service of a process.
+
+mod databases;
+mod nodes;
+mod recovery;
+
+use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
+
+use futures_util::{Stream, StreamExt, stream};
+use meridian_audit::{Audit, Event};
+use meridian_meta::{control, plan::Members, state::Refused};
+use meridian_proto::{
+    admin::{
+        AnnounceRequest, AnnounceResponse, AwaitEpochRequest, AwaitEpochResponse, BreakRequest,
+        BreakResponse, ChangeDatabaseRequest, ChangeDatabaseResponse, ChangeReplicasRequest,
+        ChangeReplicasResponse, ChangeUsersRequest, ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse,
+        HealRequest, HealResponse, InitRequest, InitResponse, JoinRequest, JoinResponse,
+        ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest, ListNodesResponse,
+        ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest, MoveDatabaseResponse,
+        RecordRestoreRequest, RecordRestoreResponse, ReportRequest, ReportResponse, SetNodeStateRequest,
+        SetNodeStateResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
+    },
+    convert::{bytes_of_u128, u128_of_bytes},
+    meta::{self, command::Kind},
+};
+use meridian_rt::blocking;
+use meridian_topology::{ChangeUsersError, ClusterId, Epoch, NodeId, NodeInfo, ShardId};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    InitError, drills,
+    grpc::access::GrpcCaller,
+    health::{heartbeat, status},
+    lifecycle::{decommission, membership},
+    member::Member,
+    node::NodeProcess,
+};
+
+/// How long anybody may wait here for a map.
+const AWAIT_EPOCH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
+/// Serves a process, whether it belongs to a cluster yet or not.
+pub(crate) struct AdminHandler(pub(crate) Arc<NodeProcess>);
+
+impl AdminHandler {
+    fn member(&self) -> Result<Arc<Member>, Status> {
+        let member = self.0.member.borrow().clone();
+        member.ok_or_else(|| Status::unavailable("this process belongs to no cluster yet"))
+    }
+
+    /// Does something once the audit log says so, and has it say how that has ended.
+    async fn audited<T>(
+        &self,
+        event: Event,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<Response<T>, Status> {
+        audited(&self.0.options.audit, event, work).await.map(Response::new)
+    }
+}
+
+/// Does something once the audit log says who wants it, and has it say how that has ended.
+///
+/// # Errors
+/// Those of `work`, and if the log cannot be written: nothing is done then.
+pub(crate) async fn audited<T>(
+    audit: &Audit,
+    event: Event,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    record(audit, event.clone()).await?;
+    let result = work.await;
+    audit.conclude(event.ended(result.as_ref().err().map(|status| status.message().to_owned())));
+    result
+}
+
+async fn record(audit: &Audit, event: Event) -> Result<(), Status> {
+    audit.record(vec![event]).await.map_err(|error| Status::failed_precondition(error.to_string()))
+}
+
+fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
+    let claimed = u128_of_bytes(claimed).map(ClusterId);
+    if claimed == Some(member.cluster) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!("this process belongs to the cluster {}", member.cluster)))
+}
+
+fn refused(error: control::Error) -> Status {
+    match error {
+        control::Error::NotLeader(_) | control::Error::Unknown => Status::unavailable(error.to_string()),
+        control::Error::Refused(_) | control::Error::OlderNodes(_) | control::Error::NoQuorum(_) => {
+            Status::failed_precondition(error.to_string())
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl AdminService for AdminHandler {
+    async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
+        let InitRequest { shards, replication, .. } = *request.get_ref();
+        let made = self.0.init(shards, replication).await;
+        if made.is_ok() {
+            // Whoever waits for other nodes asks again and again.
+            record(&self.0.options.audit, GrpcCaller::of(&request).event("init", "", Vec::new()).ended(None))
+                .await?;
+        }
+        Ok(Response::new(match made {
+            Ok((cluster, node, nodes_up)) => InitResponse {
+                cluster: bytes_of_u128(cluster.0),
+                node: node.0,
+                nodes_up,
+                ..InitResponse::default()
+            },
+            Err(InitError::Member(cluster)) => {
+                let map = self
+                    .0
+                    .member
+                    .borrow()
+                    .as_ref()
+                    .map(|member| member.current_map.map())
+                    .unwrap_or_default();
+                let shards = map.shards.keys().filter(|shard| **shard != ShardId::META).count();
+                InitResponse {
+                    cluster: bytes_of_u128(cluster.0),
+                    node: 0,
+                    existed: true,
+                    shards: shards.try_into().unwrap_or(u32::MAX),
+                    replication: map.replication,
+                    nodes_up: 0,
+                }
+            }
+            Err(error @ InitError::Undecided(_)) => return Err(Status::unavailable(error.to_string())),
+            Err(error) => return Err(Status::failed_precondition(error.to_string())),
+        }))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let member = self.member()?;
+        let request = request.into_inner();
+        if let (Some(node), Some(control)) = (&request.node, member.control())
+            && control.group().leadership().borrow().ready
+        {
+            nodes::check_address(&member, &node.address).await?;
+        }
+        let kind = Kind::AddNode(meta::AddNode { node: request.node.clone(), token: request.token.clone() });
+        let proposed = match member.control() {
+            Some(control) => control.propose(kind).await,
+            None => Err(control::Error::NotLeader(None)),
+        };
+        match proposed {
+            Ok(applied) => {
+                let node = applied.node.ok_or_else(|| Status::internal("meta gave the node no id"))?;
+                let control = member.control().ok_or_else(|| Status::unavailable("meta has moved"))?;
+                let map = meta::ClusterMap::from(&**control.map().borrow());
+                Ok(Response::new(JoinResponse { node: node.0, map: Some(map) }))
+            }
+            // The one who joins knows one address only: forward.
+            Err(control::Error::NotLeader(_)) => member.remote_meta_leader()?.join(request).await,
+            Err(error) => Err(refused(error)),
+        }
+    }
+
+    async fn announce(
+        &self,
+        request: Request<AnnounceRequest>,
+    ) -> Result<Response<AnnounceResponse>, Status> {
+        let member = self.member()?;
+        let request = request.into_inner();
+        known_cluster(&member, &request.cluster)?;
+        let mut recorded = false;
+        if let Some(node) = request.node {
+            decommission::check(&member.current_map.map(), NodeId(node.id))?;
+            member.current_map.learn(&NodeInfo::from(node.clone()));
+            recorded = member.record_node(node).await.map_err(refused)?;
+        }
+        let nodes = member.current_map.map().nodes.values().map(meta::Node::from).collect();
+        Ok(Response::new(AnnounceResponse { cluster: bytes_of_u128(member.cluster.0), nodes, recorded }))
+    }
+
+    type WatchMapStream = Pin<Box<dyn Stream<Item = Result<WatchMapResponse, Status>> + Send>>;
+
+    async fn watch_map(
+        &self,
+        request: Request<WatchMapRequest>,
+    ) -> Result<Response<Self::WatchMapStream>, Status> {
+        let member = self.member()?;
+        let caller = GrpcCaller::of(&request);
+        let claimed = request.into_inner().cluster;
+        if !claimed.is_empty() {
+            known_cluster(&member, &claimed)?;
+        }
+        let ended = member.tasks.stopped();
+        let mut maps = member.current_map.watch();
+        // The first is the newest there is, not the next.
+        maps.mark_changed();
+        let maps = stream::unfold(maps, |mut maps| async {
+            loop {
+                maps.changed().await.ok()?;
+                let map = Arc::clone(&maps.borrow_and_update());
+                if map.epoch > Epoch(0) {
+                    let map = Some(meta::ClusterMap::from(&*map));
+                    return Some((Ok(WatchMapResponse { map }), maps));
+                }
+            }
+        });
+        let maps = maps.take_until(ended).map(move |mut next: Result<WatchMapResponse, Status>| {
+            caller.redact(next.iter_mut().flat_map(|next| &mut next.map).flat_map(|map| &mut map.databases));
+            next
+        });
+        Ok(Response::new(Box::pin(maps)))
+    }
+
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        // It waits for the replicas, each of which may be applying a long entry.
+        let process = Arc::clone(&self.0);
+        let mut status = blocking::offload(move || status::of(&process)).await;
+        GrpcCaller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
+        Ok(Response::new(status))
+    }
+
+    async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
+        let member = self.member()?;
+        let request = request.into_inner();
+        known_cluster(&member, &request.cluster)?;
+        decommission::check(&member.current_map.map(), NodeId(request.node))?;
+        match member.control() {
+            Some(control) => {
+                let (clock, conditions) = (member.shards.clock(), &member.local_replicas.conditions);
+                heartbeat::answer(&control, clock, conditions, request).await
+            }
+            None => Ok(heartbeat::not_here(member.meta_leader(), member.shards.clock())),
+        }
+    }
+
+    async fn change_users(
+        &self,
+        request: Request<ChangeUsersRequest>,
+    ) -> Result<Response<ChangeUsersResponse>, Status> {
+        let member = self.member()?;
+        let request = request.into_inner();
+        known_cluster(&member, &request.cluster)?;
+        let change = request.change.ok_or_else(|| Status::invalid_argument("the request changes nothing"))?;
+        let result = match member.control() {
+            Some(control) => control.propose(Kind::ChangeUsers(change)).await,
+            None => Err(control::Error::NotLeader(member.meta_leader())),
+        };
+        let epoch = member.control().map_or(0, |control| control.map().borrow().epoch.0);
+        let nothing = ChangeUsersResponse { leader: 0, accepted: false, conflict: false, epoch };
+        match result {
+            Ok(applied) => Ok(ChangeUsersResponse { accepted: true, epoch: applied.epoch.0, ..nothing }),
+            Err(control::Error::NotLeader(leader)) => {
+                Ok(ChangeUsersResponse { leader: leader.map_or(0, |leader| leader.0), ..nothing })
+            }
+            Err(control::Error::Refused(Refused::Users(ChangeUsersError::Changed))) => {
+                Ok(ChangeUsersResponse { conflict: true, ..nothing })
+            }
+            Err(error) => Err(refused(error)),
+        }
+        .map(Response::new)
+    }
+
+    async fn await_epoch(
+        &self,
+        request: Request<AwaitEpochRequest>,
+    ) -> Result<Response<AwaitEpochResponse>, Status> {
+        let member = self.member()?;
+        let (caller, request) = (GrpcCaller::of(&request), request.into_inner());
+        known_cluster(&member, &request.cluster)?;
+        if let Some(proxy) = request.proxy.filter(|_| caller.may_change()) {
+            member.proxies.record_poll(proxy, caller.remote().address);
+        }
+        let mut maps = member.current_map.watch();
+        let limit = Duration::from_millis(request.timeout_ms).min(AWAIT_EPOCH_TIMEOUT_MAX);
+        let there = async {
+            // The sender lives as long as the member.
+            drop(maps.wait_for(|map| map.epoch.0 >= request.epoch).await);
+            if request.with_proxies {
+                member.proxies.confirmed(request.epoch).await;
+            }
+        };
+        // In time or not, the answer says which epochs there are.
+        let _ = tokio::time::timeout(limit, there).await;
+        let proxies = if request.with_proxies { member.proxies.all() } else { Vec::new() };
+        Ok(Response::new(AwaitEpochResponse {
+            epoch: member.current_map.map().epoch.0,
+            node: member.id.0,
+            proxies,
+        }))
+    }
+
+    async fn record_restore(
+        &self,
+        request: Request<RecordRestoreRequest>,
+    ) -> Result<Response<RecordRestoreResponse>, Status> {
+        let caller = GrpcCaller::of(&request);
+        let RecordRestoreRequest { backup, database, ended, error } = request.into_inner();
+        let event = caller.event("backup restore", &database, vec![backup]);
+        record(&self.0.options.audit, if ended { event.ended(error) } else { event }).await?;
+        Ok(Response::new(RecordRestoreResponse {}))
+    }
+
+    async fn change_database(
+        &self,
+        request: Request<ChangeDatabaseRequest>,
+    ) -> Result<Response<ChangeDatabaseResponse>, Status> {
+        let member = self.member()?;
+        let event =
+            databases::describe(&member.current_map.map(), &GrpcCaller::of(&request), request.get_ref());
+        self.audited(event, databases::change(&member, request.into_inner())).await
+    }
+
+    async fn list_databases(
+        &self,
+        request: Request<ListDatabasesRequest>,
+    ) -> Result<Response<ListDatabasesResponse>, Status> {
+        let caller = GrpcCaller::of(&request);
+        let mut listed = databases::list(&*self.member()?, request.into_inner()).await?;
+        caller.redact(&mut listed.databases);
+        Ok(Response::new(listed))
+    }
+
+    async fn move_database(
+        &self,
+        request: Request<MoveDatabaseRequest>,
+    ) -> Result<Response<MoveDatabaseResponse>, Status> {
+        let member = self.member()?;
+        let MoveDatabaseRequest { name, to, give_up, .. } = request.get_ref();
+        let (command, about) = match give_up {
+            true => ("db move --give-up", vec![name.clone()]),
+            false => ("db move", vec![name.clone(), format!("shard {to}")]),
+        };
+        let event = GrpcCaller::of(&request).event(command, name, about);
+        self.audited(event, databases::relocate(&member, request.into_inner())).await
+    }
+
+    async fn set_node_state(
+        &self,
+        request: Request<SetNodeStateRequest>,
+    ) -> Result<Response<SetNodeStateResponse>, Status> {
+        let member = self.member()?;
+        let named = request.get_ref();
+        let names = named.nodes.iter().map(|node| format!("node {node}")).collect();
+        let event = GrpcCaller::of(&request).event(nodes::command(named.state().into()), "", names);
+        self.audited(event, nodes::set_state(&member, request.into_inner())).await
+    }
+
+    async fn list_nodes(
+        &self,
+        request: Request<ListNodesRequest>,
+    ) -> Result<Response<ListNodesResponse>, Status> {
+        let caller = GrpcCaller::of(&request);
+        let mut listed = nodes::list(&*self.member()?, request.into_inner()).await?;
+        caller.redact(listed.map.iter_mut().flat_map(|map| &mut map.databases));
+        Ok(Response::new(listed))
+    }
+
+    async fn list_replicas(
+        &self,
+        request: Request<ListReplicasRequest>,
+    ) -> Result<Response<ListReplicasResponse>, Status> {
+        let member = self.member()?;
+        known_cluster(&member, &request.into_inner().cluster)?;
+        Ok(Response::new(recovery::replicas(&member)))
+    }
+
+    async fn go_on_alone(
+        &self,
+        request: Request<GoOnAloneRequest>,
+    ) -> Result<Response<GoOnAloneResponse>, Status> {
+        let member = self.member()?;
+        known_cluster(&member, &request.get_ref().cluster)?;
+        let names = vec![format!("shard {}", request.get_ref().shard)];
+        let event = GrpcCaller::of(&request).event("recover", "", names);
+        self.audited(event, recovery::go_on_alone(&member, request.into_inner())).await
+    }
+
+    async fn change_replicas(
+        &self,
+        request: Request<ChangeReplicasRequest>,
+    ) -> Result<Response<ChangeReplicasResponse>, Status> {
+        let member = self.member()?;
+        let request = request.into_inner();
+        known_cluster(&member, &request.cluster)?;
+        let (shard, group) = member.group(request.shard)?;
+        let nodes = |nodes: Vec<u64>| nodes.into_iter().map(NodeId).collect::<BTreeSet<_>>();
+        let members = Members { voters: nodes(request.voters), readers: nodes(request.readers) };
+        if members.voters.is_empty() {
+            return Err(Status::invalid_argument("a group has at least one voter"));
+        }
+        let passed = member.local_replicas.fences.pass(shard, request.meta_term).await?;
+        let group = membership::change_voters(member.id, shard, &group, &members).await?;
+        drop(passed);
+        Ok(Response::new(ChangeReplicasResponse { group: Some(group) }))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<TransferLeaderRequest>,
+    ) -> Result<Response<TransferLeaderResponse>, Status> {
+        let member = self.member()?;
+        let request = request.into_inner();
+        known_cluster(&member, &request.cluster)?;
+        let (shard, group) = member.group(request.shard)?;
+        let group = membership::transfer(shard, &group, NodeId(request.target)).await?;
+        Ok(Response::new(TransferLeaderResponse { group: Some(group) }))
+    }
+
+    async fn r#break(&self, request: Request<BreakRequest>) -> Result<Response<BreakResponse>, Status> {
+        let member = self.member()?;
+        let asked = request.get_ref();
+        known_cluster(&member, &asked.cluster)?;
+        let breakable = drills::allowed(&self.0, member.id, asked.node)?;
+        if let Some(fault) = &asked.fault {
+            if !GrpcCaller::of(&request).may_change() {
+                self.0
+                    .options
+                    .audit
+                    .conclude(GrpcCaller::of(&request).event("drill", "", Vec::new()).denied());
+                return Err(Status::unauthenticated("this needs the role admin"));
+            }
+            let lasts = drills::duration(asked.for_ms)?;
+            let (command, names) = drills::describe(fault, member.id);
+            let begin = async {
+                tracing::warn!(node = %member.id, ?fault, ?lasts, "broken for a drill");
+                drills::begin(&member, breakable, &self.0.faults, fault, lasts)
+            };
+            self.audited(GrpcCaller::of(&request).event(command, "", names), begin).await?;
+        }
+        Ok(Response::new(BreakResponse { by_setting: breakable.by_setting }))
+    }
+
+    async fn heal(&self, request: Request<HealRequest>) -> Result<Response<HealResponse>, Status> {
+        let member = self.member()?;
+        let asked = request.get_ref();
+        known_cluster(&member, &asked.cluster)?;
+        drills::allowed(&self.0, member.id, asked.node)?;
+        let event = GrpcCaller::of(&request).event("drill heal", "", vec![format!("node {}", member.id)]);
+        let heal = async {
+            self.0.faults.heal();
+            Ok(HealResponse {})
+        };
+        self.audited(event, heal).await
+    }
+}
+
+impl Member {
+    fn group(&self, shard: u32) -> Result<(ShardId, meridian_raft::Group), Status> {
+        let shard = ShardId(shard);
+        let group = self.local_replicas.group(shard);
+        Ok((shard, group.ok_or_else(|| Status::not_found(format!("shard {shard} is not open here")))?))
+    }
+}

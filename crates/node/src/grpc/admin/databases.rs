@@ -1,0 +1,140 @@
+//! Databases are made, changed and listed by the leader of the meta group.
+
+use meridian_audit::Event;
+use meridian_meta::{control, state::Refused};
+use meridian_proto::{
+    admin::{
+        ChangeDatabaseRequest, ChangeDatabaseResponse, ListDatabasesRequest, ListDatabasesResponse,
+        MoveDatabaseRequest, MoveDatabaseResponse, change_database_request::Change,
+    },
+    convert::bytes_of_u128,
+    meta::{self, command::Kind},
+};
+use meridian_topology::{
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, ShardId,
+};
+use tonic::Status;
+
+use super::{nodes::check_cluster, refused};
+use crate::{grpc::access::GrpcCaller, member::Member};
+
+/// The audit record of a request.
+pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDatabaseRequest) -> Event {
+    let about = |command: &str, name: &String| caller.event(command, name, vec![name.clone()]);
+    match &request.change {
+        Some(Change::Create(create)) => about("db create", &create.name),
+        Some(Change::Limits(limits)) => about("db alter", &limits.name),
+        Some(Change::Reads(reads)) => about("db alter", &reads.name),
+        Some(Change::Placement(placement)) => about("db alter", &placement.name),
+        Some(Change::Drop(drop)) => about("db drop", &drop.name),
+        Some(Change::Alter(alter)) => about("db alter", &alter.name),
+        Some(Change::AcceptLoss(loss)) => about("db accept-loss", &loss.name),
+        Some(Change::Abandon(abandon)) => caller.event(
+            "recover",
+            "",
+            abandon.shards.iter().map(|shard| format!("abandon shard {shard}")).collect(),
+        ),
+        Some(Change::Users(users)) => {
+            let database = map.databases.get(&DatabaseId(users.database));
+            let database = database.map_or_else(String::new, |database| database.name.to_string());
+            let names = users.changes.iter().map(|change| String::from_utf8_lossy(&change.name).into_owned());
+            caller.event("db users", &database, [database.clone()].into_iter().chain(names).collect())
+        }
+        Some(Change::Administrators(meta::ChangeAdministrators { change: Some(change) })) => {
+            let (command, names) = match change.clone().into() {
+                AdministratorChange::Create(name, made) => {
+                    ("admin token create", vec![name, made.role.to_string()])
+                }
+                AdministratorChange::Revoke(name) => ("admin token revoke", vec![name]),
+                AdministratorChange::RevokeKey { key, name } => ("cert revoke", vec![name, key]),
+                AdministratorChange::AcceptKey(key) => ("cert revoke --undo", vec![key]),
+            };
+            caller.event(command, "", names)
+        }
+        Some(Change::Administrators(_)) | None => caller.event("db", "", Vec::new()),
+    }
+}
+
+pub(super) async fn change(
+    member: &Member,
+    request: ChangeDatabaseRequest,
+) -> Result<ChangeDatabaseResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let kind = match request.change.clone() {
+        Some(Change::Create(create)) => Kind::CreateDatabase(create),
+        Some(Change::Limits(limits)) => Kind::SetDatabaseLimits(limits),
+        Some(Change::Reads(reads)) => Kind::SetDatabaseReads(reads),
+        Some(Change::Placement(placement)) => Kind::SetPlacement(placement),
+        Some(Change::Drop(drop)) => Kind::DropDatabase(drop),
+        Some(Change::Alter(alter)) => Kind::AlterDatabase(alter),
+        Some(Change::AcceptLoss(loss)) => Kind::AcceptLoss(loss),
+        Some(Change::Abandon(abandon)) => Kind::AbandonShards(abandon),
+        Some(Change::Users(users)) => Kind::ChangeUsers(users),
+        Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
+        None => return Err(Status::invalid_argument("the request changes nothing")),
+    };
+    let result = match member.control() {
+        Some(control) => control.change_database(kind, request.request.clone()).await,
+        None => Err(control::Error::NotLeader(None)),
+    };
+    match result {
+        Ok(applied) => Ok(ChangeDatabaseResponse { epoch: applied.epoch.0, conflict: false }),
+        Err(control::Error::NotLeader(_)) => {
+            let answer = member.remote_meta_leader()?.change_database(request).await?;
+            Ok(answer.into_inner())
+        }
+        Err(control::Error::Refused(
+            Refused::Users(ChangeUsersError::Changed) | Refused::Databases(ChangeDatabaseError::Changed(_)),
+        )) => {
+            let epoch = member.current_map.map().epoch.0;
+            Ok(ChangeDatabaseResponse { epoch, conflict: true })
+        }
+        Err(error) => Err(refused(error)),
+    }
+}
+
+/// Has a database go to another shard, or stay.
+pub(super) async fn relocate(
+    member: &Member,
+    request: MoveDatabaseRequest,
+) -> Result<MoveDatabaseResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let result = match member.control() {
+        Some(control) if request.give_up => control.give_up_move(&request.name).await,
+        Some(control) => control.move_database(&request.name, ShardId(request.to)).await,
+        None => Err(control::Error::NotLeader(None)),
+    };
+    match result {
+        Ok(applied) => {
+            let cluster = bytes_of_u128(member.cluster.0);
+            Ok(MoveDatabaseResponse { cluster, epoch: applied.epoch.0 })
+        }
+        Err(control::Error::NotLeader(_)) => {
+            Ok(member.remote_meta_leader()?.move_database(request).await?.into_inner())
+        }
+        Err(error) => Err(refused(error)),
+    }
+}
+
+pub(super) async fn list(
+    member: &Member,
+    request: ListDatabasesRequest,
+) -> Result<ListDatabasesResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    if let Some(control) = member.control()
+        && control.group().leadership().borrow().ready
+    {
+        let map = control.map().borrow().clone();
+        let is_wanted = |database: &Database| request.name.is_empty() || request.name == database.name;
+        let databases = map.databases.iter().filter(|(_, database)| !database.dropped && is_wanted(database));
+        let databases: Vec<_> = databases.map(|(id, database)| meta::Database::of(*id, database)).collect();
+        let mut loads = control.loads(false);
+        if !request.name.is_empty() {
+            loads.retain(|load| databases.iter().any(|database| database.id == load.database));
+        }
+        let mut uses = control.uses();
+        uses.retain(|used| databases.binary_search_by_key(&used.database, |database| database.id).is_ok());
+        return Ok(ListDatabasesResponse { databases, loads, uses });
+    }
+    Ok(member.remote_meta_leader()?.list_databases(request).await?.into_inner())
+}

@@ -1,0 +1,155 @@
+//! What an administrator asks about nodes. The leader of the meta group answers; others pass it on.
+
+use meridian_meta::control;
+use meridian_proto::{
+    admin::{
+        ListNodesRequest, ListNodesResponse, SeenNode, SetNodeStateRequest, SetNodeStateResponse,
+        StatusRequest,
+    },
+    meta,
+};
+use meridian_topology::{NodeId, NodeState};
+use tonic::{Code, Status};
+
+use super::{known_cluster, refused};
+use crate::{
+    grpc::peers::{AdminClient, within},
+    member::Member,
+};
+
+/// How long a node that is to join may take to answer at its address.
+const ADDRESS_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// The command that says this of nodes.
+pub(super) fn command(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Active => "node --undo",
+        NodeState::Drained => "node drain",
+        NodeState::Leaving => "node remove",
+        NodeState::Lost => "recover",
+    }
+}
+
+pub(super) async fn set_state(
+    member: &Member,
+    request: SetNodeStateRequest,
+) -> Result<SetNodeStateResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let state = NodeState::from(request.state());
+    let nodes: Vec<NodeId> = request.nodes.iter().map(|node| NodeId(*node)).collect();
+    let result = match member.control() {
+        Some(control) => control.set_node_state(&nodes, state).await,
+        None => Err(control::Error::NotLeader(None)),
+    };
+    match result {
+        Ok(applied) => Ok(SetNodeStateResponse { epoch: applied.epoch.0 }),
+        Err(control::Error::NotLeader(_)) => {
+            let answer = member.remote_meta_leader()?.set_node_state(request).await?;
+            Ok(answer.into_inner())
+        }
+        Err(error) => Err(refused(error)),
+    }
+}
+
+pub(super) async fn list(member: &Member, request: ListNodesRequest) -> Result<ListNodesResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let seen = match member.control() {
+        Some(control) => control.nodes().map(|seen| (seen, control)),
+        None => Err(control::Error::NotLeader(None)),
+    };
+    match seen {
+        Ok((seen, control)) => {
+            let nodes = seen.into_iter().map(|(node, seen)| SeenNode {
+                node: node.0,
+                silent_ms: u64::try_from(seen.silent_for.as_millis()).unwrap_or(u64::MAX),
+                unreached: seen.unreached,
+                lost: seen.lost,
+            });
+            let map = control.map().borrow().clone();
+            Ok(ListNodesResponse {
+                nodes: nodes.collect(),
+                review: control.review(&map),
+                map: Some(meta::ClusterMap::from(&*map)),
+            })
+        }
+        Err(control::Error::NotLeader(_)) => {
+            Ok(member.remote_meta_leader()?.list_nodes(request).await?.into_inner())
+        }
+        Err(error) => Err(refused(error)),
+    }
+}
+
+pub(super) fn check_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
+    if claimed.is_empty() { Ok(()) } else { known_cluster(member, claimed) }
+}
+
+impl Member {
+    /// The admin service of the node that leads the meta group, which is not this one.
+    pub(super) fn remote_meta_leader(&self) -> Result<AdminClient, Status> {
+        self.peers.node(self.other_meta_leader()?)
+    }
+
+    /// The node that leads the meta group, which is not this one.
+    pub(crate) fn other_meta_leader(&self) -> Result<NodeId, Status> {
+        let leader = self.meta_leader().filter(|leader| *leader != self.id);
+        leader.ok_or_else(|| Status::unavailable("the meta group has no leader now"))
+    }
+}
+
+/// Refuses a process whose address the others could not use, or which could not use theirs.
+pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), Status> {
+    let map = member.current_map.map();
+    let local = is_loopback(address);
+    let mut others = map.nodes.values().filter(|node| node.state == NodeState::Active);
+    if let Some(other) = others.find(|node| is_loopback(&node.address) != local) {
+        let (wrong, whose) = if local {
+            (address, "this process".to_owned())
+        } else {
+            (other.address.as_str(), format!("node {}", other.id))
+        };
+        return Err(Status::failed_precondition(format!(
+            "{wrong}, the address of {whose}, leads every machine to itself: start it with an `advertise` that the others reach"
+        )));
+    }
+    if !local {
+        return Ok(());
+    }
+    // All on one machine, or each on its own.
+    let answer = match within(ADDRESS_PROBE_TIMEOUT, member.peers.at(address)?.status(StatusRequest {})).await
+    {
+        // It has a secret that this node has not got yet. A node of this cluster would not ask for one then.
+        Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
+        answer => answer?,
+    };
+    if answer.node == 0 {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "{address} leads to node {} from here: start this process with an `advertise` that the others reach",
+        answer.node
+    )))
+}
+
+/// Whether `host:port` means the machine that uses it.
+fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_addresses_are_known() {
+        for address in ["127.0.0.1:7400", "localhost:1", "[::1]:7400", "127.9.9.9:1", "[::ffff:127.0.0.1]:2"]
+        {
+            assert!(is_loopback(address), "{address}");
+        }
+        for address in ["10.0.0.1:7400", "node-1:7400", "[2001:db8::1]:7400", "localhost.example:1"] {
+            assert!(!is_loopback(address), "{address}");
+        }
+    }
+}

@@ -1,0 +1,591 @@
+//! The gRPC face of shards: one stream per proxy carries the batches of all its clients.
+//!
+//! The response stream does the work when it is polled: it takes a message of requests, answers the reads among them at
+//! once and puts those answers, with whatever writes have completed meanwhile, into one message. No task per batch.
+
+mod assembler;
+mod follower_read;
+mod tracking;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::{Stream, StreamExt, stream::BoxStream};
+use meridian_engine::{CallCount, ScriptStats};
+use meridian_proto::exec::{
+    AwaitReplicasRequest, AwaitReplicasResponse, CommandCalls, DatabaseStatistics, EndScriptsRequest,
+    EndScriptsResponse, ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus,
+    FollowerStatistics, HotKeysRequest, HotKeysResponse, KeyspaceStatistics, ScriptStatistics,
+    ShardStatistics, ShareRatesRequest, ShareRatesResponse, StatisticsRequest, StatisticsResponse,
+    TrackingAsked,
+    exec_service_server::{ExecService, ExecServiceServer},
+};
+use meridian_router::{
+    limits::{MESSAGE_BYTES, PIECE_BYTES},
+    local::{Batch, Outcome, ReadAnswer, Replica, Replicas, Sink, Ticket},
+};
+use meridian_rt::clock;
+use meridian_topology::{DatabaseId, NodeId, ShardId, Whereabouts};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    grpc::access::GrpcCaller,
+    shard::{Shard, Shards},
+};
+use assembler::RequestAssembler;
+use tracking::TrackedShards;
+
+/// A response message is closed when it holds so many bytes.
+const RESPONSE_BYTES: usize = 1 << 20;
+/// With so many bytes of large responses waiting, no request is taken.
+const LARGE_RESPONSES_BYTES_MAX: usize = 64 << 20;
+/// A stream lets other tasks run after it has answered reads for so long.
+const READ_TIME_SLICE: Duration = Duration::from_millis(5);
+/// How often the leader looks whether enough replicas have an entry.
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The service over the shards of a node.
+pub fn service(shards: Arc<Shards>) -> ExecServiceServer<impl ExecService> {
+    ExecServiceServer::new(Service { shards })
+        .max_decoding_message_size(MESSAGE_BYTES)
+        .max_encoding_message_size(MESSAGE_BYTES)
+}
+
+struct Service {
+    shards: Arc<Shards>,
+}
+
+#[tonic::async_trait]
+impl ExecService for Service {
+    type ExecStream = Execution;
+    type ReadReplicaStream = BoxStream<'static, Result<ExecResponse, Status>>;
+
+    async fn exec(&self, request: Request<Streaming<ExecRequests>>) -> Result<Response<Execution>, Status> {
+        let (sender, completions) = mpsc::unbounded_channel();
+        let sink = Arc::new(StreamSink { sender, pending: Mutex::default() });
+        let probes_only = !GrpcCaller::of(&request).may_change();
+        let requests = request.into_inner();
+        Ok(Response::new(Execution {
+            shards: Arc::clone(&self.shards),
+            requests,
+            taken: Vec::new().into_iter(),
+            pauses: false,
+            probes_only,
+            arriving: RequestAssembler::default(),
+            completions,
+            sink,
+            large: LargeResponses::default(),
+            tracked: TrackedShards::default(),
+            ended: false,
+        }))
+    }
+
+    async fn statistics(
+        &self,
+        request: Request<StatisticsRequest>,
+    ) -> Result<Response<StatisticsResponse>, Status> {
+        let request = request.into_inner();
+        if let Some(refused) = request.refused {
+            self.shards.cross_slot().record_poll(refused);
+        }
+        let served = self.shards.served();
+        let loads = if request.served.is_some() { served.loads() } else { Vec::new() };
+        request.served.into_iter().for_each(|told| served.record_poll(told));
+        let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
+        let shards = statistics_of_led(&self.shards, &databases);
+        Ok(Response::new(StatisticsResponse { shards, loads }))
+    }
+
+    async fn await_replicas(
+        &self,
+        request: Request<AwaitReplicasRequest>,
+    ) -> Result<Response<AwaitReplicasResponse>, Status> {
+        let request = request.into_inner();
+        let Some(shard) = self.shards.get(ShardId(request.shard)) else {
+            return Ok(Response::new(AwaitReplicasResponse { leads: false, replicas: 0 }));
+        };
+        let wanted = usize::try_from(request.replicas).unwrap_or(usize::MAX);
+        let timeout = Some(Duration::from_millis(request.timeout_ms)).filter(|timeout| !timeout.is_zero());
+        let (leads, replicas) = await_replicas(&shard, wanted, timeout).await;
+        Ok(Response::new(AwaitReplicasResponse {
+            leads,
+            replicas: u32::try_from(replicas).unwrap_or(u32::MAX),
+        }))
+    }
+
+    async fn read_replica(
+        &self,
+        request: Request<ExecRequest>,
+    ) -> Result<Response<Self::ReadReplicaStream>, Status> {
+        Ok(Response::new(follower_read::read(&self.shards, request.into_inner()).await.boxed()))
+    }
+
+    async fn end_scripts(
+        &self,
+        request: Request<EndScriptsRequest>,
+    ) -> Result<Response<EndScriptsResponse>, Status> {
+        let EndScriptsRequest { database, functions } = request.into_inner();
+        let ended = self.shards.end_scripts(DatabaseId(database), functions);
+        Ok(Response::new(EndScriptsResponse { ended }))
+    }
+
+    async fn share_rates(
+        &self,
+        request: Request<ShareRatesRequest>,
+    ) -> Result<Response<ShareRatesResponse>, Status> {
+        Ok(Response::new(self.shards.served().rates().share(request.get_ref())))
+    }
+
+    async fn hot_keys(&self, request: Request<HotKeysRequest>) -> Result<Response<HotKeysResponse>, Status> {
+        Ok(Response::new(self.shards.hot_keys().order(request.into_inner())))
+    }
+}
+
+/// Waits until `wanted` replicas besides the leader hold what is applied now; returns whether this node still leads and
+/// how many hold it.
+pub async fn await_replicas(shard: &Shard, wanted: usize, timeout: Option<Duration>) -> (bool, usize) {
+    let index = shard.group().status().applied;
+    let deadline = timeout.map(|timeout| clock::Instant::now() + timeout);
+    loop {
+        if shard.leads().is_err() {
+            return (false, 0);
+        }
+        let replicas = shard.group().replicated_to(index);
+        if replicas >= wanted || deadline.is_some_and(|deadline| clock::Instant::now() >= deadline) {
+            return (true, replicas);
+        }
+        shard.group().hurry();
+        tokio::time::sleep(REPLICATION_POLL_INTERVAL).await;
+    }
+}
+
+/// What the shards hold that this node leads, of the first database and of these.
+pub(crate) fn statistics_of_led(shards: &Shards, databases: &[DatabaseId]) -> Vec<ShardStatistics> {
+    let led = shards.all().into_iter().filter(|shard| shard.leads().is_ok());
+    led.map(|shard| statistics(&shard, databases)).collect()
+}
+
+/// What a shard holds of the first database and of these, as the wire has it.
+pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
+    let (stats, now_ms) = (shard.stats(), shard.now_ms());
+    let is_wanted = |database: DatabaseId| database == DatabaseId::DEFAULT || databases.contains(&database);
+    let keyspaces = stats.keyspaces.iter().filter(|keyspace| is_wanted(keyspace.database));
+    let keyspaces = keyspaces.map(|keyspace| KeyspaceStatistics {
+        database: keyspace.database.0,
+        numbered: u32::from(keyspace.numbered),
+        keys: keyspace.keys as u64,
+        expiring: keyspace.expiring as u64,
+        expiring_parts: keyspace.expiring_parts as u64,
+        average_ttl_ms: keyspace.average_expiry_ms.saturating_sub(now_ms),
+        table_bytes: keyspace.table_bytes as u64,
+        expiry_bytes: keyspace.expiry_bytes as u64,
+    });
+    let others =
+        stats.others.iter().filter(|other| is_wanted(other.database)).map(|other| DatabaseStatistics {
+            database: other.database.0,
+            data_bytes: other.data_bytes as u64,
+            expired_keys: other.expired_keys,
+            expired_fields: other.expired_fields,
+            evicted_keys: other.evicted_keys,
+            hits: other.hits,
+            misses: other.misses,
+            changes: other.changes,
+            scripts: Some(script_statistics(&other.scripts)),
+            script_calls: command_calls(&other.script_calls),
+        });
+    let (freed_values, values_to_free) = shard.freed_values();
+    let status = shard.group().status();
+    let followers = status.voters.iter().filter(|voter| Some(**voter) != status.leader).map(|voter| {
+        let silent = status.silent_for.get(voter);
+        FollowerStatistics {
+            node: voter.0,
+            matched: status.matched.get(voter).copied().unwrap_or_default(),
+            silent_ms: silent.map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)),
+        }
+    });
+    ShardStatistics {
+        shard: shard.id().0,
+        keyspaces: keyspaces.collect(),
+        memory_bytes: stats.memory_bytes as u64,
+        expired_keys: stats.expired_keys,
+        expired_fields: stats.expired_fields,
+        hits: stats.hits,
+        misses: stats.misses,
+        changes: stats.changes,
+        evicted_keys: stats.evicted_keys,
+        node_data_bytes: shard.node_data_bytes() as u64,
+        maxmemory: stats.maxmemory,
+        maxmemory_policy: stats.maxmemory_policy.to_owned(),
+        scripts: Some(script_statistics(&stats.scripts)),
+        script_calls: command_calls(&stats.script_calls),
+        databases: others.collect(),
+        node_data_bytes_peak: shard.node_data_bytes_peak() as u64,
+        last_index: status.last_index,
+        log_bytes: status.log_bytes,
+        log_begins_behind: status.purged,
+        freed_values,
+        values_to_free,
+        followers: followers.collect(),
+    }
+}
+
+fn script_statistics(scripts: &ScriptStats) -> ScriptStatistics {
+    ScriptStatistics {
+        loaded: scripts.loaded as u64,
+        run: scripts.run as u64,
+        libraries: scripts.libraries as u64,
+        functions: scripts.functions as u64,
+        script_bytes: scripts.script_bytes as u64,
+        library_bytes: scripts.library_bytes as u64,
+    }
+}
+
+fn command_calls(calls: &BTreeMap<&'static str, CallCount>) -> Vec<CommandCalls> {
+    let calls = calls.iter().map(|(name, count)| CommandCalls {
+        name: (*name).to_owned(),
+        calls: count.calls,
+        failed: count.failed,
+    });
+    calls.collect()
+}
+
+/// A stream under way: polled for responses, it executes requests.
+pub struct Execution {
+    shards: Arc<Shards>,
+    requests: Streaming<ExecRequests>,
+    /// The rest of the newest message.
+    taken: std::vec::IntoIter<ExecRequest>,
+    /// The next poll lets other tasks run.
+    pauses: bool,
+    /// The caller makes backups: it may ask who leads, and nothing else.
+    probes_only: bool,
+    arriving: RequestAssembler,
+    completions: mpsc::UnboundedReceiver<ExecResponse>,
+    sink: Arc<StreamSink>,
+    large: LargeResponses,
+    /// The shards of which the proxy hears what changes.
+    tracked: TrackedShards,
+    ended: bool,
+}
+
+impl Execution {
+    fn next_request(&mut self, cx: &mut Context<'_>) -> Option<ExecRequest> {
+        while self.taken.len() == 0 && !self.ended {
+            match Pin::new(&mut self.requests).poll_next(cx) {
+                Poll::Pending => break,
+                Poll::Ready(Some(Ok(message))) => self.taken = message.requests.into_iter(),
+                Poll::Ready(Some(Err(_)) | None) => self.ended = true,
+            }
+        }
+        self.taken.next()
+    }
+}
+
+impl Stream for Execution {
+    type Item = Result<ExecResponses, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        if std::mem::take(&mut this.pauses) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let mut responses = Vec::new();
+        let mut bytes = 0;
+        while bytes < RESPONSE_BYTES {
+            let Poll::Ready(Some(response)) = this.completions.poll_recv(cx) else { break };
+            bytes += this.tracked.taken(&response);
+            bytes += this.large.sort(response, &mut responses);
+        }
+        let (mut begun, mut is_tired) = (None, false);
+        while bytes < RESPONSE_BYTES && this.large.bytes < LARGE_RESPONSES_BYTES_MAX && !is_tired {
+            let Some(request) = this.next_request(cx) else { break };
+            if this.probes_only && (request.count > 0 || request.awaits || request.tracking != 0) {
+                return Poll::Ready(Some(Err(Status::unauthenticated(
+                    "the role backup executes no commands",
+                ))));
+            }
+            if request.rest > 0 {
+                bytes += request.commands.len();
+            }
+            let Some(request) = this.arriving.join(request) else { continue };
+            let (begun, reads) = (*begun.get_or_insert_with(clock::Instant::now), request.session == 0);
+            let answer = match request.tracking() {
+                TrackingAsked::Unspecified => execute(&this.shards, &this.sink, request),
+                asked => this.tracked.asked(&this.shards, &this.sink.sender, asked, &request),
+            };
+            if let Some(response) = answer {
+                bytes += this.large.sort(response, &mut responses);
+            }
+            is_tired = reads && begun.elapsed() > READ_TIME_SLICE;
+        }
+        if is_tired {
+            // The transport polls again at once after a message, without letting other tasks run.
+            this.pauses = !responses.is_empty();
+        }
+        responses.extend(this.large.pieces(RESPONSE_BYTES.saturating_sub(bytes)));
+        if !responses.is_empty() {
+            for response in &mut responses {
+                let Some(shard) = this.shards.get(ShardId(response.shard)) else { continue };
+                response.memory_full = shard.is_memory_full();
+                // That of now: what an earlier entry did is contained too.
+                response.index = shard.index();
+            }
+            Poll::Ready(Some(Ok(ExecResponses { responses })))
+        } else if this.ended {
+            // Nobody is left to read what still completes.
+            Poll::Ready(None)
+        } else if bytes >= RESPONSE_BYTES || is_tired {
+            // Pieces of large requests, and there may be more: others run first.
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        } else {
+            Poll::Pending
+        }
+    }
+}
+
+/// Responses too large to travel whole, one piece of each in turn.
+#[derive(Debug, Default)]
+struct LargeResponses {
+    waiting: VecDeque<ExecResponse>,
+    bytes: usize,
+}
+
+impl LargeResponses {
+    /// Puts a response where it belongs; returns how many bytes it adds to the message.
+    fn sort(&mut self, response: ExecResponse, responses: &mut Vec<ExecResponse>) -> usize {
+        let length = response.replies.len();
+        if length <= PIECE_BYTES {
+            responses.push(response);
+            return length;
+        }
+        self.bytes += length;
+        self.waiting.push_back(response);
+        0
+    }
+
+    /// Pieces of at most so many bytes, but one at least.
+    fn pieces(&mut self, room: usize) -> Vec<ExecResponse> {
+        let mut pieces = Vec::new();
+        for _ in 0..(room / PIECE_BYTES).max(1) {
+            let Some(mut response) = self.waiting.pop_front() else { break };
+            let length = response.replies.len().min(PIECE_BYTES);
+            self.bytes -= length;
+            let replies = response.replies.split_to(length);
+            let more = !response.replies.is_empty();
+            pieces.push(ExecResponse { replies, more, ..response.clone() });
+            if more {
+                self.waiting.push_back(response);
+            }
+        }
+        pieces
+    }
+}
+
+/// Executes one request at once, or queues it and answers through the sink.
+fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Option<ExecResponse> {
+    let shard_id = request.shard;
+    let number = request.ticket;
+    let Some(shard) = shards.get(ShardId(shard_id)) else {
+        return Some(response(shard_id, number, Outcome::NotLeader(None)));
+    };
+    if request.awaits {
+        let target = LateReplySink { sender: sink.sender.clone(), shard: shard_id };
+        let ticket = Ticket { sink: Arc::new(target), number };
+        let asked = shard.await_reply(request.session, request.first_sequence, ticket);
+        return asked.err().map(|outcome| response(shard_id, number, outcome));
+    }
+    if request.count == 0 {
+        let outcome = match shard.leads() {
+            Ok(()) => Outcome::Done(bytes::Bytes::new()),
+            Err(leader) => Outcome::NotLeader(leader),
+        };
+        return Some(response(shard_id, number, outcome));
+    }
+    let mut lanes = sink.pending.lock();
+    let lane = lanes.lanes.entry(shard_id).or_default();
+    if lane.refused_attempt >= request.attempt {
+        return Some(response(shard_id, number, Outcome::NotLeader(None)));
+    }
+    if request.commands.is_empty() {
+        // Could not be put together; to a read without commands the shard would give no replies.
+        return Some(response(shard_id, number, Outcome::Malformed));
+    }
+    let database = DatabaseId(request.database);
+    let mut aside = false;
+    // A read that waits in the queue must not be overtaken by a later one, and one with a condition goes there.
+    if request.session == 0 && request.first_sequence == 0 && lane.queued_reads == 0 {
+        let mut replies = Vec::with_capacity(request.commands.len() * 2 + 64);
+        match shard.read(database, request.slot_version, &request.commands, &mut replies) {
+            ReadAnswer::Done => return Some(response(shard_id, number, Outcome::Done(replies.into()))),
+            ReadAnswer::Malformed => return Some(response(shard_id, number, Outcome::Malformed)),
+            ReadAnswer::Queue => {}
+            ReadAnswer::Aside => aside = true,
+        }
+    }
+    let local = lanes.note(QueuedBatch {
+        ticket: number,
+        shard: shard_id,
+        attempt: request.attempt,
+        reads: request.session == 0,
+    });
+    let batch = Batch {
+        database,
+        session: request.session,
+        first_sequence: request.first_sequence,
+        watermark: request.watermark,
+        count: request.count,
+        commands: request.commands,
+        lane: if request.takes_deferrals { request.lane } else { 0 },
+        slot_version: request.slot_version,
+        ticket: Ticket { sink: Arc::clone(sink) as Arc<dyn Sink>, number: local },
+    };
+    let taken = if aside { shard.read_aside(batch) } else { shard.enqueue(batch) };
+    match taken {
+        Ok(()) => None,
+        Err(outcome) => {
+            lanes.settle(local, &outcome);
+            Some(response(shard_id, number, outcome))
+        }
+    }
+}
+
+/// Takes the outcomes of queued batches of one stream.
+#[derive(Debug)]
+struct StreamSink {
+    sender: mpsc::UnboundedSender<ExecResponse>,
+    pending: Mutex<StreamLanes>,
+}
+
+/// What the stream waits for, and which attempts it has refused.
+#[derive(Debug, Default)]
+struct StreamLanes {
+    lanes: BTreeMap<u32, StreamLane>,
+    queued: BTreeMap<u64, QueuedBatch>,
+    next: u64,
+}
+
+#[derive(Debug, Default)]
+struct StreamLane {
+    /// Requests of this attempt and earlier ones are refused.
+    refused_attempt: u64,
+    queued_reads: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct QueuedBatch {
+    ticket: u64,
+    shard: u32,
+    attempt: u64,
+    reads: bool,
+}
+
+impl StreamLanes {
+    fn note(&mut self, queued: QueuedBatch) -> u64 {
+        self.next += 1;
+        self.queued.insert(self.next, queued);
+        self.lanes.entry(queued.shard).or_default().queued_reads += usize::from(queued.reads);
+        self.next
+    }
+
+    /// Forgets a queued batch; after a refusal the rest of its attempt is refused too.
+    fn settle(&mut self, local: u64, outcome: &Outcome) -> Option<QueuedBatch> {
+        let queued = self.queued.remove(&local)?;
+        let lane = self.lanes.entry(queued.shard).or_default();
+        lane.queued_reads -= usize::from(queued.reads);
+        if !matches!(
+            outcome,
+            Outcome::Done(_) | Outcome::Malformed | Outcome::Overtaken | Outcome::Elsewhere(_)
+        ) {
+            lane.refused_attempt = lane.refused_attempt.max(queued.attempt);
+        }
+        Some(queued)
+    }
+}
+
+/// Takes the late reply to a command whose client waits.
+#[derive(Debug)]
+struct LateReplySink {
+    sender: mpsc::UnboundedSender<ExecResponse>,
+    shard: u32,
+}
+
+impl Sink for LateReplySink {
+    fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
+        // The receiver is gone when the proxy is: it will ask again on another stream.
+        drop(self.sender.send(response(self.shard, number, outcome)));
+    }
+
+    fn is_gone(&self) -> bool {
+        self.sender.is_closed()
+    }
+}
+
+impl Sink for StreamSink {
+    fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
+        let Some(queued) = self.pending.lock().settle(number, &outcome) else { return };
+        // The receiver is gone when the proxy is: it will ask again on another stream.
+        drop(self.sender.send(response(queued.shard, queued.ticket, outcome)));
+    }
+}
+
+fn response(shard: u32, ticket: u64, outcome: Outcome) -> ExecResponse {
+    let mut elsewhere = Whereabouts::default();
+    let (status, leader, replies) = match outcome {
+        Outcome::Done(replies) => (ExecStatus::Done, None, replies),
+        Outcome::NotLeader(leader) => (ExecStatus::NotLeader, leader, Default::default()),
+        Outcome::Unknown => (ExecStatus::Unknown, None, Default::default()),
+        Outcome::Gap => (ExecStatus::Gap, None, Default::default()),
+        Outcome::SessionExpired => (ExecStatus::SessionExpired, None, Default::default()),
+        Outcome::Busy => (ExecStatus::Busy, None, Default::default()),
+        Outcome::DiskFull => (ExecStatus::DiskFull, None, Default::default()),
+        Outcome::Malformed => (ExecStatus::Unspecified, None, Default::default()),
+        Outcome::WaiterUnknown => (ExecStatus::WaiterUnknown, None, Default::default()),
+        Outcome::Overtaken => (ExecStatus::Overtaken, None, Default::default()),
+        Outcome::Elsewhere(place) => {
+            elsewhere = place;
+            (ExecStatus::Elsewhere, None, Default::default())
+        }
+    };
+    let leader = leader.map_or(0, |node: NodeId| node.0);
+    ExecResponse {
+        ticket,
+        shard,
+        status: status.into(),
+        leader,
+        replies,
+        elsewhere: elsewhere.shard.0,
+        slot_version: elsewhere.version,
+        ..ExecResponse::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_responses_pass_large_ones_by() {
+        let mut large = LargeResponses::default();
+        let mut message = Vec::new();
+        let done = |ticket, length| response(1, ticket, Outcome::Done(vec![ticket as u8; length].into()));
+        assert_eq!(large.sort(done(1, 3 * PIECE_BYTES + 1), &mut message), 0);
+        assert_eq!(large.sort(done(2, PIECE_BYTES + 1), &mut message), 0);
+        assert_eq!(large.sort(done(3, 10), &mut message), 10);
+        assert_eq!(message.len(), 1);
+        let pieces: Vec<_> =
+            std::iter::from_fn(|| Some(large.pieces(0)).filter(|some| !some.is_empty())).flatten().collect();
+        let order: Vec<_> = pieces.iter().map(|piece| (piece.ticket, piece.more)).collect();
+        assert_eq!(order, [(1, true), (2, true), (1, true), (2, false), (1, true), (1, false)]);
+        assert_eq!(pieces.iter().map(|piece| piece.replies.len()).sum::<usize>(), 4 * PIECE_BYTES + 2);
+        assert_eq!(large.bytes, 0);
+    }
+}

@@ -1,0 +1,126 @@
+//! The gRPC face of [copies](crate::shard::export): one call for each shard of a database.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream, stream::BoxStream};
+use meridian_audit::Audit;
+use meridian_proto::copies::{
+    CopyRequest, CopyResponse,
+    copies_server::{Copies, CopiesServer},
+};
+use meridian_topology::{DatabaseId, ShardId, Slot};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    grpc::{
+        access::GrpcCaller,
+        admin::audited,
+        cluster_id::{self, OnMismatch},
+    },
+    member::Member,
+    shard::export::{Export, ExportError},
+};
+
+/// At most so much travels in one message.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// The service of a member.
+pub(crate) fn service(member: &Arc<Member>, audit: Audit) -> CopiesServer<impl Copies> {
+    CopiesServer::new(ExportHandler { member: Arc::downgrade(member), audit })
+}
+
+struct ExportHandler {
+    member: Weak<Member>,
+    audit: Audit,
+}
+
+#[tonic::async_trait]
+impl Copies for ExportHandler {
+    type CopyStream = BoxStream<'static, Result<CopyResponse, Status>>;
+
+    async fn copy(
+        &self,
+        request: Request<Streaming<CopyRequest>>,
+    ) -> Result<Response<Self::CopyStream>, Status> {
+        let member = self.member.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))?;
+        let (caller, mut requests) = (GrpcCaller::of(&request), request.into_inner());
+        let first = requests.message().await?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the request names no database"))?;
+        let names = vec![format!("database {}", first.database), format!("shard {}", first.shard)];
+        let name = member
+            .current_map
+            .map()
+            .databases
+            .get(&DatabaseId(first.database))
+            .map(|database| database.name.clone());
+        let event = caller.event("copy database", &name.unwrap_or_default(), names);
+        let mut copy = audited(&self.audit, event, begin(&member, first)).await?;
+        let begun = CopyResponse {
+            rdb_version: copy.rdb_version().into(),
+            libraries: copy.take_libraries().into_iter().map(Into::into).collect(),
+            ..CopyResponse::default()
+        };
+        let rest = stream::try_unfold(ExportPhase::Begun(copy, requests), step);
+        Ok(Response::new(stream::iter([Ok(begun)]).chain(rest).boxed()))
+    }
+}
+
+async fn begin(member: &Member, request: CopyRequest) -> Result<Export, Status> {
+    let CopyRequest { cluster, database, shard, slot_version, runs } = request;
+    cluster_id::check(member.cluster, &cluster, OnMismatch::PermissionDenied)?;
+    let numbers = runs.into_iter().flat_map(|run| run.first..=run.last);
+    let slots: Option<BTreeSet<Slot>> =
+        numbers.map(|number| u16::try_from(number).ok().and_then(Slot::new)).collect();
+    let slots = slots.ok_or_else(|| Status::invalid_argument("there is no such slot"))?;
+    let shard = member.shards.get(ShardId(shard)).ok_or_else(|| status(ExportError::NotLeader))?;
+    Export::begin(shard, DatabaseId(database), slot_version, slots).await.map_err(status)
+}
+
+fn status(reason: ExportError) -> Status {
+    match reason {
+        ExportError::NotLeader => Status::unavailable(reason.to_string()),
+        ExportError::Unreadable => Status::internal(reason.to_string()),
+        ExportError::Again | ExportError::TooLate | ExportError::Lost => Status::aborted(reason.to_string()),
+    }
+}
+
+/// How far a copy is.
+enum ExportPhase {
+    Begun(Export, Streaming<CopyRequest>),
+    /// With what was read and is not sent yet.
+    Reads(Export, Bytes),
+}
+
+async fn step(step: ExportPhase) -> Result<Option<(CopyResponse, ExportPhase)>, Status> {
+    match step {
+        ExportPhase::Begun(mut copy, mut requests) => {
+            if requests.message().await?.is_none() {
+                return Err(Status::cancelled("the caller has given up"));
+            }
+            copy.release().map_err(status)?;
+            Ok(Some((CopyResponse::default(), ExportPhase::Reads(copy, Bytes::new()))))
+        }
+        ExportPhase::Reads(copy, mut items) if !items.is_empty() => {
+            let piece = items.split_to(items.len().min(PIECE_BYTES));
+            Ok(Some((
+                CopyResponse { items: piece, ..CopyResponse::default() },
+                ExportPhase::Reads(copy, items),
+            )))
+        }
+        ExportPhase::Reads(mut copy, _) => {
+            // Writing values in another form takes longer than other tasks of this thread may wait.
+            let read = tokio::task::spawn_blocking(move || (copy.next(), copy)).await;
+            let (next, copy) = read.map_err(|error| Status::internal(error.to_string()))?;
+            copy.check().map_err(status)?;
+            let Some((items, keys)) = next.map_err(status)? else { return Ok(None) };
+            let mut items = Bytes::from(items);
+            let piece = items.split_to(items.len().min(PIECE_BYTES));
+            let response = CopyResponse { items: piece, keys, ..CopyResponse::default() };
+            Ok(Some((response, ExportPhase::Reads(copy, items))))
+        }
+    }
+}

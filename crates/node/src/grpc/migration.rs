@@ -1,0 +1,142 @@
+//! Answers the leader of a shard that takes a database over from one that this node leads.
+
+use std::sync::{Arc, Weak};
+
+use meridian_engine::MoveOrder;
+use meridian_meta::control;
+use meridian_proto::{
+    meta::{self, command::Kind},
+    slots::{
+        CloseRequest, CloseResponse, EndRequest, EndResponse, LendRequest, LendResponse, Moving, ReadRequest,
+        ReadResponse, ReopenRequest, ReopenResponse,
+        slots_server::{Slots, SlotsServer},
+    },
+};
+use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
+use meridian_topology::{DatabaseId, Move, ShardId};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    grpc::cluster_id::{self, OnMismatch},
+    member::Member,
+    shard::{
+        Shard,
+        migration::{MigrationError, MigrationOutcome},
+    },
+};
+
+/// About so much is read at once.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The service of a member.
+pub(crate) fn service(member: &Arc<Member>) -> SlotsServer<impl Slots> {
+    SlotsServer::new(MigrationHandler(Arc::downgrade(member)))
+        .max_decoding_message_size(MESSAGE_BYTES)
+        .max_encoding_message_size(MESSAGE_BYTES)
+}
+
+struct MigrationHandler(Weak<Member>);
+
+impl MigrationHandler {
+    fn member(&self) -> Result<Arc<Member>, Status> {
+        self.0.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))
+    }
+}
+
+#[tonic::async_trait]
+impl Slots for MigrationHandler {
+    async fn lend(&self, request: Request<LendRequest>) -> Result<Response<LendResponse>, Status> {
+        lend(&*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
+        read(&*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn close(&self, request: Request<CloseRequest>) -> Result<Response<CloseResponse>, Status> {
+        close(&*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn reopen(&self, request: Request<ReopenRequest>) -> Result<Response<ReopenResponse>, Status> {
+        reopen(&*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn end(&self, request: Request<EndRequest>) -> Result<Response<EndResponse>, Status> {
+        end(&*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+}
+
+/// Why an order was refused, for who asked from elsewhere.
+pub(crate) fn status(refused: MigrationError) -> Status {
+    match refused {
+        MigrationError::Unsure => Status::unavailable(refused.to_string()),
+        MigrationError::Wrong(why) => Status::failed_precondition(why),
+    }
+}
+
+/// The shard that a move is from, if this node leads it.
+fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseId, u64), Status> {
+    let moving = moving.ok_or_else(|| Status::invalid_argument("the request names no move"))?;
+    cluster_id::check(member.cluster, &moving.cluster, OnMismatch::PermissionDenied)?;
+    let shard = member.shards.get(ShardId(moving.shard)).filter(|shard| shard.leads().is_ok());
+    let shard = shard.ok_or_else(|| Status::unavailable("this node does not lead the shard"))?;
+    Ok((shard, DatabaseId(moving.database), moving.version))
+}
+
+pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendResponse, Status> {
+    let (shard, database, version) = led(member, request.r#move)?;
+    if shard.move_step(database).is_none() && shard.verdict().is_suspect() {
+        return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
+    }
+    let (to, runs) = (request.to, request.runs);
+    let in_flight = Move::try_from(meta::Move { version, runs, to, given_up: false });
+    let Move { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let order = MoveOrder::Lend { version, to, runs, have: request.have };
+    shard.order(database, order).await.map_err(status)?;
+    Ok(LendResponse {})
+}
+
+pub(crate) async fn read(member: &Member, request: ReadRequest) -> Result<ReadResponse, Status> {
+    let (shard, database, version) = led(member, request.r#move)?;
+    let lent = shard.lent(database, version, &request.position, CHUNK_BYTES);
+    let lent = lent.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    Ok(ReadResponse { chunk: lent.chunk.into(), last: lent.is_last })
+}
+
+pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<CloseResponse, Status> {
+    let (shard, database, version) = led(member, request.r#move)?;
+    let order = MoveOrder::Close { version, have: request.have };
+    match shard.order(database, order).await.map_err(status)? {
+        MigrationOutcome::Rest(rest) => Ok(CloseResponse { rest, left_bytes: 0 }),
+        MigrationOutcome::Left(left_bytes) => Ok(CloseResponse { left_bytes, ..CloseResponse::default() }),
+        MigrationOutcome::Nothing => Err(Status::internal("the shard does not say what is left")),
+    }
+}
+
+pub(crate) async fn reopen(member: &Member, request: ReopenRequest) -> Result<ReopenResponse, Status> {
+    let (shard, database, version) = led(member, request.r#move)?;
+    shard.order(database, MoveOrder::Reopen { version }).await.map_err(status)?;
+    Ok(ReopenResponse {})
+}
+
+/// Has the leader of the meta group write down what became of a move.
+pub(crate) async fn end(member: &Member, request: EndRequest) -> Result<EndResponse, Status> {
+    let moving =
+        request.r#move.as_ref().ok_or_else(|| Status::invalid_argument("the request names no move"))?;
+    cluster_id::check(member.cluster, &moving.cluster, OnMismatch::PermissionDenied)?;
+    let (database, version) = (moving.database, moving.version);
+    let over =
+        meta::EndMove { database, version, arrived: request.arrived, refusal: request.refusal.clone() };
+    let written = match member.control() {
+        Some(control) => control.propose(Kind::EndMove(over)).await,
+        None => Err(control::Error::NotLeader(None)),
+    };
+    match written {
+        Ok(_) => Ok(EndResponse {}),
+        Err(control::Error::NotLeader(_)) => {
+            let leader = member.other_meta_leader()?;
+            Ok(member.peers.slots(leader)?.end(request).await?.into_inner())
+        }
+        Err(error) => Err(Status::unavailable(error.to_string())),
+    }
+}

@@ -1,0 +1,94 @@
+//! The gRPC face of a node's hub: other processes follow it, publish and ask questions through it.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures_util::Stream;
+use meridian_proto::pubsub::{
+    Interests, Messages, NamesRequest, NamesResponse, PublishRequest, PublishResponse, Space as WireSpace,
+    pub_sub_service_server::{PubSubService, PubSubServiceServer},
+};
+use meridian_router::{
+    limits::MESSAGE_BYTES,
+    pubsub::{Following, Hub, Message, Space},
+};
+use meridian_topology::DatabaseId;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The service of a hub.
+pub(crate) fn service(hub: Arc<Hub>) -> PubSubServiceServer<impl PubSubService> {
+    PubSubServiceServer::new(PubSubHandler { hub })
+        .max_decoding_message_size(MESSAGE_BYTES)
+        .max_encoding_message_size(MESSAGE_BYTES)
+}
+
+struct PubSubHandler {
+    hub: Arc<Hub>,
+}
+
+#[tonic::async_trait]
+impl PubSubService for PubSubHandler {
+    type FollowStream = HubStream;
+
+    async fn follow(&self, request: Request<Streaming<Interests>>) -> Result<Response<HubStream>, Status> {
+        Ok(Response::new(HubStream { following: self.hub.follow(), interests: request.into_inner() }))
+    }
+
+    async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {
+        let message = request.into_inner().message.ok_or_else(|| Status::invalid_argument("no message"))?;
+        if message.space() == WireSpace::Processes {
+            let asking = self.hub.ask(&message.channel, &message.payload);
+            return Ok(Response::new(asking.answer().await.into()));
+        }
+        let space = known(Space::of_wire(message.space()))?;
+        let database = DatabaseId(message.database);
+        let counting = match message.census {
+            true => self.hub.census(database, space, &message.channel),
+            false => {
+                let (channel, payload) = (message.channel, message.payload);
+                self.hub.publish(&Message { database, space, channel, payload }, 0)
+            }
+        };
+        let count = counting.count().await;
+        Ok(Response::new(PublishResponse { count, ..PublishResponse::default() }))
+    }
+
+    async fn names(&self, request: Request<NamesRequest>) -> Result<Response<NamesResponse>, Status> {
+        let request = request.into_inner();
+        let (database, space) = (DatabaseId(request.database), request.space());
+        if space == WireSpace::Processes {
+            return Ok(Response::new(NamesResponse { names: self.hub.processes() }));
+        }
+        let space = known(Space::of_wire(space))?;
+        Ok(Response::new(NamesResponse { names: self.hub.names(database, space).into_iter().collect() }))
+    }
+}
+
+fn known(space: Option<Space>) -> Result<Space, Status> {
+    space.ok_or_else(|| Status::invalid_argument("unknown kind of names"))
+}
+
+/// A stream under way: polled for messages, it takes what the process says.
+pub(crate) struct HubStream {
+    following: Following,
+    interests: Streaming<Interests>,
+}
+
+impl Stream for HubStream {
+    type Item = Result<Messages, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        loop {
+            match Pin::new(&mut this.interests).poll_next(cx) {
+                Poll::Ready(Some(Ok(interests))) => this.following.change(interests),
+                Poll::Ready(Some(Err(_)) | None) => return Poll::Ready(None),
+                Poll::Pending => break,
+            }
+        }
+        this.following.poll_take(cx).map(|messages| messages.map(Ok))
+    }
+}

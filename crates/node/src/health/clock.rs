@@ -1,0 +1,274 @@
+//! The time of the cluster as this node knows it, and how far this node's wall clock is off.
+//!
+//! The leader of the meta group tells both with its answer to every report (`meridian_meta`'s `clocks` says how it knows).
+//! Between answers the time goes on by a clock that nobody sets. So it does not matter what the wall clock of this node
+//! shows, unless nobody can tell anything else.
+
+use std::{
+    sync::atomic::{AtomicI64, Ordering},
+    time::Duration,
+};
+
+use meridian_proto::admin::{ClusterTime, NodeClocks};
+use meridian_rt::clock;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// The time is not known.
+const UNKNOWN_TIME: i64 = i64::MIN;
+/// How long a leader that has something to do waits for somebody who knows the time.
+const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
+/// A wall clock is off when it differs by more than this, and agrees again when it differs by no more than that.
+const SKEW_ALERT_MS: u64 = 1000;
+const SKEW_CLEARED_MS: u64 = 500;
+/// What a time that was told may have moved since, and what one that nobody tells is drawn to the wall clock: this part of
+/// the time that has passed.
+const SLEW_RATE_DIVISOR: u64 = 100;
+/// It is drawn for as long as this at most after a pause.
+const SLEW_WINDOW_MAX_US: u64 = 10_000_000;
+
+/// See the module. Times are microseconds.
+#[derive(Debug)]
+pub struct NodeClock {
+    /// How far the cluster's time is ahead of the steady clock.
+    ahead: AtomicI64,
+    source: Mutex<TimeSource>,
+    known: watch::Sender<bool>,
+    standing: watch::Sender<Standing>,
+}
+
+/// Who says what time it is.
+#[derive(Clone, Copy, Debug)]
+enum TimeSource {
+    Nobody,
+    /// This node's own wall clock, to which the time was last drawn then.
+    Own {
+        drawn: u64,
+    },
+    /// The cluster, which was known so exactly then.
+    Cluster {
+        error: u64,
+        at: u64,
+    },
+}
+
+/// What the cluster says of this node's wall clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// How far it is ahead of those of most nodes, in milliseconds, if that is known.
+    pub offset_ms: Option<i64>,
+    /// It is off by more than a second.
+    pub off: bool,
+    /// It is off, and most nodes agree with each other: this node is to lead nothing.
+    pub wrong: bool,
+}
+
+impl Default for NodeClock {
+    fn default() -> NodeClock {
+        NodeClock {
+            ahead: AtomicI64::new(UNKNOWN_TIME),
+            source: Mutex::new(TimeSource::Nobody),
+            known: watch::Sender::new(false),
+            standing: watch::Sender::default(),
+        }
+    }
+}
+
+impl NodeClock {
+    /// Begins with this time, in microseconds since 1970, until the cluster tells another.
+    pub fn begin(&self, time_us: u64) {
+        let now = clock::steady_micros();
+        self.set(&mut self.source.lock(), ahead(time_us, now), TimeSource::Own { drawn: now });
+    }
+
+    /// How far the cluster's time is ahead of the steady clock, if it is known.
+    pub(crate) fn ahead(&self) -> Option<i64> {
+        Some(self.ahead.load(Ordering::Relaxed)).filter(|ahead| *ahead != UNKNOWN_TIME)
+    }
+
+    /// Waits until the time is known.
+    pub(crate) async fn known(&self) {
+        // The sender is here.
+        let _ = self.known.subscribe().wait_for(|known| *known).await;
+    }
+
+    /// Waits until the time is known, and takes this node's wall clock for it if nobody tells.
+    pub(crate) async fn known_in_time(&self) {
+        if tokio::time::timeout(CLUSTER_TIME_TIMEOUT, self.known()).await.is_ok() {
+            return;
+        }
+        let mut source = self.source.lock();
+        if matches!(*source, TimeSource::Nobody) {
+            tracing::warn!("nobody tells the cluster's time: the clock of this node counts");
+            let (now, wall) = clock::both_micros();
+            self.set(&mut source, ahead(wall, now), TimeSource::Own { drawn: now });
+        }
+    }
+
+    /// How this node's wall clock stands, as it changes.
+    pub fn standing(&self) -> watch::Receiver<Standing> {
+        self.standing.subscribe()
+    }
+
+    /// What is reported to the leader of the meta group.
+    pub(crate) fn read(&self) -> NodeClocks {
+        let reported = matches!(*self.source.lock(), TimeSource::Cluster { .. });
+        let (now, wall_us) = clock::both_micros();
+        let time = self.ahead().filter(|_| reported).map(|ahead| now.saturating_add_signed(ahead));
+        NodeClocks { wall_us, time_us: time.unwrap_or_default() }
+    }
+
+    /// What a node tells whom it cannot answer otherwise.
+    pub(crate) fn to_wire(&self) -> Option<ClusterTime> {
+        let time_us = self.read().time_us;
+        (time_us > 0).then(|| ClusterTime { time_us, ..ClusterTime::default() })
+    }
+
+    /// Takes what the leader of the meta group has answered to a report that was sent at `sent` by the steady clock.
+    pub(crate) fn take(&self, sent: u64, answer: Option<&ClusterTime>) {
+        let (now, wall) = clock::both_micros();
+        let Some(answer) = answer else {
+            // It is of a version that does not tell the time.
+            self.draw_to_own(now, wall);
+            return;
+        };
+        self.adopt(answer, sent, now, wall);
+        self.stand(answer);
+    }
+
+    /// Takes the time from a node that does not lead the meta group, if nobody has told it yet.
+    pub(crate) fn take_from_peer(&self, sent: u64, answer: Option<&ClusterTime>) {
+        if let Some(answer) = answer.filter(|_| self.ahead().is_none()) {
+            let (now, wall) = clock::both_micros();
+            self.adopt(answer, sent, now, wall);
+        }
+    }
+
+    fn adopt(&self, answer: &ClusterTime, sent: u64, now: u64, wall: u64) {
+        if answer.time_us == 0 {
+            return;
+        }
+        // The answer was made somewhere between: in the middle, with an error of half the way at most.
+        let way = now.saturating_sub(sent).saturating_sub(answer.held_us);
+        let (middle, error) = (ahead(answer.time_us.saturating_add(way / 2), now), way / 2);
+        let (least, most) = (middle.saturating_sub_unsigned(error), middle.saturating_add_unsigned(error));
+        let mut source = self.source.lock();
+        let next = match (*source, self.ahead()) {
+            (TimeSource::Cluster { error: last, at }, Some(known)) => {
+                if error > last + now.saturating_sub(at) / SLEW_RATE_DIVISOR {
+                    return;
+                }
+                known.clamp(least, most)
+            }
+            // Wall clocks that are kept right agree better than messages can tell.
+            _ => Some(ahead(wall, now)).filter(|own| (least..=most).contains(own)).unwrap_or(middle),
+        };
+        self.set(&mut source, next, TimeSource::Cluster { error, at: now });
+    }
+
+    fn draw_to_own(&self, now: u64, wall: u64) {
+        let own = ahead(wall, now);
+        let mut source = self.source.lock();
+        let drawn = match *source {
+            TimeSource::Nobody => now,
+            TimeSource::Own { drawn: at } | TimeSource::Cluster { at, .. } => at,
+        };
+        let step = (now.saturating_sub(drawn).min(SLEW_WINDOW_MAX_US) / SLEW_RATE_DIVISOR).cast_signed();
+        let next = self.ahead().map_or(own, |known| known + own.saturating_sub(known).clamp(-step, step));
+        self.set(&mut source, next, TimeSource::Own { drawn: now });
+        self.standing.send_if_modified(|standing| std::mem::take(standing) != Standing::default());
+    }
+
+    fn set(&self, source: &mut TimeSource, ahead: i64, next: TimeSource) {
+        *source = next;
+        self.ahead.store(ahead, Ordering::Relaxed);
+        self.known.send_if_modified(|known| !std::mem::replace(known, true));
+    }
+
+    fn stand(&self, answer: &ClusterTime) {
+        let Some(offset_ms) = answer.offset_ms else { return };
+        let before = *self.standing.borrow();
+        let (off, wrong) = match offset_ms.unsigned_abs() {
+            0..=SKEW_CLEARED_MS => (false, false),
+            offset if offset <= SKEW_ALERT_MS => (before.off, before.wrong),
+            _ => (true, answer.wrong),
+        };
+        let now = Standing { offset_ms: Some(offset_ms), off, wrong };
+        self.standing.send_if_modified(|standing| std::mem::replace(standing, now) != now);
+        match (before.off, off) {
+            (false, true) if wrong => tracing::warn!(
+                offset_ms,
+                "this node's clock differs from most others': set it right; until then others lead"
+            ),
+            (false, true) => tracing::warn!(
+                offset_ms,
+                "this node's clock and others differ, and nobody can say which is right: set them right"
+            ),
+            (true, false) => tracing::info!(offset_ms, "this node's clock agrees with the others again"),
+            _ => {}
+        }
+    }
+}
+
+/// How far a time is ahead of the steady clock.
+fn ahead(time: u64, steady: u64) -> i64 {
+    time.cast_signed().saturating_sub(steady.cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000_000;
+
+    fn reported(time_us: u64, offset_ms: Option<i64>, wrong: bool) -> ClusterTime {
+        ClusterTime { time_us, held_us: 0, offset_ms, wrong }
+    }
+
+    #[test]
+    fn the_cluster_tells_the_time_whatever_the_wall_clock_shows() {
+        let clock = NodeClock::default();
+        assert_eq!(clock.ahead(), None);
+        // The answer took 2 ms, and the wall clock is an hour ahead.
+        clock.adopt(&reported(10_000_000, None, false), 998_000, 1_000_000, 10_000_000 + HOUR);
+        assert_eq!(clock.ahead(), Some(9_001_000));
+        assert!(clock.to_wire().is_some());
+        // One that took long says nothing new, one that was fast does.
+        clock.adopt(&reported(12_500_000, None, false), 1_900_000, 2_000_000, 0);
+        assert_eq!(clock.ahead(), Some(9_001_000));
+        clock.adopt(&reported(13_005_000, None, false), 4_000_000, 4_000_000, 0);
+        assert_eq!(clock.ahead(), Some(9_005_000));
+    }
+
+    #[test]
+    fn a_wall_clock_that_fits_the_answer_is_more_exact() {
+        let clock = NodeClock::default();
+        clock.adopt(&reported(10_000_000, None, false), 900_000, 1_000_000, 10_020_000);
+        assert_eq!(clock.ahead(), Some(9_020_000));
+    }
+
+    #[test]
+    fn without_anybody_who_tells_the_time_goes_on_and_is_drawn_to_the_wall_clock() {
+        let clock = NodeClock::default();
+        clock.draw_to_own(1_000_000, HOUR);
+        assert_eq!(clock.ahead(), Some(HOUR.cast_signed() - 1_000_000));
+        assert_eq!(clock.to_wire(), None, "nobody else is to go by this clock");
+        // It is set back by almost an hour.
+        clock.draw_to_own(2_000_000, 5_000_000);
+        assert_eq!(clock.ahead(), Some(HOUR.cast_signed() - 1_010_000));
+    }
+
+    #[test]
+    fn a_clock_that_is_off_stays_so_until_it_agrees_well() {
+        let clock = NodeClock::default();
+        let mut seen = Vec::new();
+        for offset_ms in [900, 1100, 900, 400, 900] {
+            clock.stand(&reported(1, Some(offset_ms), offset_ms > 1000));
+            seen.push(clock.standing.borrow().wrong);
+        }
+        assert_eq!(seen, [false, true, true, false, false]);
+        clock.stand(&reported(1, Some(-3_600_000), false));
+        let standing = Standing { offset_ms: Some(-3_600_000), off: true, wrong: false };
+        assert_eq!(*clock.standing.borrow(), standing, "of two nodes nobody can say which is wrong");
+    }
+}

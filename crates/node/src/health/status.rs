@@ -1,0 +1,125 @@
+//! What a process says of itself to `meridian status` and to its own operators.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use meridian_proto::{
+    admin::{ExpiringCertificate, Progress, ReplicaStatus, Role, RoundTrip, StatusResponse},
+    convert::bytes_of_u128,
+    meta,
+};
+use meridian_raft::{Group, Role as RaftRole};
+use meridian_router::local::Replicas;
+use meridian_rt::net::tls::{self, Expiry, PeerTls};
+use meridian_topology::{Format, NodeId, ShardId};
+
+use crate::{VERSION, member::Member, node::NodeProcess};
+
+/// Looks at a node, and does not keep it running.
+#[derive(Clone)]
+pub struct Observer(pub(crate) Weak<NodeProcess>);
+
+impl Observer {
+    /// How the node is, as `meridian status` shows it. `None` once the node has ended.
+    pub fn status(&self) -> Option<StatusResponse> {
+        self.0.upgrade().map(|process| of(&process))
+    }
+
+    /// Whether nothing is left to look at.
+    pub fn has_ended(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+
+    /// Its part in a cluster, if it has one by now.
+    pub fn member(&self) -> Option<Arc<Member>> {
+        self.0.upgrade()?.member.borrow().clone()
+    }
+}
+
+/// How many expiring certificates a status names.
+const CERTIFICATES_MAX: usize = 10;
+
+fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
+    let for_peers = process.options.dialer.tls().map(PeerTls::credentials);
+    let expiries = tls::expiries(for_peers.into_iter().chain(&process.options.client_tls));
+    let expiring = expiries.into_iter().filter(Expiry::is_near).take(CERTIFICATES_MAX);
+    let to_wire = |Expiry { role, file, subject, at }| ExpiringCertificate {
+        role: role.as_str().to_owned(),
+        file,
+        subject,
+        expires_s: at,
+    };
+    expiring.map(to_wire).collect()
+}
+
+pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
+    let member = process.member.borrow().clone();
+    let uptime = process.started.elapsed();
+    let mut status = StatusResponse {
+        version: VERSION.to_owned(),
+        format: Format::NEWEST.0,
+        uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
+        unprotected: process.is_unprotected(),
+        bootstrap_guard: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),
+        certificate_expires_s: process.options.dialer.tls().map(|tls| tls.credentials().expires()),
+        expiring_certificates: expiring_certificates(process),
+        ..StatusResponse::default()
+    };
+    if let Some(member) = member {
+        status.cluster = bytes_of_u128(member.cluster.0);
+        status.node = member.id.0;
+        status.draining = member.is_draining();
+        status.disk_full = member.local_replicas.conditions.is_disk_full_here();
+        status.clock_offset_ms = member.shards.clock().standing().borrow().offset_ms;
+        status.refused = member.shards.cross_slot().all();
+        status.client_ports = Some(member.shards.served().ports());
+        let times = member.raft.round_trips().into_iter();
+        let time = |(node, time): (NodeId, Duration)| RoundTrip {
+            node: node.0,
+            micros: u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
+        };
+        status.round_trips = times.map(time).collect();
+        status.salvage = member.checker.salvage_files();
+        status.review = member.review();
+        status.map = Some(meta::ClusterMap::from(&*member.current_map.map()));
+        let groups = member.local_replicas.groups.read().clone();
+        status.replicas = groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
+    }
+    status
+}
+
+fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
+    let status = group.status();
+    let stats = member.shards.get(shard).map(|shard| shard.stats());
+    let progress = |(node, matched): (&NodeId, &u64)| Progress { node: node.0, matched_index: *matched };
+    ReplicaStatus {
+        shard: shard.0,
+        role: role(status.role).into(),
+        term: status.term,
+        leader: status.leader.map_or(0, |node| node.0),
+        last_index: status.last_index,
+        committed_index: status.committed,
+        applied_index: status.applied,
+        voters: status.voters.iter().map(|node| node.0).collect(),
+        learners: status.learners.iter().map(|node| node.0).collect(),
+        progress: status.matched.iter().map(progress).collect(),
+        keys: stats.iter().flat_map(|stats| &stats.keyspaces).map(|keyspace| keyspace.keys as u64).sum(),
+        serves: (status.role == RaftRole::Leader).then(|| group.can_propose()),
+        memory_bytes: stats.as_ref().map_or(0, |stats| stats.memory_bytes as u64),
+        forgetful: status.forgetful,
+        failure: status.failure.unwrap_or_default(),
+        consistency: member.checker.status(shard),
+    }
+}
+
+fn role(role: RaftRole) -> Role {
+    match role {
+        RaftRole::Leader => Role::Leader,
+        RaftRole::Follower => Role::Follower,
+        RaftRole::Candidate => Role::Candidate,
+        RaftRole::Learner => Role::Learner,
+        RaftRole::Stopped => Role::Stopped,
+    }
+}

@@ -1,0 +1,323 @@
+//! Changes of a group that its leader carries out: who votes, and who leads.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use meridian_meta::{
+    control::{Asked, Leaders, Reached},
+    plan::Members,
+};
+use meridian_proto::{
+    admin::{AwaitEpochRequest, ChangeReplicasRequest, TransferLeaderRequest},
+    convert::bytes_of_u128,
+    meta::GroupRecord,
+};
+use meridian_raft::{Group, GroupStatus, Leadership, MembershipError, Role};
+use meridian_rt::{Backoff, clock::Instant};
+use meridian_topology::{ClusterId, NodeId, ShardId};
+use parking_lot::Mutex;
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tonic::Status;
+
+use crate::{
+    grpc::peers::{PeerClients, within},
+    health::heartbeat::record,
+    lifecycle::reconcile::LocalReplicas,
+};
+
+/// How long a change of voters may take, the catching up of new ones included. The driver asks again after it; what the
+/// new replica has received by then counts.
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a transfer of leadership may take.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node may take to say that it is there.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long new voters wait for each other, and for how long one may not answer the leader.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A new replica becomes a voter when it lacks no more than so many entries, and has restored its state.
+const PROMOTION_LAG_MAX: u64 = 256;
+/// How often a new replica's progress is looked at: first, and at most.
+const CATCH_UP_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
+
+/// Makes exactly these nodes the members of a group that this node leads.
+pub(crate) async fn change_voters(
+    node: NodeId,
+    shard: ShardId,
+    group: &Group,
+    Members { voters, readers }: &Members,
+) -> Result<GroupRecord, Status> {
+    let refused = |error: MembershipError| Status::unavailable(error.to_string());
+    let add = async |nodes: &BTreeSet<NodeId>| {
+        let status = group.status();
+        let known = |node: &&NodeId| status.voters.contains(node) || status.learners.contains(node);
+        for new in nodes.iter().filter(|node| !known(node)) {
+            group.add_learner(*new).await.map_err(refused)?;
+        }
+        Ok::<(), Status>(())
+    };
+    add(voters).await?;
+    caught_up(group, voters).await?;
+    // A change that an earlier leader began and did not finish is finished by the same request.
+    let status = group.status();
+    if status.changing || status.voters != *voters {
+        group.change_voters(voters.clone()).await.map_err(refused)?;
+    }
+    // Among them may be some that have voted until now.
+    add(readers).await?;
+    for learner in group.status().learners {
+        if !voters.contains(&learner) && !readers.contains(&learner) {
+            group.remove_learner(learner).await.map_err(refused)?;
+        }
+    }
+    tracing::info!(%shard, ?voters, ?readers, "members changed");
+    // From what was agreed on, not from how far this replica's view of it is.
+    let numbers = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
+    let (voters, learners) = (numbers(voters), numbers(readers));
+    Ok(GroupRecord { voters, learners, only: true, ..record(node, shard, group) })
+}
+
+/// Lets one change of a group at a time through, and none of a meta leader that has been succeeded: what it believes the
+/// group to become is no longer what the map will say.
+#[derive(Default)]
+pub(crate) struct MembershipFences {
+    shards: Mutex<BTreeMap<ShardId, Arc<AsyncMutex<u64>>>>,
+}
+
+/// Held while a change is under way.
+pub(crate) type FenceGuard = OwnedMutexGuard<u64>;
+
+impl MembershipFences {
+    /// Waits for the change before this one.
+    pub(crate) async fn pass(&self, shard: ShardId, meta_term: u64) -> Result<FenceGuard, Status> {
+        let fence = Arc::clone(self.shards.lock().entry(shard).or_default());
+        let mut latest = fence.lock_owned().await;
+        if meta_term < *latest {
+            return Err(Status::failed_precondition(format!(
+                "a meta leader of term {latest} has asked since"
+            )));
+        }
+        *latest = meta_term;
+        Ok(latest)
+    }
+}
+
+/// Waits until every one of `voters` may vote. A straggler does not keep the others from becoming copies meanwhile.
+async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Status> {
+    let (mut backoff, begun) = (CATCH_UP_POLL_BACKOFF, Instant::now());
+    loop {
+        let status = group.status();
+        if status.role != Role::Leader {
+            return Err(Status::unavailable("the leadership was lost"));
+        }
+        let (ready, late): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+            voters.iter().partition(|voter| may_vote(&status, **voter));
+        if late.is_empty() {
+            return Ok(());
+        }
+        let is_silent =
+            |node: &&NodeId| status.silent_for.get(node).is_none_or(|silent| *silent >= STRAGGLER_TIMEOUT);
+        if let Some(silent) = late.iter().find(is_silent).filter(|_| begun.elapsed() >= STRAGGLER_TIMEOUT) {
+            let mut new = ready.difference(&status.voters);
+            let grows = ready.len() > status.voters.len() && ready.is_superset(&status.voters);
+            if grows && !new.any(|node| is_silent(&node)) {
+                group.change_voters(ready).await.map_err(|error| Status::unavailable(error.to_string()))?;
+            }
+            return Err(Status::unavailable(format!(
+                "the replica on node {silent} does not answer the leader"
+            )));
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Whether a replica votes already, or has nearly all of the log, and its state: it may have to lead soon.
+fn may_vote(status: &GroupStatus, replica: NodeId) -> bool {
+    let matched = status.matched.get(&replica).copied().unwrap_or_default();
+    let has_the_log = matched > 0 && matched + PROMOTION_LAG_MAX >= status.last_index;
+    status.voters.contains(&replica) || has_the_log && !status.restoring.contains(&replica)
+}
+
+/// Hands the leadership over to `target` and waits until it leads.
+pub(crate) async fn transfer(shard: ShardId, group: &Group, target: NodeId) -> Result<GroupRecord, Status> {
+    group.transfer(target).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let Leadership { leader, term, .. } = *group.leadership().borrow();
+    match leader {
+        Some(leader) if leader == target => {
+            tracing::info!(%shard, %leader, "leadership handed over");
+            Ok(GroupRecord { term, ..record(target, shard, group) })
+        }
+        other => Err(Status::aborted(format!("{other:?} was elected instead"))),
+    }
+}
+
+/// Asks shards' leaders, wherever they are.
+pub(crate) struct ShardLeaderClient {
+    cluster: ClusterId,
+    node: NodeId,
+    peers: Arc<PeerClients>,
+    /// Set once the node hosts replicas.
+    local_replicas: OnceLock<Weak<LocalReplicas>>,
+}
+
+impl ShardLeaderClient {
+    pub(crate) fn new(cluster: ClusterId, node: NodeId, peers: Arc<PeerClients>) -> ShardLeaderClient {
+        ShardLeaderClient { cluster, node, peers, local_replicas: OnceLock::new() }
+    }
+
+    /// Where this node's own replicas are found.
+    pub(crate) fn attach(&self, local_replicas: &Arc<LocalReplicas>) {
+        // Attached once, by whoever made both.
+        let _ = self.local_replicas.set(Arc::downgrade(local_replicas));
+    }
+
+    fn local_replicas(&self) -> Result<Arc<LocalReplicas>, String> {
+        self.local_replicas.get().and_then(Weak::upgrade).ok_or_else(|| "this node is stopping".to_owned())
+    }
+}
+
+fn open_group(local_replicas: &LocalReplicas, shard: ShardId) -> Result<Group, String> {
+    local_replicas.group(shard).ok_or_else(|| format!("shard {shard} is not open here"))
+}
+
+fn text(status: Status) -> String {
+    status.message().to_owned()
+}
+
+fn group_of(record: Option<GroupRecord>) -> Result<GroupRecord, String> {
+    record.ok_or_else(|| "the answer says nothing of the group".to_owned())
+}
+
+impl Leaders for ShardLeaderClient {
+    fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> Asked {
+        if leader == self.node {
+            let (local_replicas, members) = (self.local_replicas(), members.clone());
+            let change = async move {
+                let local_replicas = local_replicas?;
+                let group = open_group(&local_replicas, shard)?;
+                let _passed = local_replicas.fences.pass(shard, term).await.map_err(text)?;
+                change_voters(leader, shard, &group, &members).await.map_err(text)
+            };
+            return Box::pin(async move {
+                tokio::time::timeout(MEMBERSHIP_CHANGE_TIMEOUT, change)
+                    .await
+                    .unwrap_or_else(|_| Err("took too long".to_owned()))
+            });
+        }
+        let client = self.peers.node(leader);
+        let request = ChangeReplicasRequest {
+            shard: shard.0,
+            voters: members.voters.iter().map(|node| node.0).collect(),
+            readers: members.readers.iter().map(|node| node.0).collect(),
+            cluster: bytes_of_u128(self.cluster.0),
+            meta_term: term,
+        };
+        Box::pin(async move {
+            let answer = within(MEMBERSHIP_CHANGE_TIMEOUT, client.map_err(text)?.change_replicas(request))
+                .await
+                .map_err(text)?;
+            group_of(answer.group)
+        })
+    }
+
+    fn move_leader(&self, leader: NodeId, shard: ShardId, target: NodeId) -> Asked {
+        if leader == self.node {
+            let local_replicas = self.local_replicas();
+            return Box::pin(async move {
+                let group = open_group(&*local_replicas?, shard)?;
+                transfer(shard, &group, target).await.map_err(text)
+            });
+        }
+        let client = self.peers.node(leader);
+        let cluster = bytes_of_u128(self.cluster.0);
+        let request = TransferLeaderRequest { shard: shard.0, target: target.0, cluster };
+        Box::pin(async move {
+            let answer = within(LEADER_TRANSFER_TIMEOUT, client.map_err(text)?.transfer_leader(request))
+                .await
+                .map_err(text)?;
+            group_of(answer.group)
+        })
+    }
+
+    fn reach(&self, node: NodeId) -> Reached {
+        if node == self.node {
+            return Box::pin(async { Ok(()) });
+        }
+        let address = self.peers.address(node).unwrap_or_default();
+        let client = self.peers.new_connection(&address);
+        let request = AwaitEpochRequest {
+            cluster: bytes_of_u128(self.cluster.0),
+            epoch: 0,
+            timeout_ms: 0,
+            ..AwaitEpochRequest::default()
+        };
+        Box::pin(async move {
+            let wrong = |status: Status| format!("{address}: {}", status.message());
+            let answer =
+                within(PROBE_TIMEOUT, client.map_err(wrong)?.await_epoch(request)).await.map_err(wrong)?;
+            match NodeId(answer.node) {
+                // An earlier version does not say who it is.
+                NodeId(0) => Ok(()),
+                found if found == node => Ok(()),
+                found => Err(format!("{address} leads to node {found}")),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_replica_votes_once_it_has_the_log_and_its_state() {
+        let [voter, restoring, behind, silent, ready] = [1, 2, 3, 4, 5].map(NodeId);
+        let status = GroupStatus {
+            term: 1,
+            leader: Some(voter),
+            role: Role::Leader,
+            last_index: 1000,
+            committed: 1000,
+            applied: 1000,
+            purged: 0,
+            snapshot: 0,
+            log_bytes: 0,
+            snapshot_bytes: 0,
+            voters: [voter].into(),
+            voter_sets: vec![[voter].into()],
+            changing: false,
+            half: BTreeSet::new(),
+            learners: [restoring, behind, silent, ready].into(),
+            matched: [
+                (restoring, 1000),
+                (behind, 999 - PROMOTION_LAG_MAX),
+                (silent, 0),
+                (ready, 1000 - PROMOTION_LAG_MAX),
+            ]
+            .into(),
+            restoring: [restoring].into(),
+            silent_for: BTreeMap::new(),
+            quorum_age: None,
+            forgetful: false,
+            held_back: 0,
+            failure: None,
+        };
+        let may_vote = [voter, restoring, behind, silent, ready].map(|replica| may_vote(&status, replica));
+        assert_eq!(may_vote, [true, false, false, false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_meta_leader_that_was_succeeded_changes_nothing() {
+        let fences = MembershipFences::default();
+        let shard = ShardId(3);
+        let held = fences.pass(shard, 5).await.unwrap();
+        assert!(fences.pass(ShardId(4), 1).await.is_ok());
+        let waiting = tokio::time::timeout(Duration::from_millis(20), fences.pass(shard, 6));
+        assert!(waiting.await.is_err(), "one change at a time");
+        drop(held);
+        drop(fences.pass(shard, 6).await.unwrap());
+        assert!(fences.pass(shard, 5).await.is_err());
+    }
+}

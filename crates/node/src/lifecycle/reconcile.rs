@@ -1,0 +1,366 @@
+//! Keeps the replicas that are open here equal to those that the map places here.
+//!
+//! The map is on disk before a replica that it places is opened, so a restart opens the same ones. A replica's data is
+//! removed only when a later map no longer places it here; the driver takes a replica out of the map after its group has
+//! voted it out.
+
+mod bootstrap;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream};
+use meridian_meta::{Control, Leaders, Machine, state::adoption};
+use meridian_raft::{Group, Host, OpenError};
+use meridian_router::local::Replicas;
+use meridian_rt::{blocking, clock::Instant};
+use meridian_storage::{Log, LogPosition, Snapshots};
+use meridian_topology::{ClusterMap, DatabaseId, Epoch, NodeId, NodeInfo, ShardId, ShardInfo};
+use parking_lot::{Mutex, RwLock};
+use tokio::{sync::watch, task::AbortHandle};
+
+use crate::{
+    cluster_map::{
+        current::CurrentMap,
+        file::{MapFile, SAVE_DELAY_MAX, SaveUrgency},
+    },
+    health::conditions::ConditionTracker,
+    hot_keys::HotKeysObserver,
+    lifecycle::{membership::MembershipFences, restart::ReplicaRestarts},
+    shard::{Shard, ShardState, Shards, databases},
+    tasks::MemberTasks,
+};
+
+/// Pause before what the disk has refused is tried again.
+const DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The replicas of a node.
+pub(crate) struct LocalReplicas {
+    pub(crate) node: NodeId,
+    pub(crate) current_map: Arc<CurrentMap>,
+    pub(crate) host: Arc<Host>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) leaders: Arc<dyn Leaders>,
+    pub(crate) cache: MapFile,
+    /// The meta group's replica, if one is placed here.
+    pub(crate) control: watch::Sender<Option<Control>>,
+    /// What drives while the meta group is led here.
+    pub(crate) driver: Mutex<Option<AbortHandle>>,
+    pub(crate) tasks: MemberTasks,
+    /// All open groups, meta among them.
+    pub(crate) groups: RwLock<BTreeMap<ShardId, Group>>,
+    /// The last map of which the replicas were opened: one that it places here is closed for a later map only. Wakes who
+    /// waits when a replica was opened.
+    pub(crate) opened: watch::Sender<Epoch>,
+    pub(crate) restarts: Arc<ReplicaRestarts>,
+    /// Replicas that have to be built anew from the others, as one with a damaged snapshot. They are reported as forgetful.
+    pub(crate) unfit: Mutex<BTreeSet<ShardId>>,
+    /// Replicas that the last attempt could not open, and that are tried again.
+    pub(crate) unopened: Mutex<BTreeSet<ShardId>>,
+    /// Moves to shards that are led here whose steps keep failing, with the last error.
+    pub(crate) stalled_moves: Mutex<BTreeMap<DatabaseId, String>>,
+    /// The leader of the meta group says that it cannot call this node.
+    pub(crate) unreachable: watch::Sender<bool>,
+    /// For how long a node may be silent before others take over what it holds, where this one leads meta; `None`: for ever.
+    pub(crate) replace_after: Option<Duration>,
+    /// For how long a shard may have too much to do before one of its databases moves away; `None`: for ever.
+    pub(crate) rebalance_after: Option<Duration>,
+    /// Held while replicas are opened and closed.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+    /// How the nodes are.
+    pub(crate) conditions: ConditionTracker,
+    /// What there is to replay.
+    pub(crate) log: Log,
+    pub(crate) snapshots: Snapshots,
+    /// Keeps changes of one group apart.
+    pub(crate) fences: MembershipFences,
+    /// The shards that this node leads and is ready to serve, and the term in which it does.
+    pub(crate) leading: Arc<watch::Sender<BTreeMap<ShardId, u64>>>,
+}
+
+/// The map that is on disk.
+struct SavedMap {
+    map: Arc<ClusterMap>,
+    /// Before that a map that only differs in its databases is not saved.
+    next: Instant,
+}
+
+impl LocalReplicas {
+    /// Follows the map. `found` are the groups that the log holds at the start, `saved` is the map on disk.
+    pub(crate) async fn run(self: Arc<Self>, mut found: Vec<ShardId>, saved: ClusterMap) {
+        let mut maps = self.current_map.watch();
+        let mut saved = SavedMap { map: Arc::new(saved), next: Instant::now() };
+        loop {
+            let map = Arc::clone(&maps.borrow_and_update());
+            let turn = self.turn.lock().await;
+            let mut done = self.take_over(&map, &mut saved).await;
+            let is_saved = SaveUrgency::of(&saved.map, &map) == SaveUrgency::Nothing;
+            if done && map.epoch > Epoch(0) && !map.has_dismissed(self.node) {
+                // What an earlier run was about to remove when it ended.
+                done = self.forget(&map, &mut found).await;
+            }
+            drop(turn);
+            let retry = async {
+                match done {
+                    true => std::future::pending().await,
+                    false => tokio::time::sleep(DISK_RETRY_DELAY).await,
+                }
+            };
+            tokio::select! {
+                changed = maps.changed() => if changed.is_err() { return },
+                () = retry => {}
+                () = tokio::time::sleep_until(saved.next), if !is_saved => {}
+                shard = self.restarts.next() => self.close_stopped(shard).await,
+            }
+        }
+    }
+
+    async fn take_over(self: &Arc<Self>, map: &Arc<ClusterMap>, saved: &mut SavedMap) -> bool {
+        let fallback;
+        let (mut done, mut map) = (true, map);
+        let is_due = match SaveUrgency::of(&saved.map, map) {
+            SaveUrgency::Now => true,
+            SaveUrgency::Soon => Instant::now() >= saved.next,
+            SaveUrgency::Nothing => false,
+        };
+        if is_due {
+            saved.next = Instant::now() + SAVE_DELAY_MAX;
+            let (cache, next) = (self.cache.clone(), Arc::clone(map));
+            match blocking::offload(move || cache.save(&next)).await {
+                Ok(()) => saved.map = Arc::clone(map),
+                Err(error) => {
+                    tracing::error!(%error, "the cluster map cannot be saved");
+                    // Their groups have voted these replicas out, and removing them may make the room.
+                    self.close_unplaced(map).await;
+                    // The other replicas that were placed here before can be served all the same, from a full disk too.
+                    let mut kept = ClusterMap::clone(&saved.map);
+                    kept.shards.retain(|shard, _| self.placed(map, *shard) || map.has_dismissed(self.node));
+                    (done, fallback) = (false, Arc::new(kept));
+                    map = &fallback;
+                }
+            }
+        }
+        if map.has_dismissed(self.node) {
+            // The process ends. What is here may be all that is left of something: nobody but the owner removes it.
+            return done;
+        }
+        let opened = self.open_missing(map).await;
+        self.opened.send_if_modified(|epoch| {
+            *epoch = map.epoch;
+            !opened.is_empty()
+        });
+        let mut unopened = BTreeSet::new();
+        for (shard, error) in opened.into_iter().filter_map(Result::err) {
+            if matches!(error, OpenError::Damaged(_)) && has_other_voters(map, shard, self.node) {
+                tracing::error!(%shard, %error, "a replica cannot be opened: it is built anew from the others");
+                self.unfit.lock().insert(shard);
+                continue;
+            }
+            done = false;
+            if !matches!(error, OpenError::ShuttingDown) {
+                tracing::error!(%shard, %error, "a replica cannot be opened");
+                unopened.insert(shard);
+            }
+        }
+        *self.unopened.lock() = unopened;
+        self.set_homes(map);
+        self.close_unplaced(map).await;
+        done
+    }
+
+    /// Removes the replicas that a map does not place here.
+    async fn close_unplaced(&self, map: &ClusterMap) {
+        if map.epoch == Epoch(0) || map.has_dismissed(self.node) {
+            return;
+        }
+        let mut held: BTreeSet<ShardId> = self.groups.read().keys().copied().collect();
+        held.extend(self.unfit.lock().iter());
+        for shard in held.into_iter().filter(|shard| !self.placed(map, *shard)) {
+            self.close(shard).await;
+        }
+    }
+
+    /// Opens the replicas that the map places here and that are not open, side by side.
+    ///
+    /// Each has a thread of its own: to replay its log takes a processor for as long as it lasts. Those with the least to
+    /// replay come first, the meta group mostly among them, and serve while the others are still at it.
+    async fn open_missing(self: &Arc<Self>, map: &Arc<ClusterMap>) -> Vec<Result<(), (ShardId, OpenError)>> {
+        let open =
+            |shard: &ShardId| self.groups.read().contains_key(shard) || self.unfit.lock().contains(shard);
+        let missing = map.shards.keys().copied().filter(|shard| self.placed(map, *shard) && !open(shard));
+        let mut missing: Vec<(u64, ShardId)> =
+            missing.map(|shard| (self.bytes_to_replay(shard), shard)).collect();
+        missing.sort_unstable();
+        let opened = stream::iter(missing).map(|(_, shard)| {
+            let (this, map) = (Arc::clone(self), Arc::clone(map));
+            blocking::drive(async move {
+                this.open(&map, shard, &map.shards[&shard]).await.map_err(|error| (shard, error))
+            })
+        });
+        opened.buffer_unordered(blocking::parallelism()).collect().await
+    }
+
+    /// Tells each group which of its voters are where its leader is to be.
+    fn set_homes(&self, map: &ClusterMap) {
+        for (shard, group) in &*self.groups.read() {
+            let home = map.shards.get(shard).and_then(|info| info.placement.home.as_ref());
+            let is_there = |node: &&NodeInfo| home == Some(&node.region);
+            group.set_home(map.nodes.values().filter(is_there).map(|node| node.id).collect());
+        }
+    }
+
+    fn bytes_to_replay(&self, shard: ShardId) -> u64 {
+        let snapshot = self.snapshots.latest(shard.0).map_or(0, |file| file.bytes());
+        self.log.group(shard.0).bytes() + snapshot
+    }
+
+    async fn open(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        shard: ShardId,
+        info: &ShardInfo,
+    ) -> Result<(), OpenError> {
+        if shard == ShardId::META {
+            self.open_meta().await?;
+        } else {
+            let (memory, clock) = (Arc::clone(self.shards.memory()), Arc::clone(self.shards.clock()));
+            let state = ShardState::new(shard, map.hash_seed, memory, clock);
+            let group = self.host.open(shard, Arc::<ShardState>::clone(&state)).await?;
+            let (hot_keys, leadership) = (Arc::clone(self.shards.hot_keys()), group.leadership());
+            state.observe(Arc::new(HotKeysObserver { hot_keys, node: self.node, leadership }));
+            let (hub, format) = (self.shards.hub(), self.shards.format().clone());
+            let started = Shard::start(shard, self.node, state, group.clone(), hub, format);
+            tokio::spawn(databases::follow(Arc::downgrade(&started), self.current_map.watch()));
+            self.shards.insert(started);
+            self.watch(shard, group);
+            if info.leader_term == 0 {
+                self.tasks.spawn("bootstrap", bootstrap::run(Arc::clone(self), shard));
+            }
+        }
+        tracing::debug!(%shard, "replica opened");
+        Ok(())
+    }
+
+    /// Opens the meta group's replica, if it is not open.
+    pub(crate) async fn open_meta(&self) -> Result<Group, OpenError> {
+        if let Some(group) = self.groups.read().get(&ShardId::META) {
+            return Ok(group.clone());
+        }
+        let machine = Arc::new(Machine::default());
+        let group = self.host.open(ShardId::META, Arc::<Machine>::clone(&machine)).await?;
+        self.watch(ShardId::META, group.clone());
+        let control = Control::new(machine, group.clone(), self.replace_after, self.rebalance_after);
+        let driver = self.tasks.spawn("driver", control.clone().drive(Arc::clone(&self.leaders)));
+        *self.driver.lock() = Some(driver);
+        self.control.send_replace(Some(control));
+        Ok(group)
+    }
+
+    /// Registers an open group and follows its leadership until it is closed.
+    fn watch(&self, shard: ShardId, group: Group) {
+        let mut leadership = group.leadership();
+        let leading = Arc::clone(&self.leading);
+        self.restarts.supervise(&group);
+        self.groups.write().insert(shard, group);
+        tokio::spawn(async move {
+            loop {
+                let now = *leadership.borrow_and_update();
+                leading.send_if_modified(|leading| match now.ready {
+                    true => leading.insert(shard, now.term) != Some(now.term),
+                    false => leading.remove(&shard).is_some(),
+                });
+                if leadership.changed().await.is_err() {
+                    leading.send_if_modified(|leading| leading.remove(&shard).is_some());
+                    return;
+                }
+            }
+        });
+    }
+
+    /// Removes what is on disk of replicas that are not placed here.
+    async fn forget(&self, map: &ClusterMap, found: &mut Vec<ShardId>) -> bool {
+        while let Some(shard) = found.pop() {
+            if self.placed(map, shard) {
+                continue;
+            }
+            tracing::info!(%shard, "removing what is left of a replica that is no longer placed here");
+            if let Err(error) = self.host.close(shard, true).await {
+                tracing::error!(%shard, %error, "the replica's data could not be removed");
+                found.push(shard);
+                return false;
+            }
+        }
+        true
+    }
+
+    fn placed(&self, map: &ClusterMap, shard: ShardId) -> bool {
+        map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(&self.node))
+    }
+
+    /// Closes a replica that has stopped by itself, and keeps its data: it is opened again at once.
+    async fn close_stopped(&self, shard: ShardId) {
+        let _turn = self.turn.lock().await;
+        if self.group(shard).is_none_or(|group| group.status().failure.is_none()) {
+            return;
+        }
+        self.leave(shard);
+        if let Err(error) = self.host.close(shard, false).await {
+            tracing::error!(%shard, %error, "the replica could not be closed");
+        }
+    }
+
+    async fn close(&self, shard: ShardId) {
+        tracing::info!(%shard, "the replica is no longer placed here: removing it");
+        self.leave(shard);
+        self.unfit.lock().remove(&shard);
+        if let Err(error) = self.host.close(shard, true).await {
+            tracing::error!(%shard, %error, "the replica's data could not be removed");
+        }
+    }
+
+    /// Makes the replica here the only voter of its group: for when the majority is gone for ever.
+    pub(crate) async fn go_on_alone(self: &Arc<Self>, log: &Log, shard: ShardId) -> io::Result<LogPosition> {
+        let _turn = self.turn.lock().await;
+        let map = self.current_map.map();
+        let info = map.shards.get(&shard).filter(|info| info.replicas.contains_key(&self.node));
+        let info = info.ok_or_else(|| io::Error::other("no replica is placed here"))?;
+        self.leave(shard);
+        self.host.close(shard, false).await?;
+        let first = if shard == ShardId::META { adoption(&map) } else { None };
+        let begun = meridian_raft::go_on_alone(log, shard, self.node, info.leader_term, first).await;
+        self.open(&map, shard, info).await.map_err(io::Error::other)?;
+        begun
+    }
+
+    /// Serves none any more. Whoever still holds this, like a stream that is about to end, keeps no data in memory.
+    pub(crate) fn leave_all(&self) {
+        let shards: Vec<ShardId> = self.groups.read().keys().copied().collect();
+        shards.into_iter().for_each(|shard| self.leave(shard));
+    }
+
+    /// Serves a replica no more, before it is closed.
+    fn leave(&self, shard: ShardId) {
+        self.groups.write().remove(&shard);
+        self.shards.remove(shard);
+        if shard == ShardId::META {
+            if let Some(driver) = self.driver.lock().take() {
+                driver.abort();
+            }
+            self.control.send_replace(None);
+        }
+    }
+
+    /// An open group.
+    pub(crate) fn group(&self, shard: ShardId) -> Option<Group> {
+        self.groups.read().get(&shard).cloned()
+    }
+}
+
+/// Whether other nodes than this one have the acknowledged writes of a shard.
+pub(crate) fn has_other_voters(map: &ClusterMap, shard: ShardId, node: NodeId) -> bool {
+    map.shards.get(&shard).is_some_and(|info| info.voters().any(|voter| voter != node))
+}

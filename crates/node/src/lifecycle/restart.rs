@@ -1,0 +1,87 @@
+//! Replicas that have stopped by themselves are opened again, after pauses that grow.
+//!
+//! The consensus library ends a replica for good at the first error of its storage, and by a panic. What was the reason is
+//! most often over at the next attempt: a file that could not be read, a snapshot for which there was no room. Without a new
+//! attempt the shard would be without its spare copy for as long as the process runs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use meridian_raft::Group;
+use meridian_rt::{Backoff, clock::Instant};
+use meridian_topology::ShardId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Before the first new attempt, and at most.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+/// A replica that has run for so long has no earlier failures.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(600);
+
+/// Who has stopped, and how often.
+#[derive(Default)]
+pub(crate) struct ReplicaRestarts {
+    backoffs: Mutex<BTreeMap<ShardId, Backoff>>,
+    due: Mutex<BTreeSet<ShardId>>,
+    changed: Notify,
+}
+
+impl ReplicaRestarts {
+    /// Looks after a replica until it is closed, or has stopped and is to be opened again.
+    pub(crate) fn supervise(self: &Arc<Self>, group: &Group) {
+        let (this, shard, stopped) = (Arc::clone(self), group.shard(), group.stopped());
+        let opened_at = Instant::now();
+        tokio::spawn(async move {
+            if stopped.await.is_none() {
+                return;
+            }
+            let pause = this.next_delay(shard, opened_at.elapsed());
+            tracing::warn!(%shard, ?pause, "the replica will be opened again");
+            tokio::time::sleep(pause).await;
+            this.due.lock().insert(shard);
+            this.changed.notify_one();
+        });
+    }
+
+    /// Waits for a replica that is to be opened again.
+    pub(crate) async fn next(&self) -> ShardId {
+        loop {
+            if let Some(shard) = self.due.lock().pop_first() {
+                return shard;
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    fn next_delay(&self, shard: ShardId, ran_for: Duration) -> Duration {
+        let mut backoffs = self.backoffs.lock();
+        let backoff = backoffs.entry(shard).or_insert(RESTART_BACKOFF);
+        if ran_for > BACKOFF_RESET_AFTER {
+            backoff.reset();
+        }
+        backoff.next_delay()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_grow_while_a_replica_goes_on_stopping() {
+        let restarts = ReplicaRestarts::default();
+        let check = |shard, ran_for, seconds| {
+            let delay = restarts.next_delay(ShardId(shard), Duration::from_secs(ran_for));
+            let full = Duration::from_secs(seconds);
+            assert!((full * 3 / 4..=full).contains(&delay), "{delay:?} for {full:?}");
+        };
+        for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
+            check(1, 0, seconds);
+        }
+        check(2, 0, 1);
+        check(1, 601, 1);
+    }
+}

@@ -1,0 +1,306 @@
+//! Takes slots of databases over from other shards: all of a database, or runs of them.
+//!
+//! The leader of the shard that is to have the slots drives the move. What is to be done next follows from that shard's log
+//! and the cluster map alone, so another leader goes on where this one was lost, and so does this one after whatever has
+//! failed. The leader of the other shard only answers ([`service`]); it may change at any moment too.
+//!
+//! Before the other shard has closed the slots, the move may be given up. From then on only the log of this one decides: it
+//! *opens* the slots or *refuses* them, whichever comes first, and the other serves them again only after a refusal.
+
+mod source_client;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use meridian_engine::{Arrival, MoveOrder};
+use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
+use meridian_router::local::Replica;
+use meridian_rt::{Backoff, clock::Instant};
+use meridian_topology::{ClusterMap, DatabaseId, Format, Move, ShardId, slot_count};
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use crate::{
+    grpc::migration as service,
+    member::Member,
+    shard::{Shard, migration::MigrationOutcome},
+};
+use source_client::SourceClient;
+
+/// Pause after a step that failed: first, and at most. While a database is closed nobody serves it.
+const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
+/// How often what a shard has to free is tried again.
+const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A copy takes no more of disks and networks.
+const COPY_BYTES_PER_SECOND: u64 = 32 << 20;
+/// The other shard is told to forget changes whenever so many have arrived.
+const CHANGES_PER_ACK: u64 = 20_000;
+/// So often the other shard may have too many changes left to close the database.
+const CLOSE_ATTEMPTS_MAX: u32 = 100;
+/// A move whose steps have failed for so long is reported as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+
+/// Takes over what the map says, and frees what was handed over, as long as there is the member.
+pub(crate) async fn run(member: Weak<Member>) {
+    let Some((mut maps, mut leading)) = member
+        .upgrade()
+        .map(|member| (member.current_map.watch(), member.local_replicas.leading.subscribe()))
+    else {
+        return;
+    };
+    let mut in_flight = JoinSet::new();
+    let mut busy: BTreeMap<ShardId, tokio::task::Id> = BTreeMap::new();
+    let mut reopened = BTreeSet::new();
+    loop {
+        let map = Arc::clone(&maps.borrow_and_update());
+        leading.mark_unchanged();
+        let Some(held) = member.upgrade() else { return };
+        let mut is_done = true;
+        for shard in held.shards.all().into_iter().filter(|shard| shard.leads().is_ok()) {
+            is_done &= shard.drop_moved(&map).await;
+            is_done &= reopen(&shard, &map, &mut reopened).await;
+            let mut moves =
+                map.databases.iter().filter_map(|(id, database)| Some((*id, database.moving.clone()?)));
+            let next = moves.find(|(_, next)| next.to == shard.id());
+            if let Some((database, next)) = next.filter(|_| !busy.contains_key(&shard.id())) {
+                let (id, joins) = (shard.id(), map.databases[&database].joins(&next));
+                let task = in_flight.spawn(run_migration(Weak::clone(&member), shard, database, next, joins));
+                busy.insert(id, task.id());
+            }
+        }
+        drop(held);
+        tokio::select! {
+            changed = maps.changed() => if changed.is_err() { return },
+            changed = leading.changed() => if changed.is_err() { return },
+            Some(ended) = in_flight.join_next_with_id() => {
+                let task = ended.map_or_else(|error| error.id(), |(task, ())| task);
+                busy.retain(|_, known| *known != task);
+            }
+            () = tokio::time::sleep(CLEANUP_RETRY_DELAY), if !is_done => {}
+        }
+    }
+}
+
+/// Has a shard serve its slots at the versions that the meta group has decided. Returns whether all of that is `done`.
+async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, DatabaseId, u64)>) -> bool {
+    let mut is_done = true;
+    for (id, database) in &map.databases {
+        let Some(&version) = database.reopened.get(&shard.id()) else { continue };
+        if done.contains(&(shard.id(), *id, version)) {
+            continue;
+        }
+        match shard.order(*id, MoveOrder::Reopen { version }).await {
+            Ok(_) => drop(done.insert((shard.id(), *id, version))),
+            Err(error) => {
+                tracing::debug!(shard = %shard.id(), database = %id, %error, "not reopened yet");
+                is_done = false;
+            }
+        }
+    }
+    is_done
+}
+
+/// A move, as the leader of the shard that is to have the database sees it.
+struct MigrationTarget {
+    member: Arc<Member>,
+    shard: Arc<Shard>,
+    database: DatabaseId,
+    in_flight: Move,
+    /// The shard has other slots of the database.
+    joins: bool,
+    source: SourceClient,
+    /// Up to where the other shard was told that its changes have arrived; `None`: it was told nothing by this leader.
+    acked: Option<u64>,
+    /// How often it had too much left to close the database.
+    closes: u32,
+    /// Why this leader has refused the slots; empty if it has not.
+    refusal: &'static str,
+}
+
+/// Goes on with a move until it is over for the cluster map, or another node leads the shard.
+async fn run_migration(
+    member: Weak<Member>,
+    shard: Arc<Shard>,
+    database: DatabaseId,
+    in_flight: Move,
+    joins: bool,
+) {
+    let Some(member) = member.upgrade() else { return };
+    let (version, from, to) = (in_flight.version, in_flight.from, in_flight.to);
+    let slots = slot_count(&in_flight.runs);
+    tracing::info!(%database, version, %from, %to, slots, "taking slots of a database over");
+    let stopped = member.tasks.stopped();
+    let source = SourceClient::new(&member, from);
+    let mut target = MigrationTarget {
+        member,
+        shard,
+        database,
+        in_flight,
+        joins,
+        source,
+        acked: None,
+        closes: 0,
+        refusal: "",
+    };
+    let local_replicas = Arc::clone(&target.member.local_replicas);
+    let over = async {
+        let (mut backoff, mut progress_at) = (STEP_BACKOFF, Instant::now());
+        while target.is_active() {
+            match target.step().await {
+                Ok(()) => {
+                    backoff.reset();
+                    progress_at = Instant::now();
+                    local_replicas.stalled_moves.lock().remove(&database);
+                }
+                Err(status) => {
+                    if progress_at.elapsed() >= STALLED_AFTER {
+                        local_replicas.stalled_moves.lock().insert(database, status.message().to_owned());
+                    }
+                    tracing::debug!(%database, version, reason = status.message(), "a step of a move has failed");
+                    backoff.wait().await;
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = stopped => {}
+        () = over => {}
+    }
+    local_replicas.stalled_moves.lock().remove(&database);
+}
+
+impl MigrationTarget {
+    /// Whether this leader has something to do with the move still. Takes over whether it was given up.
+    fn is_active(&mut self) -> bool {
+        let map = self.member.current_map.map();
+        let known = map.databases.get(&self.database).and_then(|database| database.moving.as_ref());
+        let Some(known) = known.filter(|known| known.version == self.in_flight.version) else { return false };
+        self.in_flight.given_up |= known.given_up;
+        self.shard.leads().is_ok()
+    }
+
+    fn moving(&self) -> Moving {
+        Moving {
+            cluster: meridian_proto::convert::bytes_of_u128(self.member.cluster.0),
+            database: self.database.0,
+            version: self.in_flight.version,
+            shard: self.in_flight.from.0,
+        }
+    }
+
+    /// Whether this node has reached `maxmemory`. A new shard may not know that setting yet, so all replicas are asked.
+    fn is_memory_full(&self) -> bool {
+        self.member.shards.all().iter().any(|shard| shard.has_no_room())
+    }
+
+    /// Does what is to be done next.
+    async fn step(&mut self) -> Result<(), Status> {
+        let Move { version, from, ref runs, given_up, .. } = self.in_flight;
+        let (runs, joins) = (runs.clone(), self.joins);
+        match self.shard.arrival(self.database, version) {
+            Arrival::Unknown if !given_up && !self.is_memory_full() => {
+                let expected = self.order(MoveOrder::Expect { version, from, runs, joins }).await;
+                // Stray keys may be in the way. They are removed in a format that does not come while this move lasts.
+                let is_refused =
+                    expected.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
+                self.in_flight.given_up |= is_refused && self.member.format.get() < Format::CONSISTENCY;
+                expected.map(drop)
+            }
+            Arrival::Coming { position, have, is_whole } if !given_up => {
+                self.copy(position, have, is_whole).await
+            }
+            Arrival::Unknown | Arrival::Coming { .. } => {
+                if !given_up {
+                    self.refusal = "the node that leads the target shard has reached `maxmemory`";
+                }
+                self.order(MoveOrder::Refuse { version, from, runs, joins }).await.map(drop)
+            }
+            Arrival::Refused => {
+                if !self.member.current_map.map().is_abandoned(from) {
+                    self.source.ask(ReopenRequest { r#move: Some(self.moving()) }).await?;
+                }
+                self.end(false).await
+            }
+            Arrival::Arrived => self.end(true).await,
+        }
+    }
+
+    async fn order(&self, order: MoveOrder<'_>) -> Result<MigrationOutcome, Status> {
+        self.shard.order(self.database, order).await.map_err(service::status)
+    }
+
+    /// Copies on, and takes the database over when hardly anything is left.
+    async fn copy(&mut self, position: Vec<u8>, have: u64, is_whole: bool) -> Result<(), Status> {
+        let begun = Instant::now();
+        if self.acked.is_none_or(|acked| have >= acked + CHANGES_PER_ACK) {
+            self.lend(have).await?;
+        }
+        let request = ReadRequest { r#move: Some(self.moving()), position: position.into() };
+        let read = match self.source.ask(request).await {
+            Ok(read) => read,
+            Err(status) => {
+                // Another leader may not have heard of the move yet.
+                self.acked = None;
+                return Err(status);
+            }
+        };
+        let version = self.in_flight.version;
+        if read.last && is_whole && self.close(have).await? {
+            return Ok(());
+        }
+        self.order(MoveOrder::Take { version, chunk: &read.chunk }).await?;
+        let share = Duration::from_secs_f64(read.chunk.len() as f64 / COPY_BYTES_PER_SECOND as f64);
+        if !read.last {
+            tokio::time::sleep_until(begun + share).await;
+        }
+        Ok(())
+    }
+
+    async fn lend(&mut self, have: u64) -> Result<(), Status> {
+        let runs = meridian_proto::meta::Move::from(&self.in_flight).runs;
+        let (r#move, to) = (Some(self.moving()), self.in_flight.to.0);
+        self.source.ask(LendRequest { r#move, to, runs, have }).await?;
+        self.acked = Some(have);
+        Ok(())
+    }
+
+    /// Has the other shard serve the database no more, and serves it here. Not if too much has changed meanwhile.
+    async fn close(&mut self, have: u64) -> Result<bool, Status> {
+        let begun = Instant::now();
+        let version = self.in_flight.version;
+        let closed = self.source.ask(CloseRequest { r#move: Some(self.moving()), have }).await?;
+        if closed.left_bytes > 0 {
+            self.closes += 1;
+            if self.closes >= CLOSE_ATTEMPTS_MAX {
+                tracing::warn!(
+                    database = %self.database, left_bytes = closed.left_bytes,
+                    "slots of a database stay where they are: they change faster than they can be copied"
+                );
+                (self.in_flight.given_up, self.refusal) =
+                    (true, "its keys change faster than they can be copied");
+            }
+            return Ok(false);
+        }
+        self.order(MoveOrder::Open { version, rest: &closed.rest }).await?;
+        let (shard, took) = (self.shard.id(), begun.elapsed());
+        tracing::info!(database = %self.database, %shard, ?took, "slots of a database were taken over");
+        Ok(true)
+    }
+
+    /// Has the cluster map say what this shard's log has decided.
+    async fn end(&self, arrived: bool) -> Result<(), Status> {
+        let refusal = self.refusal.to_owned();
+        service::end(&self.member, EndRequest { r#move: Some(self.moving()), arrived, refusal }).await?;
+        // The map comes by itself; until then there is nothing to do.
+        let mut maps = self.member.current_map.watch();
+        let (database, version) = (self.database, self.in_flight.version);
+        let is_over = |map: &Arc<ClusterMap>| {
+            map.databases.get(&database).is_none_or(|database| database.version >= version)
+        };
+        let heard = tokio::time::timeout(CLEANUP_RETRY_DELAY, maps.wait_for(is_over)).await;
+        heard.map(drop).map_err(|_| Status::unavailable("the map does not say so yet"))
+    }
+}

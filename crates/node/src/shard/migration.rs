@@ -1,0 +1,168 @@
+//! Orders of a move in this shard's log, and what there is to copy.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use meridian_command::{EngineCommand, Protocol, wire};
+use meridian_engine::{
+    Arrival, Lent, MoveAnswer, MoveOrder, MoveStep, NoSuchMove, SectionResult, entry::SectionHead,
+};
+use meridian_raft::ProposeError;
+use meridian_router::limits::PART_BYTES;
+use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotRange, Whereabouts};
+
+use super::Shard;
+
+/// Pause between two steps in which keys are freed.
+const CLEANUP_STEP_DELAY: Duration = Duration::from_millis(5);
+
+/// What became of an order that was done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MigrationOutcome {
+    /// Nothing is to be said about it.
+    Nothing,
+    /// The slots are closed; these are the last changes.
+    Rest(Bytes),
+    /// It is not done: so many bytes of changes are left, or so many keys.
+    Left(u64),
+}
+
+/// Why an order was not carried out.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MigrationError {
+    /// It may have been, or may be yet. Given again it does no harm.
+    #[error("this node does not lead the shard, or not safely")]
+    Unsure,
+    /// It has no place in the shard's log.
+    #[error("{0}")]
+    Wrong(String),
+}
+
+impl Shard {
+    /// Has every replica carry out a step of a move.
+    pub(crate) async fn order(
+        &self,
+        database: DatabaseId,
+        order: MoveOrder<'_>,
+    ) -> Result<MigrationOutcome, MigrationError> {
+        if !self.group.can_propose() {
+            return Err(MigrationError::Unsure);
+        }
+        let mut commands = Vec::new();
+        let head = wire::Head { command: EngineCommand::MoveSlots, protocol: Protocol::Resp2, numbered: 0 };
+        wire::encode(&mut commands, head, std::iter::once(&order.encode()[..]));
+        if commands.len() > PART_BYTES {
+            return Err(MigrationError::Wrong(
+                "a value is larger than an entry of the log may be".to_owned(),
+            ));
+        }
+        let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
+        builder.section(SectionHead { database, count: 1, ..SectionHead::default() }, &commands);
+        let applied =
+            self.commit(builder.finish()).await.map_err(|_: ProposeError| MigrationError::Unsure)?;
+        let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {
+            return Err(MigrationError::Wrong("the order was not carried out".to_owned()));
+        };
+        let reply = reply.slice(4.min(reply.len())..);
+        match MoveAnswer::read(&reply) {
+            MoveAnswer::Done => Ok(MigrationOutcome::Nothing),
+            MoveAnswer::Rest(rest) => Ok(MigrationOutcome::Rest(reply.slice_ref(rest))),
+            MoveAnswer::Left(bytes) => Ok(MigrationOutcome::Left(bytes)),
+            MoveAnswer::Refused(why) => Err(MigrationError::Wrong(String::from_utf8_lossy(why).into_owned())),
+        }
+    }
+
+    /// Whether this replica has something of a database, be it only on its way here.
+    pub fn holds(&self, database: DatabaseId) -> bool {
+        self.state.with_engine(|engine| engine.holds(database))
+    }
+
+    /// Whether this replica has something of a database and serves one of its slots, as far as its state says.
+    pub fn serves(&self, database: DatabaseId, slot: Slot) -> bool {
+        self.state.with_engine(|engine| engine.holds(database) && engine.serves(database, slot))
+    }
+
+    /// How far a move of slots of the database is, as far as this replica knows.
+    pub fn move_step(&self, database: DatabaseId) -> Option<MoveStep> {
+        self.state.with_engine(|engine| engine.move_step(database))
+    }
+
+    /// What has become of a move to this shard.
+    pub(crate) fn arrival(&self, database: DatabaseId, version: u64) -> Arrival {
+        self.state.with_engine(|engine| engine.arrival(database, version))
+    }
+
+    /// Reads on in a database that this shard lends.
+    pub(crate) fn lent(
+        &self,
+        database: DatabaseId,
+        version: u64,
+        position: &[u8],
+        budget: usize,
+    ) -> Result<Lent, NoSuchMove> {
+        self.state.with_engine(|engine| engine.lent(database, version, position, budget))
+    }
+
+    /// The databases with stray keys, each with the slots that this shard's log and the map both give to other shards.
+    pub(crate) fn strays(&self, map: &ClusterMap) -> Vec<(DatabaseId, Vec<SlotRange>)> {
+        let is_away = |(id, away): &(DatabaseId, Vec<SlotRange>)| {
+            let here = map.databases.get(id).map(|database| database.slots.runs_of(self.id));
+            here.is_some_and(|here| !here.iter().any(|here| away.iter().any(|run| run.overlaps(here))))
+        };
+        self.state.try_with_engine(|engine| engine.strays().filter(is_away).collect()).unwrap_or_default()
+    }
+
+    /// Hands on for good, and frees, what other shards serve by now, as the map says. Whether nothing is left to do.
+    pub(crate) async fn drop_moved(&self, map: &ClusterMap) -> bool {
+        let closed: Vec<(DatabaseId, Whereabouts, bool)> = self.state.with_engine(|engine| {
+            let closed = engine.closed().filter(|(id, to, runs)| self.has_moved(map, *id, *to, runs));
+            closed.map(|(id, to, _)| (id, to, self.has_slots(map, id))).collect()
+        });
+        let mut done = true;
+        for (database, to, keeps) in closed {
+            let dropped = self.order(database, MoveOrder::Drop { version: to.version, keeps }).await;
+            match &dropped {
+                Ok(_) => {
+                    let (shard, to) = (self.id, to.shard);
+                    tracing::info!(%shard, %database, %to, keeps, "slots of a database have moved away");
+                }
+                Err(error) => tracing::debug!(shard = %self.id, %database, %error, "not dropped yet"),
+            }
+            done &= dropped.is_ok();
+        }
+        done && self.free_moved().await
+    }
+
+    /// Frees the keys of slots that it has no more, in small steps. Whether none is left.
+    pub(crate) async fn free_moved(&self) -> bool {
+        let freeing: Vec<DatabaseId> = self.state.with_engine(|engine| engine.freeing().collect());
+        for database in freeing {
+            while let MigrationOutcome::Left(_) = match self.order(database, MoveOrder::Free).await {
+                Ok(outcome) => outcome,
+                Err(_) => return false,
+            } {
+                // Others have their turn in between.
+                tokio::time::sleep(CLEANUP_STEP_DELAY).await;
+            }
+        }
+        true
+    }
+
+    /// Whether the map says that slots which were closed here are served elsewhere, or gone altogether.
+    fn has_moved(&self, map: &ClusterMap, id: DatabaseId, to: Whereabouts, runs: &[SlotRange]) -> bool {
+        match map.databases.get(&id) {
+            Some(database) => {
+                let here = database.slots.runs_of(self.id);
+                let is_here = |run: &SlotRange| here.iter().any(|here| here.overlaps(run));
+                database.version >= to.version && !runs.iter().any(is_here)
+            }
+            // Numbers are given out in their order: a map that has a later one is not from before this one was made.
+            None => map.databases.last_key_value().is_some_and(|(last, _)| *last > id),
+        }
+    }
+
+    /// Whether the map gives it slots of a database.
+    fn has_slots(&self, map: &ClusterMap, id: DatabaseId) -> bool {
+        map.databases.get(&id).is_some_and(|database| database.slots.shards().contains(&self.id))
+    }
+}
