@@ -15,8 +15,8 @@ use meridian_topology::{DatabaseId, Slot, slot_of};
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::{
-    answers,
     engine::Copied,
+    idempotency,
     keyspace::Store,
     session::Sessions,
     snapshot::{
@@ -128,7 +128,7 @@ impl Digest {
         match next {
             Some(next) => self.large = Some((record, next, hasher)),
             None => {
-                self.add((record.database(), record.numbered(), slot_of(&record.key)), &record.key, &hasher)
+                self.add(record.database(), record.numbered(), slot_of(&record.key), &record.key, &hasher)
             }
         }
         Ok(Some(piece.len()))
@@ -143,13 +143,13 @@ impl Digest {
                 let record = decode_record(&mut input)?;
                 let mut hasher = record_hasher(run.database, run.numbered);
                 hasher.write(&chunk[start..chunk.len() - input.len()]);
-                self.add((run.database, run.numbered, run.slot), record.key(), &hasher);
+                self.add(run.database, run.numbered, run.slot, record.key(), &hasher);
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, (database, numbered, slot): (u32, u8, Slot), key: &[u8], hasher: &SipHasher13) {
+    fn add(&mut self, database: u32, numbered: u8, slot: Slot, key: &[u8], hasher: &SipHasher13) {
         let (database, first) = (DatabaseId(database), slot.number() / RUN_SLOTS * RUN_SLOTS);
         let hash = hasher.finish128().as_u128();
         let sum = self.sums.entry(DigestPart::Slots { database, first }).or_default();
@@ -199,11 +199,11 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     part("settings", &|out| shared.settings.encode(out));
     part("settings of databases", &|out| Store::encode_own_settings(&store.databases, out));
     part("moves", &|out| Store::encode_homes(&store.databases, out));
-    if !shared.attention.is_empty() {
-        part("watches and blocked clients", &|out| shared.attention.encode(out));
+    if !shared.key_watch.is_empty() {
+        part("watches and blocked clients", &|out| shared.key_watch.encode(out));
     }
-    if shared.attention.waiters.has_looks() {
-        part("timers of blocked clients", &|out| shared.attention.waiters.encode_looks(out));
+    if shared.key_watch.waiters.has_looks() {
+        part("timers of blocked clients", &|out| shared.key_watch.waiters.encode_looks(out));
     }
     if !shared.scripts.is_empty() {
         part("scripts", &|out| shared.scripts.encode(out));
@@ -212,7 +212,7 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
         part("deferrals", &|out| shared.throttle.encode(out));
     }
     for (name, answer) in shared.answers.iter() {
-        part("idempotency records", &|out| answers::encode(out, name, answer));
+        part("idempotency records", &|out| idempotency::encode(out, name, answer));
     }
     for (id, session) in sessions.iter() {
         let numbers =

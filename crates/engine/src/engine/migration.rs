@@ -1,0 +1,138 @@
+//! What leaders ask about slots on their way to another shard.
+
+use meridian_topology::{DatabaseId, Slot, SlotRange, Whereabouts};
+
+use super::{Engine, redirect};
+use crate::{
+    entry::FORMAT_OF_OWNERSHIP,
+    keyspace::NUMBERED_COUNT,
+    migration::{Lent, NoSuchMove, Standing},
+};
+
+/// What has become of a move in the log of the shard that is to have the slots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// Nothing yet.
+    Unknown,
+    /// It is being copied.
+    Coming {
+        /// For [`Engine::lent`] of the other shard.
+        position: Vec<u8>,
+        /// All changes with lower numbers are here.
+        have: u64,
+        /// Everything is here but for changes.
+        is_whole: bool,
+    },
+    /// The slots are served here.
+    Arrived,
+    /// They never will be by this move.
+    Refused,
+}
+
+/// What a shard has to do with a move that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveStep {
+    /// It is to have slots, and copies them.
+    Coming,
+    /// It lends them.
+    Lent,
+    /// It has closed them.
+    Closed,
+    /// It frees what is left of them.
+    Freeing,
+}
+
+impl Engine {
+    /// How far a move is of which the log of this shard knows.
+    pub fn move_step(&self, database: DatabaseId) -> Option<MoveStep> {
+        match &self.store.databases.get(&database.0)?.home.standing {
+            Standing::Importing(_) => Some(MoveStep::Coming),
+            Standing::Migrating(_) => Some(MoveStep::Lent),
+            Standing::Closed(_) => Some(MoveStep::Closed),
+            Standing::Freeing(_) => Some(MoveStep::Freeing),
+            Standing::Here | Standing::Gone(_) => None,
+        }
+    }
+
+    /// What has become here of a move to this shard.
+    pub fn arrival(&self, database: DatabaseId, version: u64) -> Arrival {
+        let Some(home) = self.store.databases.get(&database.0).map(|database| &database.home) else {
+            return Arrival::Unknown;
+        };
+        match &home.standing {
+            Standing::Importing(coming) if coming.version == version => Arrival::Coming {
+                position: coming.position.encode(),
+                have: coming.position.changes,
+                is_whole: coming.position.is_whole(),
+            },
+            _ if home.last < version => Arrival::Unknown,
+            _ if home.is_served() && home.changed >= version => Arrival::Arrived,
+            _ => Arrival::Refused,
+        }
+    }
+
+    /// Reads on, behind a position of [`Arrival::Coming`], in a database that this shard lends: about `budget` bytes. Any
+    /// replica may answer: what it does not know yet has a number that is still to be read.
+    ///
+    /// # Errors
+    /// If the shard does not lend the database by this move, or does no more.
+    pub fn lent(
+        &self,
+        database: DatabaseId,
+        version: u64,
+        position: &[u8],
+        budget: usize,
+    ) -> Result<Lent, NoSuchMove> {
+        self.store.lent(database.0, version, position, budget)
+    }
+
+    /// The slots of databases that were closed for another shard, and are not dropped yet.
+    pub fn closed(&self) -> impl Iterator<Item = (DatabaseId, Whereabouts, &[SlotRange])> {
+        self.store.databases.iter().filter_map(|(id, database)| match &database.home.standing {
+            Standing::Closed(lend) => Some((DatabaseId(*id), lend.to, &lend.runs[..])),
+            _ => None,
+        })
+    }
+
+    /// The databases that have keys here in slots which the shard has no more.
+    pub fn freeing(&self) -> impl Iterator<Item = DatabaseId> {
+        let databases = self.store.databases.iter();
+        let freeing =
+            databases.filter(|(_, database)| matches!(database.home.standing, Standing::Freeing(_)));
+        freeing.map(|(id, _)| DatabaseId(*id))
+    }
+
+    /// The databases with stray keys, each with the slots that other shards have. Before format 5, a proxy with an old map could
+    /// write to such slots.
+    pub fn strays(&self) -> impl Iterator<Item = (DatabaseId, Vec<SlotRange>)> {
+        self.store.databases.iter().filter_map(|(id, database)| {
+            let away = Some(database.home.settled_away()).filter(|away| !away.is_empty())?;
+            let mut keyspaces = (0..NUMBERED_COUNT).filter_map(|numbered| database.keyspace(numbered));
+            keyspaces.any(|keyspace| keyspace.keys_in(&away) > 0).then_some((DatabaseId(*id), away))
+        })
+    }
+
+    /// Why these commands have to go through the log: the shard does not serve all of their slots, or has not since the version
+    /// with which they were planned.
+    pub fn sends_away(&self, database: DatabaseId, slot_version: u64, commands: &[u8]) -> bool {
+        let home = self.store.databases.get(&database.0).map(|database| &database.home);
+        home.is_some_and(|home| {
+            home.refusal(FORMAT_OF_OWNERSHIP, slot_version, commands).is_some()
+                && redirect::is_bound(FORMAT_OF_OWNERSHIP, database.0, home, commands)
+        })
+    }
+
+    /// Whether this shard serves a database since this version of its slots, or since a later one: a replica that lags behind
+    /// may not know yet that a database has come, and would take it for empty.
+    pub fn serves_since(&self, database: DatabaseId, version: u64) -> bool {
+        match self.store.databases.get(&database.0) {
+            Some(database) => database.home.is_served() && database.home.changed.max(1) >= version,
+            None => version <= 1,
+        }
+    }
+
+    /// Whether this shard serves a slot of a database, as far as its log says.
+    pub fn serves(&self, database: DatabaseId, slot: Slot) -> bool {
+        self.store.databases.get(&database.0).is_none_or(|database| !database.home.lacks(slot))
+    }
+}

@@ -1,0 +1,216 @@
+//! What a writer does for slots that come from another shard, or go there. None of it is a change that clients hear of: for them
+//! the database stays as it is.
+
+use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
+
+use super::{Place, Record, Writer, dues};
+use crate::{
+    entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
+    idempotency::{IdempotencyKey, IdempotencyRecord},
+    keyspace::{Keyspace, NUMBERED_COUNT, OwnSettings},
+    migration::{Change, Home, Item, Rest, Standing, bytes_left, encode_changes, memory_left},
+    snapshot::{CorruptSnapshot, Input},
+};
+
+impl Writer<'_> {
+    /// Where the database is.
+    pub(crate) fn home(&mut self) -> &mut Home {
+        &mut self.database.home
+    }
+
+    /// Whether the database has keys here in these slots.
+    pub(crate) fn has_keys(&self, runs: &[SlotRange]) -> bool {
+        (0..NUMBERED_COUNT)
+            .filter_map(|numbered| self.database.keyspace(numbered))
+            .any(|keyspace| keyspace.keys_in(runs) > 0)
+    }
+
+    /// Frees so many keys, about, of slots that the shard has no more. How many are left.
+    pub(crate) fn free_hidden(&mut self, count: usize) -> usize {
+        let Standing::Freeing(runs) = &self.database.home.standing else { return 0 };
+        let runs = runs.clone();
+        let mut freed = 0;
+        for numbered in 0..NUMBERED_COUNT {
+            self.select(numbered);
+            freed += self.free_runs(&runs, count.saturating_sub(freed));
+        }
+        let keyspaces = (0..NUMBERED_COUNT).filter_map(|numbered| self.database.keyspace(numbered));
+        let left = keyspaces.map(|keyspace| keyspace.keys_in(&runs)).sum();
+        if left == 0 {
+            self.database.home.standing = Standing::Here;
+        }
+        left
+    }
+
+    /// Frees so many keys, about, of these slots in the numbered database.
+    fn free_runs(&mut self, runs: &[SlotRange], count: usize) -> usize {
+        let mut places = Vec::new();
+        let tables = self.database.keyspace(self.numbered).into_iter().flat_map(Keyspace::tables);
+        for (slot, table) in tables.filter(|(slot, _)| have_slot(runs, *slot)) {
+            if places.len() >= count {
+                break;
+            }
+            let places_here = table.iter().map(|(hash, _)| Place { slot, hash });
+            places.extend(places_here.take(count - places.len()));
+        }
+        places.dedup();
+        let freed = places.len();
+        places.into_iter().for_each(|place| self.put_place(place, Vec::new()));
+        freed
+    }
+
+    /// Keeps what a command under an idempotency key was answered.
+    pub(crate) fn keep_answer(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
+        self.database.home.note(|| Change::Answer { key: name.shared_key() });
+        self.shared.answers.keep(name, answer);
+    }
+
+    /// Puts in what has come from another shard. What stood in its places goes.
+    pub(crate) fn take_over(&mut self, items: Vec<Item>) {
+        for item in items {
+            match item {
+                Item::Space { numbered } => {
+                    self.select(numbered);
+                    match &self.database.home.standing {
+                        Standing::Importing(coming) if coming.joins => {
+                            let runs = coming.runs.clone();
+                            self.free_runs(&runs, usize::MAX);
+                        }
+                        _ => self.empty(),
+                    }
+                }
+                Item::Place { numbered, place, records } => {
+                    self.select(numbered);
+                    self.put_place(place, records);
+                }
+                Item::Answer(name, answer) => {
+                    let name = IdempotencyKey::new(self.database.id, name.key());
+                    match self.format() >= FORMAT_OF_CONSISTENCY {
+                        true => self.shared.answers.merge(name, answer, self.time_ms),
+                        false => self.shared.answers.keep(name, answer),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Makes these the keys of a place.
+    fn put_place(&mut self, place: Place, records: Vec<Record>) {
+        let (id, numbered) = (self.database.id, self.numbered);
+        if !self.shared.walks.is_empty() {
+            let table = self.database.keyspace(numbered).and_then(|keyspace| keyspace.table(place.slot));
+            self.shared.walks.before_write(id, numbered, place, table);
+        }
+        loop {
+            let table = self.database.keyspace(numbered).and_then(|keyspace| keyspace.table(place.slot));
+            let found = table.and_then(|table| {
+                let record = table.iter_equal(place.hash).next()?;
+                table.locate(place.hash, record.key()).ok()
+            });
+            let keyspace = self.database.keyspace_mut(numbered);
+            let taken = found.and_then(|position| keyspace?.take(place.slot, position));
+            let Some(record) = taken else { break };
+            self.reindex(place, dues(&record), [None; 2]);
+            self.shared.garbage.add(record);
+        }
+        for record in records {
+            let dues = dues(&record);
+            let table = self.database.keyspace(numbered).and_then(|keyspace| keyspace.table(place.slot));
+            let position =
+                table.map_or(Err(Default::default()), |table| table.locate(place.hash, record.key()));
+            let Err(position) = position else { continue };
+            self.access.put_in(&record, self.time_ms);
+            self.database.keyspace_or_new(numbered).put(place, position, record);
+            self.reindex(place, [None; 2], dues);
+        }
+    }
+
+    /// Frees the keys of the numbered database.
+    fn empty(&mut self) {
+        let (id, numbered) = (self.database.id, self.numbered);
+        let Some(keyspace) = self.database.numbered[usize::from(numbered)].take() else { return };
+        self.shared.forget_expiries(id, numbered, &keyspace);
+        if let Some(unneeded) = self.shared.walks.detach(id, numbered, keyspace) {
+            self.shared.garbage.add_keyspace(unneeded);
+        }
+    }
+
+    /// Frees all that is here of the database.
+    pub(crate) fn forget_database(&mut self) {
+        let (id, selected) = (self.database.id, self.numbered);
+        for numbered in 0..NUMBERED_COUNT {
+            self.select(numbered);
+            self.empty();
+        }
+        self.select(selected);
+        self.shared.scripts.forget(id);
+        self.shared.answers.forget(id);
+        self.shared.key_watch.forget(id, 0);
+        if id != DatabaseId::DEFAULT.0 {
+            self.set_own(OwnSettings::default());
+        }
+    }
+
+    /// About how many bytes [`Writer::rest`] would have, counted until there are more than `enough`; 0 if nobody copies the
+    /// database.
+    pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
+        match &self.database.home.standing {
+            Standing::Migrating(lend) if self.format() < FORMAT_OF_CONTENTS => {
+                memory_left(self.database, lend, have)
+            }
+            Standing::Migrating(lend) => bytes_left(self.database, &self.shared.answers, lend, have, enough),
+            _ => 0,
+        }
+    }
+
+    /// What another shard needs to serve the slots, once this one does no more: nobody waits for their keys here from now on, and
+    /// no watch of one holds.
+    pub(crate) fn rest(&mut self, have: u64) -> Vec<u8> {
+        let id = self.database.id;
+        let Standing::Closed(lend) = &self.database.home.standing else { return Vec::new() };
+        let goes = |key: &[u8]| have_slot(&lend.runs, slot_of(key));
+        self.shared.key_watch.end_some(self.shared.format, id, goes);
+        let (mut settings, mut scripts) = (Vec::new(), Vec::new());
+        if id == DatabaseId::DEFAULT.0 {
+            self.shared.settings.encode(&mut settings);
+        } else {
+            self.database.own_settings().unwrap_or_default().encode(&mut settings);
+        }
+        self.shared.scripts.encode_of(id, &mut scripts);
+        let items = encode_changes(self.database, &self.shared.answers, lend, have);
+        let moment = self.shared.key_watch.watched.moment();
+        Rest { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
+    }
+
+    /// Takes over what [`Writer::rest`] wrote. Where other slots of the database are, its settings and functions are already, as
+    /// all shards have the same.
+    pub(crate) fn take_rest(
+        &mut self,
+        rest: &Rest<'_>,
+        items: Vec<Item>,
+        joins: bool,
+    ) -> Result<(), CorruptSnapshot> {
+        let id = self.database.id;
+        if joins {
+            if self.format() >= FORMAT_OF_CONSISTENCY {
+                self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;
+            }
+            self.take_over(items);
+            self.shared.key_watch.watched.pass(rest.moment);
+            self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
+            return Ok(());
+        }
+        let mut settings = Input::new(rest.settings);
+        if id == DatabaseId::DEFAULT.0 {
+            self.shared.settings.replace(&mut settings)?;
+            self.follow_settings();
+        } else {
+            self.set_own(OwnSettings::decode(&mut settings)?);
+        }
+        self.shared.scripts.decode_of(id, &mut Input::new(rest.scripts))?;
+        self.take_over(items);
+        self.shared.key_watch.forget(id, rest.moment);
+        self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
+        Ok(())
+    }
+}

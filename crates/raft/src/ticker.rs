@@ -1,0 +1,189 @@
+//! One clock for all replicas of a node: the heartbeats of those that lead, the candidacies of those that follow.
+//!
+//! openraft has a timer per group; its ticks cost more than the heartbeats themselves when nothing happens, and spread
+//! the heartbeats of the groups over time so that each is a message of its own. Here all groups beat together.
+//!
+//! A candidacy asks first whether it would succeed (a preliminary vote), and voters refuse while a leader's lease
+//! lasts. So standing for election too early costs nothing but the messages, and no randomness is needed: the voters
+//! stand one after the other, in an order that depends on the shard, so that a lost node's shards spread over the
+//! others.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use meridian_rt::clock::Instant;
+use openraft::ServerState;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    host::OpenReplicas, link::PeerLinks, pre_vote, replica::RaftReplica, staleness::Staleness, timing::Timing,
+};
+
+/// A voter's lease starts when it has dealt with a message, a little after we see it.
+const LEASE_SLACK: Duration = Duration::from_millis(5);
+
+/// A fenced replica lets so many election timeouts pass before it stands: all others have tried by then.
+const FENCED_ELECTION_TIMEOUTS: u32 = 4;
+/// How long messages take is looked at once in so many beats.
+const TICKS_PER_MEASUREMENT: u32 = 10;
+
+/// How often a replica has stood for election since it last heard a leader.
+#[derive(Default)]
+struct ElectionAttempts {
+    since: Option<Instant>,
+    count: u32,
+}
+
+/// Beats until `stop`.
+pub(crate) async fn run(groups: Arc<OpenReplicas>, links: Arc<PeerLinks>, stop: CancellationToken) {
+    let mut attempts: BTreeMap<u32, ElectionAttempts> = BTreeMap::new();
+    // As the quickest group needs it: others are heard more often than they need.
+    let mut beat = tokio::time::interval(Timing::default().heartbeat);
+    let mut beats_since = 0;
+    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut next_pre_vote: Option<Instant> = None;
+    loop {
+        let pre_vote = async {
+            match next_pre_vote {
+                Some(at) => tokio::time::sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        };
+        let beats = tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            _ = beat.tick() => true,
+            () = pre_vote => false,
+            () = groups.changed.notified() => false,
+        };
+        let now = Instant::now();
+        next_pre_vote = None;
+        let replicas = groups.all();
+        beats_since += u32::from(beats);
+        let measures = beats_since >= TICKS_PER_MEASUREMENT;
+        let round_trips = if measures { links.round_trips() } else { BTreeMap::new() };
+        if measures {
+            beats_since = 0;
+        }
+        attempts.retain(|shard, _| replicas.iter().any(|replica| replica.shard.0 == *shard));
+        for replica in &replicas {
+            if measures {
+                replica.keep_links();
+            }
+            if beats {
+                replica.timeouts.leader_sync.beat(replica.leads_others_in());
+            }
+            if beats && leads(replica) {
+                replica.adapt_timeouts(&round_trips);
+                Staleness::note_own(replica);
+                replica.heartbeat();
+            }
+            let attempts = attempts.entry(replica.shard.0).or_default();
+            if let Some(due) = stand(replica, attempts, now) {
+                next_pre_vote = Some(next_pre_vote.map_or(due, |next| next.min(due)));
+            }
+        }
+    }
+}
+
+fn leads(replica: &RaftReplica) -> bool {
+    replica.with_metrics(|metrics| metrics.state == ServerState::Leader)
+}
+
+/// Stands for election if it is time, and says when it will be time next.
+fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Instant) -> Option<Instant> {
+    let timing = replica.timeouts.timing();
+    let (voters, last_leader) = replica.with_metrics(|metrics| {
+        let eligible = metrics.state != ServerState::Leader && metrics.running_state.is_ok();
+        let voters: BTreeSet<u64> = if eligible {
+            metrics.membership_config.membership().voter_ids().collect()
+        } else {
+            BTreeSet::new()
+        };
+        (voters, metrics.current_leader)
+    });
+    if !voters.contains(&replica.node.0) {
+        return None;
+    }
+    if !replica.may_stand() {
+        replica.held_back.fetch_add(1, Ordering::Relaxed);
+        return Some(now + timing.election_max);
+    }
+    let leader_contact = replica.leader_contact.at();
+    if attempts.since != Some(leader_contact) {
+        *attempts = ElectionAttempts { since: Some(leader_contact), count: 0 };
+    }
+    let rank = rank(&voters, &replica.at_home.read(), last_leader, replica.node.0, replica.shard.0);
+    let alone = voters.len() == 1;
+    let fence = if replica.progress.is_fenced(replica.node) {
+        timing.election_max * FENCED_ELECTION_TIMEOUTS
+    } else {
+        Duration::ZERO
+    };
+    let first = if alone {
+        leader_contact
+    } else {
+        leader_contact + timing.election_max + LEASE_SLACK + timing.stagger * rank + fence
+    };
+    let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.leader_contact.quiet_until());
+    if now < due {
+        return Some(due);
+    }
+    attempts.count += 1;
+    // Said once: a minority goes on trying for as long as it is one.
+    if attempts.count == 1 {
+        tracing::info!(shard = %replica.shard, rank, "no leader heard: standing for election");
+    } else {
+        tracing::debug!(shard = %replica.shard, rank, attempt = attempts.count, "standing for election again");
+    }
+    pre_vote::stand(replica);
+    Some(first.max(now) + timing.retry(voters.len()))
+}
+
+/// Which of the voters that may be alive stands first: those at home, and among them a turn that starts elsewhere for every
+/// shard.
+fn rank(
+    voters: &BTreeSet<u64>,
+    at_home: &BTreeSet<u64>,
+    last_leader: Option<u64>,
+    node: u64,
+    shard: u32,
+) -> u32 {
+    let alive = voters.iter().copied().filter(|voter| Some(*voter) != last_leader);
+    let (home, away): (Vec<u64>, Vec<u64>) = alive.partition(|voter| at_home.contains(voter));
+    let turn = |among: &[u64]| {
+        let position = among.iter().position(|voter| *voter == node)?;
+        Some((position + shard as usize) % among.len())
+    };
+    // The last leader itself, after a restart: after all others.
+    let rank = turn(&home).or_else(|| Some(home.len() + turn(&away)?)).unwrap_or(home.len() + away.len());
+    u32::try_from(rank).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn candidates_have_different_ranks_and_shards_start_elsewhere() {
+        let voters: BTreeSet<u64> = [1, 2, 3].into();
+        let ranks = |shard| [1, 2, 3].map(|node| rank(&voters, &BTreeSet::new(), Some(1), node, shard));
+        assert_eq!(ranks(0), [2, 0, 1]);
+        assert_eq!(ranks(1), [2, 1, 0]);
+        let unknown = |shard| [1, 2, 3].map(|node| rank(&voters, &BTreeSet::new(), None, node, shard));
+        assert_eq!(unknown(0), [0, 1, 2]);
+        assert_eq!(unknown(2), [2, 0, 1]);
+    }
+
+    #[test]
+    fn candidates_at_home_stand_first() {
+        let (voters, home) = ([1, 2, 3, 4, 5].into(), [3, 5].into());
+        let ranks = |leader| [1, 2, 3, 4, 5].map(|node| rank(&voters, &home, leader, node, 0));
+        assert_eq!(ranks(None), [2, 3, 0, 4, 1]);
+        assert_eq!(ranks(Some(3)), [1, 2, 4, 3, 0]);
+    }
+}
