@@ -49,7 +49,7 @@ pub use limiter::Allowance;
 pub use meridian_router::ManageError;
 pub use metrics::{CommandMetrics, DatabaseMetrics, LATENCY_LIMITS, ProcessMetrics};
 pub use pool::Lease;
-pub use positions::TOKEN_BYTES;
+pub use positions::{SessionToken, TOKEN_BYTES};
 pub use reads::NearReads;
 pub use saving::Snapshot;
 pub use server::{BindError, Server, ServerOptions, accept_any, listen, prepare};

@@ -121,7 +121,7 @@ impl Positions {
         self.made = self.made.wrapping_add(1);
         let mut token = Vec::with_capacity(TOKEN_BYTES);
         token.extend([VERSION, 0]);
-        token.extend(place(scope));
+        token.extend(origin(scope));
         token.extend((client as u32).to_le_bytes());
         token.extend(self.made.to_le_bytes());
         if slot_version > FIRST_SLOT_VERSION {
@@ -149,7 +149,8 @@ impl Positions {
 
     /// Takes over what the client has seen elsewhere. What is no token of this cluster and database says nothing.
     pub(crate) fn follow(&mut self, scope: Scope, token: &[u8]) {
-        let Some((has_more, mut seen)) = read(scope, token) else { return };
+        let token = SessionToken::parse(token).filter(|token| token.origin == origin(scope));
+        let Some(SessionToken { has_more, positions: mut seen, .. }) = token else { return };
         let version = seen.extract_if(.., |(shard, _)| *shard == ShardId::META).map(|(_, version)| version);
         let version = version.max().unwrap_or(FIRST_SLOT_VERSION);
         if self.moved(version.max(scope.slot_version)) > version {
@@ -186,30 +187,43 @@ impl Positions {
 }
 
 /// Bytes that tokens of another cluster or database do not have.
-fn place(scope: Scope) -> [u8; 8] {
+fn origin(scope: Scope) -> [u8; 8] {
     let [cluster, database] = [scope.cluster.0 as u32, scope.database.0].map(u32::to_le_bytes);
-    let mut place = [0; 8];
-    place[..4].copy_from_slice(&cluster);
-    place[4..].copy_from_slice(&database);
-    place
+    let mut origin = [0; 8];
+    origin[..4].copy_from_slice(&cluster);
+    origin[4..].copy_from_slice(&database);
+    origin
 }
 
-/// Whether there are more shards than a token names, and how far those were seen.
-fn read(scope: Scope, token: &[u8]) -> Option<(bool, Vec<(ShardId, u64)>)> {
-    if token.len() > TOKEN_BYTES {
-        return None;
+/// The contents of a session token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionToken {
+    /// The low half of the cluster id and the database id, as little-endian bytes.
+    pub origin: [u8; 8],
+    /// The bearer may have seen shards that `positions` does not name.
+    pub has_more: bool,
+    /// The log index seen of each shard. The entry of [`ShardId::META`] holds the slot version instead.
+    pub positions: Vec<(ShardId, u64)>,
+}
+
+impl SessionToken {
+    /// Parses untrusted bytes. `None` if they are malformed, of another version, or longer than [`TOKEN_BYTES`].
+    pub fn parse(token: &[u8]) -> Option<SessionToken> {
+        if token.len() > TOKEN_BYTES {
+            return None;
+        }
+        let rest = token.strip_prefix(&[VERSION])?;
+        let (has_more, rest) = rest.split_first()?;
+        let (origin, rest) = rest.split_first_chunk()?;
+        // The client, and which of its tokens it is.
+        let mut rest = rest.get(6..)?;
+        let mut positions = Vec::new();
+        while !rest.is_empty() {
+            let shard = u32::try_from(take_varint(&mut rest)?).ok()?;
+            positions.push((ShardId(shard), take_varint(&mut rest)?));
+        }
+        Some(SessionToken { origin: *origin, has_more: *has_more != 0, positions })
     }
-    let rest = token.strip_prefix(&[VERSION])?;
-    let (has_more, rest) = rest.split_first()?;
-    let rest = rest.strip_prefix(&place(scope))?;
-    // The client, and which of its tokens it is.
-    let mut rest = rest.get(6..)?;
-    let mut seen = Vec::new();
-    while !rest.is_empty() {
-        let shard = u32::try_from(take_varint(&mut rest)?).ok()?;
-        seen.push((ShardId(shard), take_varint(&mut rest)?));
-    }
-    Some((*has_more != 0, seen))
 }
 
 fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
