@@ -4,11 +4,11 @@
 //! lists clients reads it: a line may mix moments that lie a few microseconds apart. Killing sets a flag and wakes the
 //! task; the task closes the connection itself.
 
-mod elsewhere;
 mod filter;
 mod ids;
 mod line;
 mod registry;
+mod remote;
 
 use std::{
     collections::VecDeque,
@@ -27,12 +27,12 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::users::Account;
+use crate::auth::users::Account;
 
 use crate::connection::Output;
-pub(crate) use elsewhere::{Elsewhere, OF_DATABASE, words_of};
 pub(crate) use filter::{Filter, Kind};
 pub(crate) use registry::{Registration, Registry};
+pub(crate) use remote::{Elsewhere, OF_DATABASE, words_of};
 
 bitflags! {
     /// What is true of a connection; the letters of `flags=` in `CLIENT LIST`.

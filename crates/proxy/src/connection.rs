@@ -10,22 +10,19 @@ mod all_shards;
 mod assembly;
 mod backlog;
 mod batch;
+mod batch_builder;
 mod blocking;
-mod building;
 mod caller;
 mod end_scripts;
 mod exec;
+mod follower_read;
 mod for_shards;
-mod near;
 mod output;
-mod paused;
 mod random_key;
-mod redirect;
 mod requests;
 mod scan;
 mod script_report;
 mod socket;
-mod unconfirmed;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -42,23 +39,26 @@ use smallvec::SmallVec;
 
 use crate::{
     Settings, Shared,
-    audit::{self, Record},
+    admission::{
+        audit::{self, Record},
+        gate::{self, Call, Refusal},
+        paused::Paused,
+        quota::Role,
+    },
+    auth::acl_log::{Place, Reason, Subject},
     clients::{Buffers, ClientFlags, Registration},
-    gate::{self, Call, Refusal},
-    limiter::Role,
-    local::{self, Outcome},
-    observe::{Observed, Place, Reason, Subject},
-    output_limit::OutputGuard,
+    commands::{self, Outcome},
+    connection::output_limit::OutputGuard,
     session::{Move, Session},
-    transaction::{Prepared, unwatch},
+    stats::diagnostics::Observed,
+    transaction::{Prepared, queues, unwatch},
 };
 pub(crate) use assembly::split_reply;
 use backlog::{Backlog, Verdict};
+use batch_builder::{Building, Terms};
 use blocking::Blocking;
-use building::{Building, Terms};
 pub use caller::{Caller, Calls, Login, Unanswered};
 pub(crate) use output::Output;
-use paused::Paused;
 use requests::Requests;
 pub(crate) use socket::run;
 
@@ -327,6 +327,21 @@ impl Connection {
         self.wait_for_pause(reader, held).await.map(|passes| self.passes = passes).is_some()
     }
 
+    /// Holds a call for as long as it must wait; whether it need not, though there is a pause. `None` if the client has gone
+    /// away meanwhile: nobody wants the call any more.
+    async fn wait_for_pause(&mut self, reader: &mut impl Requests, held: Paused) -> Option<bool> {
+        if held.only_reads(&self.shared).await {
+            return Some(true);
+        }
+        let client = Arc::clone(self.session.client());
+        client.set(ClientFlags::BLOCKED, true);
+        let shared = Arc::clone(&self.shared);
+        let over = async move { shared.observed.pause.over(held.command).await };
+        let waited = self.unless_gone(reader, Box::pin(over)).await;
+        client.set(ClientFlags::BLOCKED, false);
+        waited.map(|()| false)
+    }
+
     /// Has the command at hand checked again once the users are confirmed, or refused.
     async fn confirm(&mut self, reader: &mut impl Requests, deadline: Instant) {
         self.send().await;
@@ -545,7 +560,7 @@ impl Connection {
         }
         let step = match admitted {
             Ok(call) if !is_settled && must_settle(session, building, output, &call) => return Step::Settle,
-            Ok(call) if session.transaction().is_some() && exec::queues(call.command) => {
+            Ok(call) if session.transaction().is_some() && queues(call.command) => {
                 exec::queue(session, shared, building, terms, &call, &words);
                 Step::Taken
             }
@@ -620,7 +635,7 @@ fn first(
 ) -> Option<Step> {
     match admitted {
         // It waits for EXEC.
-        Ok(call) if session.transaction().is_some() && exec::queues(call.command) => None,
+        Ok(call) if session.transaction().is_some() && queues(call.command) => None,
         Ok(call) if unconfirmed.is_some() && unconfirmed::must_wait(session, call.command, reads) => {
             unconfirmed.map(Step::Confirm)
         }
@@ -658,7 +673,7 @@ fn execute(
         Command::Proxy(command) => {
             note_buffers(session, buffered, output, words);
             let called = words[0];
-            let context = local::Context { session, shared, output, called, late: None };
+            let context = commands::Context { session, shared, output, called, late: None };
             let step = local(context, building, terms, (command, &call.args), words);
             match step {
                 Step::Taken => session.take_move().map_or(step, Step::Move),
@@ -716,7 +731,7 @@ fn note_denial(
 
 /// Executes a command of this process.
 fn local(
-    mut context: local::Context<'_>,
+    mut context: commands::Context<'_>,
     building: &mut Building,
     terms: Terms,
     (command, args): (ProxyCommand, &Args<'_>),
@@ -726,7 +741,7 @@ fn local(
     let started = Instant::now();
     let called = Command::Proxy(command);
     building.answer(Some(called), terms, |reply| {
-        outcome = local::execute(&mut context, command, args, reply);
+        outcome = commands::execute(&mut context, command, args, reply);
     });
     let late = context.late.take();
     let (reply, push) = match outcome {

@@ -29,7 +29,7 @@ use meridian_router::{
 use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
 
-use crate::{clients::Client, config::Config, connection::Output, stats::Stats};
+use crate::{clients::Client, config::Config, connection::Output, stats::counters::Stats};
 
 pub(crate) use own::Own;
 

@@ -20,8 +20,8 @@ use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ClusterView, Entrance, Identity, Settings, Shared, clients::ClientFlags, config::Listens, connection,
-    databases::Counted, pubsub::leaders::leader_changes, users::follow,
+    ClusterView, Entrance, Identity, Settings, Shared, auth::users::follow, clients::ClientFlags,
+    config::Listens, connection, pubsub::leaders::leader_changes, state::databases::Counted,
 };
 use meridian_router::Router;
 use meridian_topology::DatabaseId;

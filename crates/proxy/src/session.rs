@@ -11,17 +11,16 @@ use meridian_topology::{ReadLevel, ShardId};
 
 use crate::{
     Shared,
+    auth::users::{Account, Accounts, Login, Proof, Users},
     clients::{Client, ClientFlags, Registration, Registry},
-    entrance::Entrance,
-    held_keys::Held,
+    commands::Wish,
+    follower_read::level::Reads,
     idempotency::Key,
-    local::Wish,
-    observe::Monitoring,
+    listener::Entrance,
     pubsub::Own,
-    reads::Reads,
+    stats::{held_keys::Held, monitor::Monitoring},
     tracking::{self, Flying, Tracked},
     transaction::{Transaction, Watched},
-    users::{Account, Accounts, Login, Proof, Users},
 };
 
 /// How many numbered databases `SELECT` knows.

@@ -31,8 +31,8 @@ use crate::{
     clients::{Client, ClientFlags, Elsewhere, Registry},
     config::Config,
     connection::Output,
-    databases::AllCaches,
-    stats::Stats,
+    state::databases::AllCaches,
+    stats::counters::Stats,
 };
 
 pub(crate) use flight::Flying;

@@ -18,13 +18,13 @@ use meridian_topology::{DatabaseId, Format, ShardId, Slot};
 
 use crate::{
     Shared,
+    auth::users::Account,
     clients::Client,
-    held_keys::{Held, HeldKeys},
     idempotency::{Key, Once},
-    pool::Lease,
     session::NUMBERED_DATABASES,
+    state::buffer_pool::Lease,
+    stats::held_keys::{Held, HeldKeys},
     tracking::{Mode, Tracked, is_script, keys_read},
-    users::Account,
 };
 
 /// A queue larger than this is refused, as is a request that large.
@@ -36,6 +36,12 @@ const WATCH_BYTES: usize = 1024;
 /// What EXEC says where Redis would have refused the same command.
 const PREVIOUS_ERRORS: ReplyError =
     ReplyError::new("EXECABORT Transaction discarded because of previous errors.");
+
+/// Whether a command waits for EXEC where there is a transaction.
+pub(crate) fn queues(command: Command) -> bool {
+    use ProxyCommand as C;
+    !matches!(command, Command::Proxy(C::Exec | C::Discard | C::Multi | C::Watch | C::Quit | C::Reset))
+}
 
 /// A command between MULTI and EXEC.
 #[derive(Debug)]

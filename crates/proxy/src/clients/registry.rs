@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{AtomicBuffers, Client, ClientFlags, ids::Ids};
-use crate::users::Account;
+use crate::auth::users::Account;
 
 /// The connections of a process, as the users of one database see them: only their own.
 #[derive(Clone, Debug, Default)]
@@ -188,7 +188,7 @@ impl Drop for Place {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::users::Users;
+    use crate::auth::users::Users;
 
     fn account() -> Arc<Account> {
         Arc::clone(Users::new("").load().default_account())

@@ -16,10 +16,13 @@ use super::{
     script_report,
 };
 use crate::{
-    Settings, Shared, audit,
+    Settings, Shared,
+    admission::audit,
     clients::Client,
-    observe::Observed,
-    stats::{Stats, Tally},
+    stats::{
+        counters::{Stats, Tally},
+        diagnostics::Observed,
+    },
 };
 
 /// A reply of more bytes that is alone is not copied.

@@ -25,9 +25,9 @@ use super::{
 use crate::{
     Shared,
     clients::Client,
-    healing::{self, BySha},
-    pool::Lease,
-    reads::Seen,
+    follower_read::level::Seen,
+    script_sync::{self, BySha},
+    state::buffer_pool::Lease,
     tracking::{Flying, is_script},
 };
 
@@ -510,7 +510,7 @@ impl Batch {
                 let by_sha = call.is_ok_and(|call| {
                     matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo)
                 });
-                if by_sha && healing::is_missing(reply) {
+                if by_sha && script_sync::is_missing(reply) {
                     found.push(Missing { part, record, start, end });
                 }
                 start = end;
@@ -535,7 +535,7 @@ impl Batch {
             };
             let record = (logged, Bytes::copy_from_slice(call.bytes));
             let (router, known) = (&self.shared.router, &self.shared.known_scripts);
-            let reply = healing::call_script(router, known, self.client.id, by_sha, record).await;
+            let reply = script_sync::call_script(router, known, self.client.id, by_sha, record).await;
             self.note_seen(link);
             let mut results = self.results.lock();
             if let Some(Ok(replies)) = &mut results[missing.part] {

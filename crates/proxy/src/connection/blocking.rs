@@ -21,7 +21,7 @@ use super::{Connection, SLOW_WORDS, note_denial, requests::Requests};
 use crate::{
     Shared,
     clients::{Client, ClientFlags, Interruption, Unblock, Unblocking},
-    held_keys::{Held, HeldKey},
+    stats::held_keys::{Held, HeldKey},
     tracking::keys_read,
 };
 

@@ -15,13 +15,13 @@ use thiserror::Error;
 
 use super::{Connection, Output, requests::Requests};
 use crate::{
-    Allowance, Lease, Settings, Shared, audit,
+    Allowance, Lease, Settings, Shared,
+    admission::audit,
+    auth::{throttle, users::DEFAULT_USER},
     clients::ClientFlags,
+    follower_read::session_token::Scope,
     idempotency::{self, Key},
-    logins,
-    positions::Scope,
     session::Session,
-    users::DEFAULT_USER,
 };
 
 /// Bytes of replies that are kept for a caller, unless `client-output-buffer-limit` says how many.
@@ -248,7 +248,7 @@ impl Caller {
         if account.is_none_or(|account| account.rules.takes_any_password()) {
             let Connection { shared, session, .. } = &self.connection;
             let client = Arc::clone(session.client());
-            if let Some(late) = logins::hold_back(shared, &client, (&user, &password), false, b"AUTH") {
+            if let Some(late) = throttle::hold_back(shared, &client, (&user, &password), false, b"AUTH") {
                 late.await;
             }
             return Ok(Login::Wrong);
@@ -396,7 +396,7 @@ mod tests {
         let mut calls = Calls::default();
         calls.add(&[b"SET", b"", b"a b"]);
         calls.add(&[b"PING"]);
-        let output = Output::kept(0, Arc::new(crate::stats::Stats::new()));
+        let output = Output::kept(0, Arc::new(crate::stats::counters::Stats::new()));
         let mut handed = Handed { calls: &mut calls, output };
         let limits = Limits::default();
         let expected: [&[&[u8]]; 3] = [&[b"SET", b"", b"a b"], &[b"PING"], &[b"PING"]];
@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     fn replies_are_kept_up_to_a_limit() {
-        let output = Output::kept(5, Arc::new(crate::stats::Stats::new()));
+        let output = Output::kept(5, Arc::new(crate::stats::counters::Stats::new()));
         output.write(None, |out| out.extend_from_slice(b"abc"));
         output.write(None, |out| out.extend_from_slice(b"de"));
         assert_eq!(output.take(), b"abcde");

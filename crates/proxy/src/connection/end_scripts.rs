@@ -6,7 +6,7 @@ use meridian_command::{Command, EngineCommand, ReplyError, ReplyWriter};
 use meridian_router::Router;
 use meridian_topology::Format;
 
-use super::{Step, building::Terms, owned};
+use super::{Step, batch_builder::Terms, owned};
 
 /// From this format of the cluster on all nodes can be asked. Until then the leaders of the shards are.
 const ASKS_NODES: Format = Format(2);

@@ -15,28 +15,23 @@ use meridian_topology::DatabaseId;
 
 use super::{
     Connection, Step,
-    building::{Building, Terms},
+    batch_builder::{Building, Terms},
     requests::Requests,
     script_report,
 };
 use crate::{
     Shared,
-    gate::{Call, Refusal},
-    healing::BySha,
-    local::{self, Outcome},
-    observe::{Place, Reason, Subject, note_refused},
+    admission::gate::{Call, Refusal},
+    auth::acl_log::{Place, Reason, Subject},
+    commands::{self, Outcome},
+    script_sync::BySha,
     session::Session,
+    stats::diagnostics::note_refused,
     transaction::{Prepared, Queued, Setting, aborted_by, hold_watched, unwatch, watch},
 };
 
 const EXEC: Command = Command::Proxy(ProxyCommand::Exec);
 const WATCH: Command = Command::Proxy(ProxyCommand::Watch);
-
-/// Whether a command waits for EXEC where there is a transaction.
-pub(super) fn queues(command: Command) -> bool {
-    use ProxyCommand as C;
-    !matches!(command, Command::Proxy(C::Exec | C::Discard | C::Multi | C::Watch | C::Quit | C::Reset))
-}
 
 /// Queues a command until EXEC.
 pub(super) fn queue(
@@ -348,7 +343,12 @@ impl Connection {
                 }
             }
             let failed = self.shared.stats.reply(&out[start..]);
-            crate::audit::outcome(&self.shared, self.session.client(), queued.command, &out[start..]);
+            crate::admission::audit::outcome(
+                &self.shared,
+                self.session.client(),
+                queued.command,
+                &out[start..],
+            );
             // The shard tells only what all of its commands took.
             let took = match queued.command {
                 Command::Engine(_) => share,
@@ -372,14 +372,14 @@ impl Connection {
         let args = Args::new(&words[queued.name..]);
         let (outcome, late) = {
             let mut reply = ReplyWriter::new(out, self.session.protocol());
-            let mut context = local::Context {
+            let mut context = commands::Context {
                 session: &mut self.session,
                 shared: &self.shared,
                 output: &self.output,
                 called: words[0],
                 late: None,
             };
-            let outcome = local::execute(&mut context, command, &args, &mut reply);
+            let outcome = commands::execute(&mut context, command, &args, &mut reply);
             (outcome, context.late)
         };
         if let Some(late) = late {

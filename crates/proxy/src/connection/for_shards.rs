@@ -15,18 +15,17 @@ use meridian_topology::ReadLevel;
 
 use super::{
     Step, all_shards,
+    batch_builder::{Building, Terms},
     blocking::Blocking,
-    building::{Building, Terms},
-    end_scripts, owned,
-    paused::says_it_reads,
-    random_key, redirect, refuse, scan,
+    end_scripts, owned, random_key, refuse, scan,
 };
 use crate::{
     Shared,
-    healing::{self, BySha},
+    admission::{paused::says_it_reads, redirect},
     idempotency::{self, Once},
-    observe::note_refused,
+    script_sync::{self, BySha},
     session::Session,
+    stats::diagnostics::note_refused,
     tracking::keys_named,
 };
 
@@ -99,7 +98,7 @@ fn script(
     let reply = Box::pin(async move {
         let by_sha = BySha { table: &table, database: terms.database, link, sha: &sha };
         let (router, known) = (&shared.router, &shared.known_scripts);
-        healing::call_script(router, known, client, by_sha, (logged, Bytes::from(record))).await
+        script_sync::call_script(router, known, client, by_sha, (logged, Bytes::from(record))).await
     });
     let (command, words) = (Command::Engine(command), owned(words));
     Step::Pending { command, reply, push: false, words, reads }

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::batch::Batch;
-use crate::{pool::Lease, stats::Stats, tracking::Flying};
+use crate::{state::buffer_pool::Lease, stats::counters::Stats, tracking::Flying};
 
 /// A buffer larger than this is given back once it is empty.
 const KEEP_BYTES: usize = 64 << 10;

@@ -16,7 +16,7 @@ use meridian_router::{
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, Slot};
 
-use super::{Step, building::Terms, owned};
+use super::{Step, batch_builder::Terms, owned};
 use crate::Shared;
 
 /// How many keys are looked at unless told.

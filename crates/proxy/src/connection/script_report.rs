@@ -4,8 +4,8 @@ use meridian_command::{acl::ScriptReport, resolve};
 
 use crate::{
     Shared,
+    auth::acl_log::{Place, Reason, Subject},
     clients::Client,
-    observe::{Place, Reason, Subject},
 };
 
 /// Takes what is told off the reply that begins at `start`.

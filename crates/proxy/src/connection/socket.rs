@@ -19,7 +19,10 @@ use tokio::{
 };
 
 use super::{Connection, Output, READ, READ_MAX, requests::Requests};
-use crate::{Entrance, Shared, clients::Registration, gate, local, pool::Lease, session::Session};
+use crate::{
+    Entrance, Shared, admission::gate, clients::Registration, commands, session::Session,
+    state::buffer_pool::Lease,
+};
 
 /// An input buffer larger than this is given back once it is empty: most clients say nothing most of the time.
 const KEPT: usize = 1 << 10;
@@ -218,7 +221,7 @@ impl Connection {
             tokio::select! {
                 biased;
                 () = next_change(leaders.as_mut()), if follows_leaders => {
-                    let ended = local::unsubscribe_moved(&mut self.session, &self.shared);
+                    let ended = commands::unsubscribe_moved(&mut self.session, &self.shared);
                     if !ended.is_empty() {
                         output.send_message(&ended);
                     }

@@ -16,7 +16,7 @@ use super::{PubSub, Subscriber};
 use crate::{
     clients::{Client, ClientFlags},
     connection::Output,
-    pool::Lease,
+    state::buffer_pool::Lease,
 };
 
 /// The subscriptions of a connection; they end when it is dropped.

@@ -1,0 +1,251 @@
+//! Clients that know the cluster ask the leader of a slot themselves. Whatever else they ask here is answered by `MOVED`.
+//!
+//! A command is for one slot, as in a Redis Cluster: that its keys live on one shard may change. What has no keys concerns the
+//! shards that this process has to these clients, so that whoever asks every master counts each key once.
+//!
+//! While a shard has no leader, or its slots are handed over, nobody is sent anywhere: the command waits for the next leader,
+//! as on other listeners. Nor if clients cannot reach the leader by a listener of the same name: this process forwards then.
+
+use std::{net::IpAddr, sync::Arc};
+
+use meridian_command::{
+    Access, Command, CommandSpec, EngineCommand, Group, ProxyCommand, ReplyError, Route, number::parse_i64,
+};
+use meridian_router::Table;
+use meridian_topology::{Slot, hash_tag, have_slot, slot_of};
+
+use crate::{
+    Shared,
+    admission::gate::Call,
+    clients::ClientFlags,
+    cluster::{
+        nodes::Told,
+        view::{host_and_port, resolved},
+    },
+    follower_read::level::is_for_replicas,
+    listener::ToldTopology,
+    session::Session,
+    transaction::queues,
+};
+
+/// What a Redis says that is part of no cluster.
+const DISABLED: ReplyError = ReplyError::new("ERR This instance has cluster support disabled");
+const NO_MOVE: ReplyError = ReplyError::new("ERR MOVE is not allowed in cluster mode");
+const NO_SWAPDB: ReplyError = ReplyError::new("ERR SWAPDB is not allowed in cluster mode");
+const NO_COPY: ReplyError = ReplyError::new("ERR Copying to another database is not allowed in cluster mode");
+
+/// Whether the listener of the client takes a call that was let through. Answers the slot of its keys, for clients that know the
+/// cluster.
+///
+/// # Errors
+/// `MOVED`, `CROSSSLOT`, and what a Redis answers that has no such command with or without a cluster.
+pub(crate) fn check(
+    session: &mut Session,
+    shared: &Shared,
+    table: &Table,
+    call: &Call<'_>,
+    words: &[&[u8]],
+) -> Result<Option<Slot>, ReplyError> {
+    let spec = call.command.spec();
+    if !session.entrance().is_cluster() {
+        let is_disabled = spec.group == Group::Cluster
+            && spec.parent() == Some("CLUSTER")
+            && shared.config.load().told_topology == ToldTopology::None;
+        return if is_disabled { Err(DISABLED) } else { Ok(None) };
+    }
+    let slot = match call.command {
+        Command::Proxy(ProxyCommand::Exec) => match session.transaction() {
+            Some(transaction) => transaction.slot()?,
+            None => None,
+        },
+        // It is heard of messages by any process.
+        Command::Proxy(ProxyCommand::Sunsubscribe) => None,
+        _ => slot_of_call(spec, words)?,
+    };
+    if let Some(slot) = slot {
+        send_to_leader(session, shared, table, call.command, slot)?;
+    }
+    refuse_numbered(call.command, words)?;
+    if let Some(transaction) = session.transaction()
+        && queues(call.command)
+    {
+        transaction.note_slot(slot);
+    }
+    Ok(slot)
+}
+
+/// The slot of all keys of a call; `None` if it has none.
+fn slot_of_call(spec: &CommandSpec, words: &[&[u8]]) -> Result<Option<Slot>, ReplyError> {
+    if let Some(position) = spec.single_key() {
+        return Ok(words.get(position).map(|key| slot_of(key)));
+    }
+    // Keys that cannot be counted are for the handler to refuse, in its own words.
+    let positions = spec.key_positions(words).unwrap_or_default();
+    let mut found = None;
+    for key in positions.into_iter().map(|position| words[position]) {
+        // A script that needs fewer keys than it has names for gets empty ones: they say nothing about where it belongs.
+        if key.is_empty() && spec.route == Route::Script {
+            continue;
+        }
+        let slot = slot_of(key);
+        if *found.get_or_insert(slot) != slot {
+            return Err(ReplyError::CROSS_SLOT);
+        }
+    }
+    for position in spec.pattern_positions(words) {
+        let fixed = words[position].split(|byte| *byte == b'*').next().unwrap_or_default();
+        if hash_tag(fixed).is_none() || Some(slot_of(fixed)) != found {
+            let by = words[position - 1].eq_ignore_ascii_case(b"BY");
+            return Err(if by { ReplyError::SORT_BY } else { ReplyError::SORT_GET });
+        }
+    }
+    Ok(found)
+}
+
+/// Sends the client to the leader of a slot, unless this process takes the command.
+fn send_to_leader(
+    session: &Session,
+    shared: &Shared,
+    table: &Table,
+    command: Command,
+    slot: Slot,
+) -> Result<(), ReplyError> {
+    let link = table.link(table.owner(shared.database, slot).ok_or(ReplyError::NO_MAP)?);
+    let Some(leader) = shared.router.leads_elsewhere(link) else { return Ok(()) };
+    let client = session.client();
+    let may_follow = match command {
+        Command::Engine(command) => {
+            client.flags().contains(ClientFlags::READONLY) && is_for_replicas(command)
+        }
+        // Messages of shard channels.
+        Command::Proxy(ProxyCommand::Ssubscribe | ProxyCommand::Spublish) => true,
+        Command::Proxy(_) => false,
+    };
+    if may_follow && !shared.is_leaving() && shared.router.has_replica(link.shard()) {
+        return Ok(());
+    }
+    let map = shared.router.map();
+    // One node after the other hears that a slot has moved. Until this one has, the others may send its clients here.
+    let moving = map.databases.get(&shared.database).and_then(|database| database.moving.as_ref());
+    if moving.is_some_and(|moving| have_slot(&moving.runs, slot)) {
+        return Ok(());
+    }
+    let listeners = map.nodes.get(&leader).map(|node| &node.listeners);
+    match listeners.and_then(|listeners| listeners.get(&session.entrance().name)) {
+        Some(address) => Err(ReplyError::moved(slot.number(), &shown(address, client.local_address.ip()))),
+        None => Ok(()),
+    }
+}
+
+/// An address as `MOVED` names it: IPv6 without brackets.
+fn shown(address: &str, reached: IpAddr) -> String {
+    let (host, port) = host_and_port(address);
+    format!("{}:{port}", resolved(host, reached))
+}
+
+/// A cluster has only the numbered database 0.
+fn refuse_numbered(command: Command, words: &[&[u8]]) -> Result<(), ReplyError> {
+    let Command::Engine(command) = command else { return Ok(()) };
+    match command {
+        EngineCommand::Move => Err(NO_MOVE),
+        EngineCommand::Swapdb => Err(NO_SWAPDB),
+        EngineCommand::Copy => {
+            let mut options = words.iter().skip(3);
+            let number = options.find(|word| word.eq_ignore_ascii_case(b"DB")).and_then(|_| options.next());
+            let is_other = number.and_then(|number| parse_i64(number)).is_some_and(|number| number != 0);
+            if is_other { Err(NO_COPY) } else { Ok(()) }
+        }
+        _ => Ok(()),
+    }
+}
+
+/// For a call without keys: the shards that this process has to clients that know the cluster. `None` if the call has keys, or
+/// the client sees all shards.
+///
+/// # Errors
+/// If it writes, and this process leads none of them.
+pub(crate) fn own_part(
+    session: &Session,
+    shared: &Shared,
+    table: &Table,
+    command: EngineCommand,
+    slot: Option<Slot>,
+) -> Result<Option<Arc<Table>>, ReplyError> {
+    let spec = command.spec();
+    if !session.entrance().is_cluster() || spec.route == Route::Slot || slot.is_some() {
+        return Ok(None);
+    }
+    let told = Told::of(shared, session.entrance(), session.client());
+    if spec.access == Access::Write && told.own_master().is_some() {
+        return Err(ReplyError::READ_ONLY);
+    }
+    let shards = told.own_shards();
+    let is_anywhere = matches!(spec.route, Route::FirstShard | Route::Script | Route::Keys);
+    if shards.is_empty() && is_anywhere {
+        return Ok(None);
+    }
+    Ok(Some(Arc::new(table.only(shared.database, &shards))))
+}
+
+/// Whether a call about the keys of one slot finds none here, as the slot is another node's to clients that know the cluster.
+pub(crate) fn finds_none(session: &Session, shared: &Shared, table: &Table, args: &[&[u8]]) -> bool {
+    let Some(told) = Told::of_cluster(shared, session) else { return false };
+    // What is wrong with the words its handler says.
+    let numbers: Option<Vec<i64>> =
+        args.iter().map(|word| parse_i64(word).filter(|number| *number >= 0)).collect();
+    let slot = numbers.and_then(|numbers| Slot::new(u16::try_from(*numbers.first()?).ok()?));
+    let owner = slot.and_then(|slot| table.owner(shared.database, slot));
+    owner.is_some_and(|link| !told.own_shards().contains(&table.link(link).shard()))
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_command::lookup;
+
+    use super::*;
+
+    fn slot(call: &str) -> Result<Option<u16>, String> {
+        let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+        let spec = lookup(words[0]).expect("a command").spec();
+        let slot = slot_of_call(spec, &words);
+        slot.map(|slot| slot.map(Slot::number)).map_err(|error| error.code().to_owned())
+    }
+
+    #[test]
+    fn a_command_is_for_one_slot() {
+        let foo = Some(slot_of(b"foo").number());
+        for (call, expected) in [
+            ("GET foo", Ok(foo)),
+            ("DBSIZE", Ok(None)),
+            ("MGET foo a{foo} {foo}b", Ok(foo)),
+            ("MGET foo bar", Err("CROSSSLOT".to_owned())),
+            ("EVAL x 0 foo", Ok(None)),
+            ("EVAL x 2 foo  arg", Ok(foo)),
+            ("EVAL x 2 foo bar", Err("CROSSSLOT".to_owned())),
+            ("SORT foo BY {foo}*", Ok(foo)),
+            ("SORT foo BY w*", Err("ERR".to_owned())),
+            ("SSUBSCRIBE foo {foo}1", Ok(foo)),
+            ("SSUBSCRIBE foo bar", Err("CROSSSLOT".to_owned())),
+        ] {
+            assert_eq!(slot(call), expected, "{call}");
+        }
+    }
+
+    #[test]
+    fn only_database_0_can_be_named() {
+        let refused = |call: &str| {
+            let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+            refuse_numbered(lookup(words[0]).expect("a command"), &words).is_err()
+        };
+        assert!(refused("MOVE a 0") && refused("SWAPDB 0 0") && refused("COPY a {a}b REPLACE DB 1"));
+        assert!(!refused("COPY a {a}b DB 0") && !refused("COPY db {db}b") && !refused("GET a"));
+    }
+
+    #[test]
+    fn addresses_are_those_that_the_client_can_reach() {
+        let reached: IpAddr = "10.0.0.9".parse().expect("an address");
+        assert_eq!(shown("[::1]:7000", reached), "::1:7000");
+        assert_eq!(shown("0.0.0.0:7000", reached), "10.0.0.9:7000");
+        assert_eq!(shown("node-1:7000", reached), "node-1:7000");
+    }
+}

@@ -1,0 +1,265 @@
+//! Slows down whoever guesses passwords.
+//!
+//! An attempt to log in is answered late if the same address has tried other passwords in vain, and the later, the more often
+//! it did or others did for the same user. Whoever comes from an address without failures is not slowed: nobody can keep a
+//! user out by failing for it. A right password is answered as late as a wrong one, or closing a connection that does not
+//! answer at once would save the time. Who repeats what was wrong, as a program with an outdated password does, does not
+//! guess; and what was right at an address is right at once there the next time.
+
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
+    net::IpAddr,
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use meridian_rt::clock::Instant;
+use parking_lot::Mutex;
+
+use crate::{Shared, admission::audit::failed_login, clients::Client};
+
+/// So many failures are for free: people mistype.
+const FREE: u32 = 3;
+/// The first delay. It doubles with every failure, up to the last.
+const FIRST_DELAY: Duration = Duration::from_millis(50);
+const LAST_DELAY: Duration = Duration::from_secs(1);
+/// After so long one failure is forgotten.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+/// No more failures are counted: after five minutes all are forgotten.
+const COUNTED: u32 = 30;
+/// Passwords that are remembered of an address or a user: wrong ones, and right ones.
+const WRONG_KEPT: usize = 4;
+const RIGHT_KEPT: usize = 64;
+/// Addresses and users that are remembered, each at least. At most it is twice as many.
+const REMEMBERED: usize = 8192;
+
+/// Who has failed to log in.
+#[derive(Debug, Default)]
+pub(crate) struct Logins {
+    /// Makes numbers of names, addresses and passwords that mean nothing to others.
+    hasher: RandomState,
+    failures: Mutex<Failures>,
+}
+
+#[derive(Debug, Default)]
+struct Failures {
+    addresses: Recent,
+    users: Recent,
+}
+
+/// What was tried by one address, or for one user.
+#[derive(Debug)]
+struct Tried {
+    failures: u32,
+    /// Since when none of them was forgotten.
+    since: Instant,
+    wrong: Vec<u64>,
+    right: Vec<u64>,
+}
+
+/// The newest: when there are enough new ones, those that were not asked for since the last time are forgotten.
+#[derive(Debug, Default)]
+struct Recent {
+    new: HashMap<u64, Tried>,
+    old: HashMap<u64, Tried>,
+}
+
+/// What the reply to an attempt to log in waits for: the time that it is held back, and its record in the audit log if it has
+/// failed. `None` if it goes out at once. `called` is the command.
+pub(crate) fn hold_back(
+    shared: &Shared,
+    client: &Client,
+    (user, password): (&[u8], &[u8]),
+    is_right: bool,
+    called: &[u8],
+) -> Option<BoxFuture<'static, ()>> {
+    let delay = shared.logins.note(client.address.ip(), (user, password), is_right, Instant::now());
+    let failed = !is_right && shared.audit.scope().is_some();
+    if delay.is_zero() && !failed {
+        return None;
+    }
+    let events = if failed { vec![failed_login(client, shared, user, called)] } else { Vec::new() };
+    let (audit, deadline) = (shared.audit.clone(), shared.router.deadline());
+    Some(Box::pin(async move {
+        if !events.is_empty() {
+            // It is refused whether the disk takes the record or not; then it is written later.
+            let _ = tokio::time::timeout_at(deadline, audit.record(events)).await;
+        }
+        tokio::time::sleep(delay).await;
+    }))
+}
+
+impl Logins {
+    /// Takes an attempt, and answers how long its reply is to be held back.
+    pub(crate) fn note(
+        &self,
+        address: IpAddr,
+        (user, password): (&[u8], &[u8]),
+        is_right: bool,
+        now: Instant,
+    ) -> Duration {
+        let (attempt, user) = (self.hasher.hash_one((user, password)), self.hasher.hash_one(user));
+        let address = self.hasher.hash_one(network(address));
+        let mut failures = self.failures.lock();
+        let Failures { addresses, users } = &mut *failures;
+        let delay = match addresses.find(address, now) {
+            Some(tried) if tried.right.contains(&attempt) => Duration::ZERO,
+            Some(tried) if tried.failures > 0 => {
+                let of_user = users.find(user, now).map_or(0, |tried| tried.failures);
+                delay(tried.failures.max(of_user))
+            }
+            _ => Duration::ZERO,
+        };
+        if is_right {
+            if let Some(tried) = addresses.find(address, now) {
+                keep(&mut tried.right, attempt, RIGHT_KEPT);
+            }
+        } else {
+            addresses.enter(address, now).fail(attempt);
+            users.enter(user, now).fail(attempt);
+        }
+        delay
+    }
+}
+
+/// Whoever has one address of IPv6 has all of its network.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        address => address,
+    }
+}
+
+/// How long replies are held back after so many failures.
+fn delay(failures: u32) -> Duration {
+    let doublings = failures.checked_sub(FREE);
+    doublings.map_or(Duration::ZERO, |doublings| (FIRST_DELAY * (1 << doublings.min(8))).min(LAST_DELAY))
+}
+
+/// Adds what is not there yet, in the place of the oldest if there are too many.
+fn keep(attempts: &mut Vec<u64>, attempt: u64, most: usize) {
+    if attempts.contains(&attempt) {
+        return;
+    }
+    if attempts.len() >= most {
+        attempts.remove(0);
+    }
+    attempts.push(attempt);
+}
+
+impl Tried {
+    fn new(now: Instant) -> Tried {
+        Tried { failures: 0, since: now, wrong: Vec::new(), right: Vec::new() }
+    }
+
+    /// Forgets what was long ago.
+    fn forget(&mut self, now: Instant) {
+        let past = now.saturating_duration_since(self.since);
+        let forgotten = u32::try_from(past.as_secs() / FORGOTTEN_AFTER.as_secs()).unwrap_or(u32::MAX);
+        match self.failures.checked_sub(forgotten).filter(|left| *left > 0) {
+            Some(left) => {
+                self.failures = left;
+                self.since += FORGOTTEN_AFTER * forgotten;
+            }
+            None => (self.failures, self.since) = (0, now),
+        }
+    }
+
+    fn fail(&mut self, attempt: u64) {
+        self.right.retain(|right| *right != attempt);
+        if !self.wrong.contains(&attempt) {
+            self.failures = (self.failures + 1).min(COUNTED);
+        }
+        keep(&mut self.wrong, attempt, WRONG_KEPT);
+    }
+}
+
+impl Recent {
+    fn find(&mut self, key: u64, now: Instant) -> Option<&mut Tried> {
+        if let Some(tried) = self.old.remove(&key) {
+            self.make_room();
+            self.new.insert(key, tried);
+        }
+        let tried = self.new.get_mut(&key)?;
+        tried.forget(now);
+        Some(tried)
+    }
+
+    fn enter(&mut self, key: u64, now: Instant) -> &mut Tried {
+        if self.find(key, now).is_none() {
+            self.make_room();
+        }
+        self.new.entry(key).or_insert_with(|| Tried::new(now))
+    }
+
+    fn make_room(&mut self) {
+        if self.new.len() >= REMEMBERED {
+            self.old = std::mem::take(&mut self.new);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const BAD: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+    const GOOD: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
+
+    /// Has an address guess so many times, and answers the delays in milliseconds.
+    fn guess(logins: &Logins, address: IpAddr, user: &str, count: u32, now: Instant) -> Vec<u128> {
+        let guesses = (0..count).map(|guess| {
+            let password = format!("{address} {guess} {now:?}");
+            logins.note(address, (user.as_bytes(), password.as_bytes()), false, now).as_millis()
+        });
+        guesses.collect()
+    }
+
+    #[test]
+    fn guesses_are_slowed_more_and_more_and_forgotten_with_time() {
+        let (logins, now) = (Logins::default(), Instant::now());
+        assert_eq!(guess(&logins, BAD, "a", 10, now), [0, 0, 0, 50, 100, 200, 400, 800, 1000, 1000]);
+        let right = (&b"a"[..], &b"right"[..]);
+        assert_eq!(logins.note(BAD, right, true, now), LAST_DELAY, "nobody can tell by the time");
+        assert_eq!(logins.note(BAD, right, true, now), Duration::ZERO, "it is known by now");
+        assert_eq!(logins.note(BAD, right, false, now), Duration::ZERO);
+        assert_eq!(logins.note(BAD, right, false, now), LAST_DELAY, "it was changed");
+        assert_eq!(guess(&logins, BAD, "a", 1, now + FORGOTTEN_AFTER * 7), [100]);
+        assert_eq!(guess(&logins, BAD, "a", 1, now + FORGOTTEN_AFTER * 99), [0]);
+    }
+
+    #[test]
+    fn who_has_not_failed_is_not_slowed_by_those_who_guess_for_the_same_user() {
+        let (logins, now) = (Logins::default(), Instant::now());
+        guess(&logins, BAD, "a", 20, now);
+        assert_eq!(logins.note(GOOD, (b"a", b"right"), true, now), Duration::ZERO);
+        // But guesses from many addresses are as slow as from one, from the second on.
+        assert_eq!(guess(&logins, GOOD, "a", 2, now), [0, 1000]);
+        assert_eq!(guess(&logins, GOOD, "b", 1, now), [0]);
+    }
+
+    #[test]
+    fn an_outdated_password_is_no_guess() {
+        let (logins, now) = (Logins::default(), Instant::now());
+        for _ in 0..100 {
+            assert_eq!(logins.note(BAD, (b"a", b"old"), false, now), Duration::ZERO);
+        }
+    }
+
+    #[test]
+    fn a_network_counts_as_one_address_and_not_all_are_remembered() {
+        let address = |text: &str| network(text.parse().expect("an address"));
+        assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1:2:3"));
+        assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));
+        assert_eq!(address("::ffff:192.0.2.1"), BAD);
+        let (logins, now) = (Logins::default(), Instant::now());
+        for number in 0..5 * REMEMBERED as u32 {
+            logins.note(IpAddr::V4(number.into()), (b"a", b"b"), false, now);
+        }
+        let failures = logins.failures.lock();
+        assert!(failures.addresses.new.len() + failures.addresses.old.len() <= 2 * REMEMBERED);
+    }
+}

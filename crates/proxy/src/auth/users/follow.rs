@@ -1,0 +1,114 @@
+//! What a change of users means for connections.
+//!
+//! A connection whose user is gone is closed, and so is a subscriber that listens to what its user may no longer hear; who
+//! waits (BLPOP) looks again at whether its user may. Whoever has brought that upon itself gets the reply first, and is
+//! closed by its own session.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use meridian_router::pubsub::Space;
+use meridian_topology::{ClusterMap, DatabaseId, ShardId};
+
+use crate::{
+    Shared,
+    auth::users::Accounts,
+    clients::{Client, ClientFlags},
+    commands::config::bring_settings,
+};
+
+/// How often the wall clock is looked at while a token is to expire: it may be set.
+const CLOCK_LOOK: Duration = Duration::from_secs(10);
+
+/// Follows the cluster map until nobody needs the users any more.
+pub(crate) async fn run(shared: Weak<Shared>) {
+    let Some(mut maps) = shared.upgrade().map(|shared| shared.router.map_changes()) else { return };
+    let mut with_settings = BTreeSet::new();
+    loop {
+        let map = Arc::clone(&maps.borrow_and_update());
+        let Some(shared) = shared.upgrade() else { return };
+        // Whoever logs in to a new database finds its shards.
+        shared.router.follows(map.epoch).await;
+        shared.databases.take(&map);
+        follow_shards(&shared, &map, &mut with_settings);
+        let now_ms = shared.router.wall_ms();
+        for shared in shared.databases.all() {
+            if let Some(before) = shared.users.take(&map, now_ms) {
+                close_revoked(&shared, &before, &shared.users.load());
+            }
+            shared.follow_limits(&map);
+            shared.users.arrived(&map);
+        }
+        drop(shared);
+        let expiries = map.databases.values().flat_map(|database| database.users.values());
+        let next = expiries
+            .filter_map(|user| user.token.expires_ms?.checked_sub(now_ms).filter(|left| *left > 0))
+            .min();
+        let pause = Duration::from_millis(next.unwrap_or(0)).min(CLOCK_LOOK);
+        tokio::select! {
+            biased;
+            changed = maps.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(pause), if next.is_some() => {}
+        }
+    }
+}
+
+/// Sees to it that shards without data of the first database get its settings. `known` are those that have them.
+fn follow_shards(shared: &Arc<Shared>, map: &ClusterMap, known: &mut BTreeSet<ShardId>) {
+    if let Some(first) = map.databases.get(&DatabaseId::DEFAULT) {
+        known.extend(first.slots.shards());
+    }
+    let links = shared.router.data_links();
+    let new: Vec<_> = links.into_iter().filter(|link| known.insert(link.shard())).collect();
+    if !new.is_empty() {
+        tokio::spawn(bring_settings(Arc::clone(shared), new));
+    }
+}
+
+/// Closes the connections that must not stay.
+fn close_revoked(shared: &Shared, before: &Accounts, now: &Accounts) {
+    let mut listeners = BTreeSet::new();
+    for client in shared.clients.list() {
+        let account = client.account();
+        let Some(next) = now.get(&account.name).filter(|next| next.is_still(&account)) else {
+            close(&client, "its user is gone");
+            continue;
+        };
+        if client.flags().contains(ClientFlags::PROVEN) && !now.allows(client.address.ip()) {
+            close(&client, "its address is not in the allow-list");
+            continue;
+        }
+        if !Arc::ptr_eq(next, &account) {
+            client.users_changed();
+        }
+        let narrower = before.get(&account.name).is_some_and(|old| old.rules.narrows_channels(&next.rules));
+        if narrower && client.flags().contains(ClientFlags::PUBSUB) {
+            listeners.insert(client.id);
+        }
+    }
+    if listeners.is_empty() {
+        return;
+    }
+    for (id, space, name) in shared.pubsub.table.names_of(&listeners) {
+        let Some(client) = shared.clients.get(id) else { continue };
+        let Some(next) = now.get(&client.account().name) else { continue };
+        if !next.rules.permits_channel(&name, space == Space::Patterns) {
+            close(&client, "its user may not listen to this any more");
+        }
+    }
+}
+
+fn close(client: &Client, reason: &'static str) {
+    if client.is_leaving() {
+        return;
+    }
+    tracing::info!(client = client.id, reason, "closed");
+    if client.flags().contains(ClientFlags::CHANGES_USERS) {
+        client.set(ClientFlags::CLOSE_AFTER_REPLY, true);
+    } else {
+        client.kill();
+    }
+}

@@ -1,0 +1,106 @@
+//! Clients of other processes: a question goes to the process that has given out the id.
+//!
+//! Questions are words, like commands. [`crate::commands`] answers them.
+
+use std::{fmt::Debug, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use meridian_command::ReplyError;
+use meridian_resp::{Value, decode, write_command};
+use meridian_router::pubsub::{Answer, Follower};
+use meridian_topology::DatabaseId;
+use parking_lot::Mutex;
+
+use super::{
+    Registry,
+    ids::{name_of, range_of},
+};
+
+/// The word before the number of the database whose user asks, and before the question.
+pub(crate) const OF_DATABASE: &[u8] = b"OF-DATABASE";
+
+/// The way to clients of other processes.
+#[derive(Debug)]
+pub(crate) struct Elsewhere {
+    follower: Arc<Follower>,
+    registry: Registry,
+    /// Whose users ask: they find their own clients only.
+    database: DatabaseId,
+    /// The last range that this process answers to.
+    last: Mutex<Option<u64>>,
+}
+
+impl Elsewhere {
+    pub(crate) fn new(follower: Arc<Follower>, registry: Registry, database: DatabaseId) -> Elsewhere {
+        Elsewhere { follower, registry, database, last: Mutex::new(None) }
+    }
+
+    /// Lets others find the clients of this process, those too that come within the next hours.
+    pub(crate) fn announce(&self) {
+        let (first, soon) = self.registry.ranges();
+        let mut last = self.last.lock();
+        for range in last.map_or(first, |last| last + 1)..=soon {
+            self.follower.answer_to(&name_of(range));
+        }
+        *last = Some(soon);
+    }
+
+    /// Asks the process of a client that is not connected here.
+    pub(crate) fn ask(&self, id: u64, question: &[&[u8]]) -> BoxFuture<'static, Answer> {
+        if self.registry.has_given_out(id) {
+            return futures_util::future::ready(Answer::NoSuchClient).boxed();
+        }
+        let mut bytes = Vec::new();
+        let number = self.database.0.to_string();
+        // Processes of earlier versions know of the first database only, and are asked as they know it.
+        let of_database: &[&[u8]] =
+            if self.database == DatabaseId::DEFAULT { &[] } else { &[OF_DATABASE, number.as_bytes()] };
+        let words: Vec<&[u8]> = of_database.iter().chain(question).copied().collect();
+        write_command(&mut bytes, words.into_iter());
+        self.follower.ask(&name_of(range_of(id)), Bytes::from(bytes))
+    }
+
+    /// As [`Elsewhere::ask`], for somebody who wants a yes or no.
+    ///
+    /// # Errors
+    /// If the process does not answer.
+    pub(crate) fn inquire(
+        &self,
+        id: u64,
+        question: &[&[u8]],
+    ) -> impl Future<Output = Result<Option<Bytes>, ReplyError>> + Send + use<> {
+        self.ask(id, question).map(move |answer| match answer {
+            Answer::Given(answer) => Ok(Some(answer)),
+            Answer::NoSuchClient | Answer::NoSuchProcess => Ok(None),
+            Answer::Unknown => Err(ReplyError::from_text(format!(
+                "TIMEOUT The process that client {id} is connected to does not answer, the command may or may not have \
+                 reached it"
+            ))),
+        })
+    }
+}
+
+/// The words of a question; none if it is not understood.
+pub(crate) fn words_of(question: &Bytes) -> Vec<Bytes> {
+    let Ok(Some((Value::Array(words), _))) = decode(question) else { return Vec::new() };
+    let words = words.into_iter().map(|word| match word {
+        Value::Bulk(word) => Some(word),
+        _ => None,
+    });
+    words.collect::<Option<_>>().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_arrives_as_it_was_asked() {
+        let mut bytes = Vec::new();
+        write_command(&mut bytes, [&b"INVALIDATE"[..], b"7", b"a\r\nb", b""].into_iter());
+        assert_eq!(words_of(&Bytes::from(bytes)), [&b"INVALIDATE"[..], b"7", b"a\r\nb", b""]);
+        assert!(words_of(&Bytes::from_static(b"+OK\r\n")).is_empty());
+        assert!(words_of(&Bytes::from_static(b"*1\r\n$9\r\nab")).is_empty());
+    }
+}

@@ -1,0 +1,295 @@
+//! The cluster as the clients of a listener are told: masters with their slots and replicas.
+//!
+//! Here a node may lead one shard and follow another; in a Redis Cluster it is either master or replica, and clients rely on
+//! that. So a node that leads anything is a master. Any other is the replica of one of those that it follows. A master with a
+//! replica listener is listed a second time, with that address and another id, as the replica of a master that it follows.
+//!
+//! All processes have to tell the same. So a leader that clients cannot reach by this listener is represented by a node that
+//! is chosen by rule, not by whoever is asked.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use meridian_topology::{SLOT_COUNT, ShardId};
+
+use crate::{
+    Member, Replication, ShardView, Shared, Topology,
+    clients::{Client, ClientFlags},
+    cluster::view::replica_id,
+    listener::{Entrance, ListenerKind, ToldTopology},
+    session::Session,
+};
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Told {
+    /// Those that clients can reach.
+    pub(crate) members: Vec<Member>,
+    /// The place among them of this process.
+    pub(crate) own: usize,
+    /// In order of their masters.
+    pub(crate) groups: Vec<Group>,
+    /// The client's connection is encrypted, and so are the ports of the members.
+    pub(crate) tls: bool,
+}
+
+/// A master with its replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Group {
+    /// 40 hexadecimal digits.
+    pub(crate) id: String,
+    pub(crate) master: usize,
+    pub(crate) replicas: Vec<usize>,
+    /// First and last slot of its runs, in order.
+    pub(crate) runs: Vec<(u16, u16)>,
+    /// What it is made of.
+    pub(crate) shards: Vec<ShardId>,
+}
+
+impl Told {
+    /// What a client is told that knows the cluster; `None` for others.
+    pub(crate) fn of_cluster(shared: &Shared, session: &Session) -> Option<Told> {
+        let entrance = session.entrance();
+        entrance.is_cluster().then(|| Told::of(shared, entrance, session.client()))
+    }
+
+    /// What a client is told that has come in there.
+    pub(crate) fn of(shared: &Shared, entrance: &Entrance, client: &Client) -> Told {
+        let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
+        let Topology { mut members, own, shards } = shared.cluster.topology(&entrance.name);
+        let own = own.unwrap_or_else(|| {
+            members.push(Member { id: shared.cluster.summary().id, ..Member::default() });
+            members.len() - 1
+        });
+        if members[own].host.is_empty() {
+            (members[own].host, members[own].port) = (address.ip().to_string(), address.port());
+        }
+        for member in &mut members {
+            member.resolve(address.ip());
+            // Of the usual listeners the map has the ports without TLS alone.
+            if tls && entrance.name.is_empty() && !member.host.is_empty() {
+                member.port = address.port();
+            }
+        }
+        let is_single = !entrance.is_cluster() && shared.config.load().told_topology == ToldTopology::Single;
+        let groups = if is_single { single(&members, own, &shards) } else { groups(&members, own, &shards) };
+        let mut told = Told { members, own, groups, tls };
+        if entrance.is_cluster() {
+            told.list_masters_as_replicas(&shards, entrance.kind, address.ip());
+            if shared.is_leaving() {
+                told.fail_as_replica(own);
+            }
+        }
+        told
+    }
+
+    /// Marks a node as failed wherever it is listed as a replica, so that clients stop reading from it.
+    fn fail_as_replica(&mut self, node: usize) {
+        let ids = [self.members[node].id.clone(), replica_id(&self.members[node].id)];
+        for place in self.groups.iter().flat_map(|group| &group.replicas) {
+            let replica = &mut self.members[*place];
+            replica.lost |= ids.contains(&replica.id);
+        }
+    }
+
+    /// Adds the replica listeners of masters, for a client at a listener of this kind.
+    fn list_masters_as_replicas(&mut self, shards: &[ShardView], kind: ListenerKind, reached: IpAddr) {
+        let count = self.groups.len();
+        for at in 0..count {
+            let node = self.groups[at].master;
+            let Some(mut replica) = self.members[node].as_replica() else { continue };
+            let follows = |group: &Group| {
+                shards
+                    .iter()
+                    .any(|shard| group.shards.contains(&shard.shard) && shard.followers.contains(&node))
+            };
+            // Each begins with the next master, so that every master gets one.
+            let others =
+                (1..count).map(|step| (at + step) % count).filter(|other| follows(&self.groups[*other]));
+            let Some(chosen) = others.min_by_key(|other| self.groups[*other].replicas.len()) else {
+                continue;
+            };
+            if node == self.own && kind == ListenerKind::Replica {
+                self.own = self.members.len();
+            }
+            self.groups[chosen].replicas.push(self.members.len());
+            replica.resolve(reached);
+            self.members.push(replica);
+        }
+    }
+
+    /// The config epoch of a member's master. As in Redis no two masters have the same, and none exceeds `current`.
+    pub(crate) fn config_epoch(&self, place: usize, current: u64) -> u64 {
+        let without_slots =
+            || self.groups.len() + (0..place).filter(|other| self.group_of(*other).is_none()).count();
+        let has_part = |group: &Group| group.master == place || group.replicas.contains(&place);
+        current.saturating_sub(self.groups.iter().position(has_part).unwrap_or_else(without_slots) as u64)
+    }
+
+    /// The group that a member has a part in.
+    pub(crate) fn group_of(&self, place: usize) -> Option<&Group> {
+        self.groups.iter().find(|group| group.master == place || group.replicas.contains(&place))
+    }
+
+    /// The group that it is the master of.
+    pub(crate) fn led_by(&self, place: usize) -> Option<&Group> {
+        self.groups.iter().find(|group| group.master == place)
+    }
+
+    /// The master that this process follows, if it is a replica.
+    pub(crate) fn own_master(&self) -> Option<&Member> {
+        let group = self.group_of(self.own).filter(|group| group.master != self.own)?;
+        Some(&self.members[group.master])
+    }
+
+    /// Leaves of the replicas of this process' shards those that it has to its clients, at the addresses that they can reach.
+    pub(crate) fn address(&self, replication: &mut Replication) {
+        let replicas = self.led_by(self.own).map(|group| &group.replicas[..]).unwrap_or_default();
+        replication.followers.retain_mut(|follower| {
+            let ids = [follower.id.clone(), replica_id(&follower.id)];
+            let known =
+                replicas.iter().map(|place| &self.members[*place]).find(|known| ids.contains(&known.id));
+            known.inspect(|known| (follower.host, follower.port) = (known.host.clone(), known.port)).is_some()
+        });
+    }
+
+    /// The shards that this process has to its clients.
+    pub(crate) fn own_shards(&self) -> Vec<ShardId> {
+        self.group_of(self.own).map(|group| group.shards.clone()).unwrap_or_default()
+    }
+}
+
+/// Who stands for the leader of a shard.
+fn master(members: &[Member], own: usize, shard: &ShardView) -> usize {
+    let can_be_reached = |place: &usize| !members[*place].host.is_empty();
+    let is_there = |place: &usize| can_be_reached(place) && !members[*place].lost;
+    let leader = shard.leader.filter(can_be_reached);
+    let follower = || shard.followers.iter().copied().find(is_there);
+    leader.or_else(follower).or_else(|| (0..members.len()).find(is_there)).unwrap_or(own)
+}
+
+fn groups(members: &[Member], own: usize, shards: &[ShardView]) -> Vec<Group> {
+    let mut groups: BTreeMap<usize, Group> = BTreeMap::new();
+    let masters: Vec<usize> = shards.iter().map(|shard| master(members, own, shard)).collect();
+    for (shard, master) in shards.iter().zip(&masters) {
+        let begin = || Group { id: shard.id.clone(), master: *master, ..Group::default() };
+        let group = groups.entry(*master).or_insert_with(begin);
+        group.runs.extend(&shard.runs);
+        group.shards.push(shard.shard);
+    }
+    for place in (0..members.len()).filter(|place| !members[*place].host.is_empty()) {
+        if groups.contains_key(&place) {
+            continue;
+        }
+        let followed = shards.iter().zip(&masters).filter(|(shard, _)| shard.followers.contains(&place));
+        // Each master gets its share of them.
+        let chosen = followed.map(|(_, master)| *master).min_by_key(|at| (groups[at].replicas.len(), *at));
+        if let Some(group) = chosen.and_then(|master| groups.get_mut(&master)) {
+            group.replicas.push(place);
+        }
+    }
+    let mut groups: Vec<Group> = groups.into_values().collect();
+    groups.iter_mut().for_each(|group| group.runs = joined(std::mem::take(&mut group.runs)));
+    groups
+}
+
+/// The leader of the first slot has all of them.
+fn single(members: &[Member], own: usize, shards: &[ShardView]) -> Vec<Group> {
+    let Some(first) = shards.iter().min_by_key(|shard| shard.runs.first()) else { return Vec::new() };
+    let master = master(members, own, first);
+    let is_replica = |place: &usize| *place != master && !members[*place].host.is_empty();
+    vec![Group {
+        id: first.id.clone(),
+        master,
+        replicas: (0..members.len()).filter(is_replica).collect(),
+        runs: vec![(0, SLOT_COUNT - 1)],
+        shards: shards.iter().map(|shard| shard.shard).collect(),
+    }]
+}
+
+/// Runs in order, those that follow each other as one.
+fn joined(mut runs: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
+    runs.sort_unstable();
+    let mut joined: Vec<(u16, u16)> = Vec::new();
+    for (first, last) in runs {
+        match joined.last_mut() {
+            Some(before) if before.1 + 1 == first => before.1 = last,
+            _ => joined.push((first, last)),
+        }
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members(hosts: &[&str]) -> Vec<Member> {
+        hosts.iter().map(|host| Member { host: (*host).to_owned(), ..Member::default() }).collect()
+    }
+
+    fn shard(id: u32, run: (u16, u16), leader: Option<usize>, followers: &[usize]) -> ShardView {
+        let (name, followers) = (id.to_string(), followers.to_vec());
+        ShardView { shard: ShardId(id), id: name, runs: vec![run], leader, followers }
+    }
+
+    #[test]
+    fn a_node_is_master_or_replica_and_masters_have_their_share_of_replicas() {
+        let members = members(&["a", "b", "c", "d", "e"]);
+        let shards = [
+            shard(1, (0, 99), Some(0), &[2, 3, 4]),
+            shard(2, (100, 199), Some(1), &[0, 2, 3]),
+            shard(3, (200, 299), Some(1), &[0, 2]),
+        ];
+        let told = groups(&members, 0, &shards);
+        let seen: Vec<_> =
+            told.iter().map(|group| (group.master, &group.replicas[..], &group.runs[..])).collect();
+        assert_eq!(seen, [(0, &[2, 4][..], &[(0, 99)][..]), (1, &[3], &[(100, 299)])]);
+        assert_eq!(told[1].shards, [ShardId(2), ShardId(3)]);
+    }
+
+    #[test]
+    fn all_processes_name_the_same_node_where_clients_cannot_reach_the_leader() {
+        let mut members = members(&["a", "", "c", "d"]);
+        members[0].lost = true;
+        let shards = [shard(1, (0, 99), Some(1), &[0, 3]), shard(2, (100, 199), Some(1), &[])];
+        for own in [0, 2, 3] {
+            let masters: Vec<usize> = shards.iter().map(|shard| master(&members, own, shard)).collect();
+            assert_eq!(masters, [3, 2], "told by {own}");
+        }
+    }
+
+    #[test]
+    fn one_server_has_all_slots() {
+        let members = members(&["a", "b", ""]);
+        let shards = [shard(2, (100, 16_383), Some(0), &[1]), shard(1, (0, 99), Some(1), &[0])];
+        let told = single(&members, 0, &shards);
+        assert_eq!((told.len(), told[0].master, &told[0].replicas[..]), (1, 1, &[0][..]));
+        assert_eq!(told[0].runs, [(0, 16_383)]);
+    }
+
+    #[test]
+    fn every_master_gets_a_replica_and_an_epoch_of_its_own_where_all_nodes_lead() {
+        let mut members = members(&["a", "b", "c"]);
+        for member in &mut members {
+            (member.id, member.replica_address) =
+                (format!("0{}", member.host), Some((member.host.clone(), 7001)));
+        }
+        let shards = [
+            shard(1, (0, 9), Some(0), &[1, 2]),
+            shard(2, (10, 19), Some(1), &[0, 2]),
+            shard(3, (20, 29), Some(2), &[0, 1]),
+        ];
+        for (kind, own) in [(ListenerKind::Cluster, "0a"), (ListenerKind::Replica, "fa")] {
+            let mut told =
+                Told { members: members.clone(), own: 0, groups: groups(&members, 0, &shards), tls: false };
+            told.list_masters_as_replicas(&shards, kind, IpAddr::from([127, 0, 0, 1]));
+            let replicas = told.groups.iter().map(|group| told.members[group.replicas[0]].id.as_str());
+            assert_eq!(replicas.collect::<Vec<_>>(), ["fc", "fa", "fb"]);
+            assert_eq!(told.members[told.own].id, own);
+            assert_eq!([0, 1, 2, 3, 4, 5].map(|place| told.config_epoch(place, 9)), [9, 8, 7, 8, 7, 9]);
+            told.fail_as_replica(0);
+            let lost = told.members.iter().filter(|member| member.lost).map(|member| member.id.as_str());
+            assert_eq!(lost.collect::<Vec<_>>(), ["fa"]);
+        }
+    }
+}

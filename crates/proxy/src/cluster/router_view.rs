@@ -1,0 +1,279 @@
+//! The cluster as the router knows it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::{BoxFuture, join_all};
+use meridian_router::{KeyspaceStatistics, Link, Router, ShardStatistics, UsersChanged};
+use meridian_rt::clock::Instant;
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
+
+use crate::{
+    ClusterView, Contents, Counted, FollowerState, FollowerView, KeyspaceStats, KnownScripts, Member,
+    MemoryUse, Replication, ShardView, Summary, Topology, cluster::view::host_and_port,
+    listener::replica_listener,
+};
+
+/// A replica of which its leader has heard nothing for so long does not follow. It is heard many times a second.
+pub const GONE_AFTER: Duration = Duration::from_secs(2);
+
+/// Answers what INFO, CLUSTER and WAIT want to know from the router's map and the leaders of the shards.
+#[derive(Clone, Debug)]
+pub struct RouterView {
+    router: Arc<Router>,
+    database: DatabaseId,
+}
+
+impl RouterView {
+    /// The view of this router.
+    pub fn new(router: Arc<Router>) -> RouterView {
+        RouterView { router, database: DatabaseId::DEFAULT }
+    }
+
+    fn links(&self, shards: &[ShardId]) -> Vec<Arc<Link>> {
+        let table = self.router.table();
+        let links = (0..table.link_count()).map(|index| table.link(index));
+        links.filter(|link| shards.is_empty() || shards.contains(&link.shard())).cloned().collect()
+    }
+}
+
+/// The average of two averages over so many each.
+fn average(parts: [(u64, u64); 2]) -> u64 {
+    let count: u64 = parts.iter().map(|(_, count)| count).sum();
+    let sum: u128 = parts.iter().map(|(average, count)| u128::from(*average) * u128::from(*count)).sum();
+    let average = sum.checked_div(u128::from(count)).unwrap_or_default();
+    u64::try_from(average).expect("an average is no more than the largest")
+}
+
+/// Adds what one shard has of a numbered database to what the others have.
+fn add(sums: &mut BTreeMap<u8, KeyspaceStats>, keyspace: &KeyspaceStatistics) {
+    let Some(numbered) = u8::try_from(keyspace.numbered).ok().filter(|_| keyspace.keys > 0) else { return };
+    let sum = sums.entry(numbered).or_insert(KeyspaceStats { numbered, ..KeyspaceStats::default() });
+    sum.keys += keyspace.keys;
+    sum.avg_ttl_ms = average([(sum.avg_ttl_ms, sum.expires), (keyspace.average_ttl_ms, keyspace.expiring)]);
+    sum.expires += keyspace.expiring;
+    sum.subexpiry += keyspace.expiring_parts;
+    sum.table_bytes += keyspace.table_bytes;
+    sum.expiry_bytes += keyspace.expiry_bytes;
+}
+
+/// What clients call a node.
+fn member_id(map: &ClusterMap, node: NodeId) -> String {
+    format!("{:032x}{:08x}", map.cluster.0, node.0)
+}
+
+/// What the leader of a shard knows of those who follow it.
+fn replication(map: &ClusterMap, shard: &ShardStatistics) -> Replication {
+    let followers = shard.followers.iter().filter_map(|follower| {
+        let silent_for = Duration::from_millis(follower.silent_ms?);
+        let node = map.nodes.get(&NodeId(follower.node))?;
+        // A node that serves no clients is told by where other nodes reach it.
+        let reached_at = if node.client_address.is_empty() { &node.address } else { &node.client_address };
+        let (host, port) = host_and_port(reached_at);
+        (silent_for < GONE_AFTER).then_some(FollowerView {
+            id: member_id(map, node.id),
+            host,
+            port,
+            state: match follower.matched < shard.log_begins_behind {
+                true => FollowerState::GetsSnapshot,
+                false => FollowerState::Online,
+            },
+            matched: follower.matched,
+            silent_for,
+        })
+    });
+    Replication { last_index: shard.last_index, followers: followers.collect() }
+}
+
+/// A shard as the users of a database see it: with what is counted for that. `None` if it has nothing of it.
+fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> Option<ShardStatistics> {
+    if database == DatabaseId::DEFAULT {
+        return Some(shard);
+    }
+    let map = router.map();
+    let known = map.databases.get(&database)?;
+    if !known.slots.ranges().iter().any(|(_, owner)| owner.0 == shard.shard) {
+        return None;
+    }
+    let own = shard.databases.into_iter().find(|one| one.database == database.0).unwrap_or_default();
+    let policy = &known.limits.eviction;
+    Some(ShardStatistics {
+        shard: shard.shard,
+        keyspaces: shard.keyspaces,
+        memory_bytes: own.data_bytes,
+        node_data_bytes: own.data_bytes,
+        node_data_bytes_peak: own.data_bytes,
+        maxmemory: known.limits.memory_bytes,
+        maxmemory_policy: if policy.is_empty() { "noeviction".to_owned() } else { policy.clone() },
+        expired_keys: own.expired_keys,
+        expired_fields: own.expired_fields,
+        evicted_keys: own.evicted_keys,
+        hits: own.hits,
+        misses: own.misses,
+        changes: own.changes,
+        scripts: own.scripts,
+        script_calls: own.script_calls,
+        // Where the log ends says how much others write.
+        ..ShardStatistics::default()
+    })
+}
+
+impl ClusterView for RouterView {
+    fn of(&self, database: DatabaseId) -> Arc<dyn ClusterView> {
+        Arc::new(RouterView { router: Arc::clone(&self.router), database })
+    }
+
+    fn summary(&self) -> Summary {
+        let map = self.router.map();
+        let table = self.router.table();
+        let node = self.router.node();
+        let data = map.shards.iter().filter(|(shard, _)| **shard != ShardId::META);
+        let leader = |shard: &ShardId| self.router.leader(*shard);
+        let led_links: Vec<bool> =
+            (0..table.link_count()).map(|link| leader(&table.link(link).shard()).is_some()).collect();
+        let owners: Vec<usize> = Slot::all().filter_map(|slot| table.owner(self.database, slot)).collect();
+        let served = owners.iter().filter(|link| led_links[**link]);
+        let led = data.clone().filter(|(shard, _)| node.is_some() && leader(shard) == node);
+        Summary {
+            id: member_id(&map, node.unwrap_or_default()),
+            epoch: map.epoch.0,
+            nodes: map.nodes.len() as u64,
+            shards: data.clone().count() as u64,
+            slots_assigned: owners.len() as u64,
+            slots_served: served.count() as u64,
+            led: led.count() as u64,
+            clock_offset_ms: self.router.clock_offset_ms(),
+        }
+    }
+
+    fn topology(&self, listener: &str) -> Topology {
+        let map = self.router.map();
+        let place = |node: NodeId| map.nodes.keys().position(|known| *known == node);
+        let for_replicas = replica_listener(listener);
+        let members = map.nodes.values().map(|node| {
+            let address = match listener {
+                "" => Some(&node.client_address),
+                name => node.listeners.get(name),
+            };
+            let (host, port) = address.map(|address| host_and_port(address)).unwrap_or_default();
+            let id = member_id(&map, node.id);
+            let replica_address = node.listeners.get(&for_replicas).map(|address| host_and_port(address));
+            Member { id, host, port, lost: self.router.is_lost(node.id), replica_address }
+        });
+        let slots = map.databases.get(&self.database).map(|database| &database.slots);
+        let runs = slots.map(|slots| slots.ranges()).unwrap_or_default();
+        // The users of a database see the shards that it is on.
+        let is_own = |shard: &ShardId| runs.iter().any(|(_, owner)| owner == shard);
+        let data = map.shards.iter().filter(|(shard, _)| **shard != ShardId::META && is_own(shard));
+        let shards = data.map(|(shard, info)| {
+            // While there is none, another replica is better: there commands wait for the next leader, and the last one is gone.
+            let leader = self.router.leader(*shard);
+            let last = leader.or(info.leader_hint);
+            let own = runs.iter().filter(|(_, owner)| owner == shard);
+            ShardView {
+                shard: *shard,
+                id: format!("{:032x}{:08x}", !map.cluster.0, shard.0),
+                runs: own.map(|(run, _)| (run.first.number(), run.last.number())).collect(),
+                leader: leader.and_then(place),
+                followers: info
+                    .replicas
+                    .keys()
+                    .filter(|node| Some(**node) != last)
+                    .filter_map(|node| place(*node))
+                    .collect(),
+            }
+        });
+        Topology {
+            members: members.collect(),
+            own: self.router.node().and_then(place),
+            shards: shards.collect(),
+        }
+    }
+
+    fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, Contents> {
+        let (router, database) = (Arc::clone(&self.router), self.database);
+        Box::pin(async move {
+            let mut sums: BTreeMap<u8, KeyspaceStats> = BTreeMap::new();
+            let mut counted = Counted::default();
+            let (mut scripts, mut loaded) = (KnownScripts::default(), 0);
+            let mut memory = MemoryUse { policy: "noeviction".to_owned(), ..MemoryUse::default() };
+            let mut replication: Option<Replication> = None;
+            let is_wanted = |shard: &ShardStatistics| {
+                only.as_ref().is_none_or(|only| only.contains(&ShardId(shard.shard)))
+            };
+            for shard in router.statistics().await.into_iter().filter(is_wanted) {
+                let Some(shard) = seen_from(database, &router, shard) else { continue };
+                let own = self::replication(&router.map(), &shard);
+                if replication.as_ref().is_none_or(|least| own.followers.len() < least.followers.len()) {
+                    replication = Some(own);
+                }
+                counted.expired_keys += shard.expired_keys;
+                counted.expired_fields += shard.expired_fields;
+                counted.evicted_keys += shard.evicted_keys;
+                counted.freed_values += shard.freed_values;
+                memory.values_to_free += shard.values_to_free;
+                memory.used = memory.used.max(shard.node_data_bytes);
+                memory.peak = memory.peak.max(shard.node_data_bytes_peak);
+                memory.shards += shard.memory_bytes;
+                memory.log += shard.log_bytes;
+                memory.limit = shard.maxmemory;
+                memory.policy = shard.maxmemory_policy;
+                counted.hits += shard.hits;
+                counted.misses += shard.misses;
+                counted.changes += shard.changes;
+                for called in shard.script_calls {
+                    let count = counted.script_calls.entry(called.name).or_default();
+                    count[0] += called.calls;
+                    count[1] += called.failed;
+                }
+                let known = shard.scripts.unwrap_or_default();
+                loaded = loaded.max(known.loaded);
+                scripts.cached += known.run;
+                scripts.libraries = scripts.libraries.max(known.libraries);
+                scripts.functions = scripts.functions.max(known.functions);
+                scripts.script_bytes += known.script_bytes;
+                scripts.library_bytes += known.library_bytes;
+                for keyspace in shard.keyspaces.into_iter().filter(|keyspace| keyspace.database == database.0)
+                {
+                    add(&mut sums, &keyspace);
+                }
+            }
+            let overhead: u64 = sums.values().map(|sum| sum.table_bytes + sum.expiry_bytes).sum();
+            let part = overhead as f64 / memory.shards.max(1) as f64;
+            memory.overhead = (memory.used as f64 * part) as u64;
+            scripts.cached += loaded;
+            Contents {
+                numbered: sums.into_values().collect(),
+                counted,
+                memory,
+                scripts,
+                replication: replication.unwrap_or_default(),
+            }
+        })
+    }
+
+    fn replicas(
+        &self,
+        shards: Vec<ShardId>,
+        wanted: u64,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'static, u64> {
+        let router = Arc::clone(&self.router);
+        let links = self.links(&shards);
+        let deadline = timeout.map(|timeout| Instant::now() + timeout);
+        let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
+        Box::pin(async move {
+            let answers = links.iter().map(|link| router.await_replicas(link, wanted, deadline));
+            join_all(answers).await.into_iter().min().map_or(0, u64::from)
+        })
+    }
+
+    fn change_users(&self, changes: Vec<UserChange>) -> BoxFuture<'static, UsersChanged> {
+        let (router, database) = (Arc::clone(&self.router), self.database);
+        Box::pin(async move { router.change_users(database, changes).await })
+    }
+
+    fn spread(&self, epoch: u64) -> BoxFuture<'static, ()> {
+        let router = Arc::clone(&self.router);
+        Box::pin(async move { router.spread(epoch).await })
+    }
+}

@@ -1,0 +1,271 @@
+//! Commands answered by the process the client is connected to.
+//!
+//! One function per command and one exhaustive match. A handler writes its reply at once, or hands back a future where
+//! the answer needs others: the connection awaits it before it goes on, so replies keep their order.
+
+mod acl;
+mod administration;
+mod client;
+mod cluster;
+pub(crate) mod config;
+mod consistency;
+mod debug;
+mod handshake;
+mod hot_keys;
+mod info;
+mod kill;
+mod latency;
+mod memory;
+mod pause;
+mod pubsub;
+mod remote_clients;
+mod saving;
+mod script;
+mod slot_stats;
+mod slow_log;
+mod time;
+mod tracking;
+mod transactions;
+mod wait;
+
+use std::{pin::Pin, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter, introspect};
+
+use meridian_router::pubsub::Space;
+
+use crate::{Shared, connection::Output, session::Session};
+pub(crate) use info::Process;
+pub(crate) use saving::Wish;
+
+pub(crate) use pubsub::unsubscribe_moved;
+
+/// What a handler works with besides its arguments.
+pub(crate) struct Context<'a> {
+    pub(crate) session: &'a mut Session,
+    pub(crate) shared: &'a Arc<Shared>,
+    /// The way out to the client.
+    pub(crate) output: &'a Arc<Output>,
+    /// The first word of the call, as it was sent.
+    pub(crate) called: &'a [u8],
+    /// What the reply waits for.
+    pub(crate) late: Option<BoxFuture<'static, ()>>,
+}
+
+/// What follows from a command.
+pub(crate) enum Outcome {
+    /// The reply is written.
+    Done,
+    /// The reply is written; the connection is to be closed once it is sent.
+    Close,
+    /// The reply is the result.
+    Async(Pin<Box<dyn Future<Output = Vec<u8>> + Send>>),
+    /// The result is sent even to a client that wants no replies; messages held back follow it.
+    Push(Pin<Box<dyn Future<Output = Vec<u8>> + Send>>),
+}
+
+/// A handler that answers at once: it writes its reply, or the error is the reply.
+type Answer = Result<(), ReplyError>;
+
+/// Executes a command that was let through; `args` are the arguments after its name.
+pub(crate) fn execute(
+    context: &mut Context<'_>,
+    command: ProxyCommand,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
+    answer(context, command, args, reply).unwrap_or_else(|error| {
+        reply.error(&error);
+        Outcome::Done
+    })
+}
+
+#[expect(clippy::too_many_lines, reason = "one line per command")]
+fn answer(
+    context: &mut Context<'_>,
+    command: ProxyCommand,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<Outcome, ReplyError> {
+    use ProxyCommand as C;
+    match command {
+        C::Ping => handshake::ping(context, args, reply)?,
+        C::Hello => return handshake::hello(context, args, reply),
+        C::Auth => handshake::auth(context, args, reply)?,
+        C::Echo => handshake::echo(args, reply)?,
+        C::Select => handshake::select(context, args, reply)?,
+        C::Quit => return Ok(handshake::quit(reply)),
+        C::Reset => handshake::reset(context, reply)?,
+        C::ClientId => client::id(context, reply)?,
+        C::ClientInfo => client::info(context, reply)?,
+        C::ClientList => return client::list(context, args, reply),
+        C::ClientSetname => client::set_name(context, args, reply)?,
+        C::ClientGetname => client::get_name(context, reply)?,
+        C::ClientSetinfo => client::set_info(context, args, reply)?,
+        C::ClientKill => return kill::kill(context, args, reply),
+        C::ClientReply => client::replies(context, args, reply)?,
+        C::ClientNoEvict => client::no_evict(context, args, reply)?,
+        C::ClientNoTouch => client::no_touch(context, args, reply)?,
+        C::Command => introspect::all(*args, reply)?,
+        C::CommandCount => introspect::count(*args, reply)?,
+        C::CommandList => introspect::list(*args, reply)?,
+        C::CommandInfo => introspect::info(*args, reply)?,
+        C::CommandDocs => introspect::docs(*args, reply)?,
+        C::CommandGetkeys => introspect::keys(*args, reply)?,
+        C::CommandGetkeysandflags => introspect::keys_and_flags(*args, reply)?,
+        C::Info => return Ok(info::info(context, args, reply)),
+        C::ScriptDebug => script::debug(args, reply)?,
+        C::Time => time::time(reply)?,
+        C::ConfigGet => return Ok(config::get(context, args, reply)),
+        C::ConfigSet => return config::set(context, args, reply),
+        C::ConfigResetstat => return Ok(config::reset_statistics(context)),
+        C::ConfigRewrite => config::rewrite()?,
+        C::Debug if !context.shared.is_first() => return Err(administration::for_administrators()),
+        C::Debug => return debug::debug(context, args, reply),
+        C::ClusterKeyslot => cluster::key_slot(args, reply)?,
+        C::ClusterInfo => cluster::info(context, reply)?,
+        C::ClusterMyid => cluster::my_id(context, reply)?,
+        C::ClusterMyshardid => cluster::my_shard_id(context, reply)?,
+        C::ClusterNodes => cluster::nodes(context, reply)?,
+        C::ClusterSlots => cluster::slots(context, reply)?,
+        C::ClusterShards => cluster::shards(context, reply)?,
+        C::ClusterSlotStats => return slot_stats::slot_stats(context, args),
+        C::ClusterReplicas | C::ClusterSlaves => cluster::replicas(context, args, reply)?,
+        C::ClusterCountFailureReports => cluster::failure_reports(context, args, reply)?,
+        // All keys are reached from here.
+        C::Asking => {
+            reply.ok();
+        }
+        C::Readonly => consistency::read_only(context, reply)?,
+        C::Readwrite => consistency::read_write(context, reply)?,
+        C::ClientConsistency => return consistency::consistency(context, args, reply),
+        C::Wait => return wait::wait(context, args),
+        C::ClientTracking => return tracking::tracking(context, args),
+        C::ClientCaching => tracking::caching(context, args, reply)?,
+        C::ClientIdempotency => client::idempotency(context, args, reply)?,
+        C::ClientGetredir => tracking::redirection(context, reply)?,
+        C::ClientTrackinginfo => tracking::info(context, reply)?,
+        C::ClientUnblock => return client::unblock(context, args),
+        C::Waitaof => return wait::wait_on_disk(context, args),
+        C::Multi => transactions::multi(context, reply)?,
+        C::Discard => transactions::discard(context, reply)?,
+        C::Unwatch => transactions::forget_watched(context, reply)?,
+        C::Exec | C::Watch => unreachable!("the connection sees to {}", command.spec().name),
+        C::Subscribe => return pubsub::subscribe(context, Space::Channels, args),
+        C::Unsubscribe => return Ok(pubsub::unsubscribe(context, Space::Channels, args)),
+        C::Psubscribe => return pubsub::subscribe(context, Space::Patterns, args),
+        C::Punsubscribe => return Ok(pubsub::unsubscribe(context, Space::Patterns, args)),
+        C::Ssubscribe => return pubsub::subscribe(context, Space::ShardChannels, args),
+        C::Sunsubscribe => return Ok(pubsub::unsubscribe(context, Space::ShardChannels, args)),
+        C::Publish => return Ok(pubsub::publish(context, Space::Channels, args, reply)),
+        C::Spublish => return Ok(pubsub::publish(context, Space::ShardChannels, args, reply)),
+        C::PubsubChannels => return pubsub::channels(context, Space::Channels, args, reply),
+        C::PubsubShardchannels => return pubsub::channels(context, Space::ShardChannels, args, reply),
+        C::PubsubNumsub => return Ok(pubsub::subscriber_counts(context, Space::Channels, args, reply)),
+        C::PubsubShardnumsub => {
+            return Ok(pubsub::subscriber_counts(context, Space::ShardChannels, args, reply));
+        }
+        C::PubsubNumpat => return Ok(pubsub::pattern_count(context)),
+        C::SlowlogGet => slow_log::get(context, args, reply)?,
+        C::SlowlogLen => slow_log::len(context, reply)?,
+        C::SlowlogReset => slow_log::reset(context, reply)?,
+        C::HotkeysStart => return hot_keys::start(context, args, reply),
+        C::HotkeysStop => return Ok(hot_keys::stop(context, reply)),
+        C::HotkeysReset => return Ok(hot_keys::reset(context, reply)),
+        C::HotkeysGet => return Ok(hot_keys::get(context, reply)),
+        C::LatencyLatest => latency::latest(context, reply)?,
+        C::LatencyHistory => latency::history(context, args, reply)?,
+        C::LatencyReset => latency::reset(context, args, reply)?,
+        C::LatencyGraph => latency::graph(context, args, reply)?,
+        C::LatencyDoctor => latency::doctor(context, reply)?,
+        C::LatencyHistogram => latency::histogram(context, args, reply)?,
+        C::Monitor => return administration::monitor(context),
+        C::MemoryStats => return Ok(memory::stats(context, reply)),
+        C::MemoryDoctor => memory::doctor(context, reply)?,
+        C::MemoryPurge => memory::purge(reply)?,
+        C::MemoryMallocStats => memory::allocator(reply)?,
+        C::ClientPause => pause::pause(context, args, reply)?,
+        C::ClientUnpause => pause::unpause(context, reply)?,
+        C::Lolwut => administration::lolwut(context, reply)?,
+        C::Role => return Ok(administration::role(context)),
+        C::ClusterSaveconfig => reply.ok(),
+        C::Save => return saving::save(context),
+        C::Bgsave => saving::save_in_background(context, args, reply)?,
+        C::Lastsave => saving::last_save(context, reply)?,
+        C::Replconf => saving::configure(context, args, reply)?,
+        C::Sync => return saving::sync(context),
+        C::Bgrewriteaof => administration::rewrite_log(reply)?,
+        C::Replicaof | C::Slaveof => administration::replica_of(command, args, reply)?,
+        C::Shutdown
+        | C::Failover
+        | C::ModuleLoad
+        | C::ModuleLoadex
+        | C::ModuleUnload
+        | C::Psync
+        | C::Migrate
+        | C::RestoreAsking
+        | C::ClusterAddslots
+        | C::ClusterAddslotsrange
+        | C::ClusterBumpepoch
+        | C::ClusterDelslots
+        | C::ClusterDelslotsrange
+        | C::ClusterFailover
+        | C::ClusterFlushslots
+        | C::ClusterForget
+        | C::ClusterMeet
+        | C::ClusterReplicate
+        | C::ClusterReset
+        | C::ClusterSetConfigEpoch
+        | C::ClusterSetslot => return Err(administration::elsewhere(command)),
+        C::ModuleList => administration::modules(reply),
+        // No bus whose links could be shown.
+        C::ClusterLinks => {
+            reply.array(0);
+        }
+        C::AclWhoami => acl::who_am_i(context, reply)?,
+        C::AclCat => acl::categories(args, reply)?,
+        C::AclUsers => acl::users(context, reply)?,
+        C::AclList => acl::list(context, reply)?,
+        C::AclGetuser => acl::get_user(context, args, reply)?,
+        C::AclSetuser => return acl::set_user(context, args),
+        C::AclDeluser => return acl::delete_users(context, args),
+        C::AclDryrun => acl::dry_run(context, args, reply)?,
+        C::AclGenpass => acl::draw_password(args, reply)?,
+        C::AclResttoken => acl::rest_token(context, args, reply)?,
+        C::AclGentoken => acl::draw_token(args, reply)?,
+        C::AclLoad | C::AclSave => acl::file()?,
+        C::AclLog => acl::log(context, args, reply)?,
+        C::SlowlogHelp
+        | C::HotkeysHelp
+        | C::LatencyHelp
+        | C::MemoryHelp
+        | C::ModuleHelp
+        | C::AclHelp
+        | C::XgroupHelp
+        | C::XinfoHelp
+        | C::JsonDebugHelp
+        | C::PubsubHelp
+        | C::ClientHelp
+        | C::CommandHelp
+        | C::ConfigHelp
+        | C::ClusterHelp
+        | C::ObjectHelp
+        | C::ScriptHelp
+        | C::FunctionHelp => {
+            introspect::help(command.spec(), reply);
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// `ON` or `OFF`.
+fn on_or_off(word: &[u8]) -> Result<bool, ReplyError> {
+    if word.eq_ignore_ascii_case(b"on") {
+        Ok(true)
+    } else if word.eq_ignore_ascii_case(b"off") {
+        Ok(false)
+    } else {
+        Err(ReplyError::SYNTAX)
+    }
+}

@@ -1,0 +1,156 @@
+//! Commands of administrators: what they mean here, or what does it instead.
+
+use std::sync::Arc;
+
+use meridian_command::{Args, MODULES, ProxyCommand, REDIS_VERSION, ReplyError, ReplyWriter};
+
+use super::{Answer, Context, Outcome};
+use crate::{Replication, cluster::nodes::Told};
+
+/// Commands that something else does here.
+pub(super) fn elsewhere(command: ProxyCommand) -> ReplyError {
+    use ProxyCommand as C;
+    ReplyError::new(match command {
+        C::Shutdown => "ERR a process is stopped by the signal TERM; it hands its shards over first",
+        C::Replicaof | C::Slaveof => {
+            "ERR this cluster copies its data by itself and cannot be a replica of another server: \
+             'meridian import redis://HOST:PORT' copies that server's keys"
+        }
+        C::ClusterReplicate | C::ClusterMeet => {
+            "ERR replicas are placed by the cluster: 'meridian start --join HOST:PORT' adds a node, which gets its share"
+        }
+        C::Failover | C::ClusterFailover => {
+            "ERR leaders move by themselves when a node stops or fails; 'meridian status' shows where they are"
+        }
+        C::ClusterForget | C::ClusterReset => {
+            "ERR a node belongs to its cluster for good; what it held moves to others when it stops for long"
+        }
+        C::ClusterBumpepoch | C::ClusterSetConfigEpoch => {
+            "ERR the epoch is the version of the cluster map, which only the cluster itself changes"
+        }
+        C::Sync | C::Psync | C::Replconf => {
+            "ERR replicas follow the cluster's own log: 'meridian start --join HOST:PORT' adds a node, which gets its share"
+        }
+        C::Migrate | C::RestoreAsking => {
+            "ERR keys are moved by the cluster; to take one elsewhere, DUMP it here and RESTORE it there"
+        }
+        C::ModuleLoad | C::ModuleLoadex | C::ModuleUnload => {
+            "ERR no modules can be loaded: MODULE LIST shows those whose commands are built in"
+        }
+        _ => "ERR slots are placed by the cluster; 'meridian status' shows where they are",
+    })
+}
+
+/// What would reach beyond the database of the client.
+pub(super) fn for_administrators() -> ReplyError {
+    ReplyError::new("NOPERM this command is for users of the database default, who administrate the cluster")
+}
+
+/// `NO ONE` asks for what is: the data here is nobody else's.
+pub(super) fn replica_of(command: ProxyCommand, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    if !args[0].eq_ignore_ascii_case(b"NO") || !args[1].eq_ignore_ascii_case(b"ONE") {
+        return Err(elsewhere(command));
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// The modules whose commands are built in, as a Redis tells of those that no file was loaded for.
+pub(super) fn modules(reply: &mut ReplyWriter<'_>) {
+    reply.array(MODULES.len());
+    for module in MODULES {
+        reply.map(4);
+        reply.bulk(b"name");
+        reply.bulk(module.name.as_bytes());
+        reply.bulk(b"ver");
+        reply.integer(i64::from(module.version));
+        reply.bulk(b"path");
+        reply.bulk(b"");
+        reply.bulk(b"args");
+        reply.array(0);
+    }
+}
+
+pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> Answer {
+    reply.simple("Background append only file rewriting started");
+    Ok(())
+}
+
+/// Where the log ends and who has how much of it, as INFO's section `replication` tells it.
+pub(super) fn role(context: &Context<'_>) -> Outcome {
+    let (shared, protocol) = (Arc::clone(context.shared), context.session.protocol());
+    let told = Told::of_cluster(&shared, context.session);
+    Outcome::Async(Box::pin(async move {
+        let only = told.as_ref().map(Told::own_shards);
+        let mut replication = shared.cluster.contents(only).await.replication;
+        if let Some(told) = &told {
+            told.address(&mut replication);
+        }
+        let Replication { last_index, followers } = replication;
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        if let Some(master) = told.as_ref().and_then(Told::own_master) {
+            reply.array(5);
+            reply.bulk(b"slave");
+            reply.bulk(master.host.as_bytes());
+            reply.integer(i64::from(master.port));
+            reply.bulk(if master.lost { b"connect".as_slice() } else { b"connected" });
+            reply.integer(last_index.cast_signed());
+            return bytes;
+        }
+        reply.array(3);
+        reply.bulk(b"master");
+        reply.integer(last_index.cast_signed());
+        reply.array(followers.len());
+        for follower in followers {
+            reply.array(3);
+            reply.bulk(follower.host.as_bytes());
+            reply.bulk(follower.port.to_string().as_bytes());
+            reply.bulk(follower.matched.to_string().as_bytes());
+        }
+        bytes
+    }))
+}
+
+/// Meridians, seen from above a pole.
+pub(super) fn lolwut(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    const RADIUS: i32 = 8;
+    let mut text = String::new();
+    for y in -RADIUS..=RADIUS {
+        for x in -2 * RADIUS..=2 * RADIUS {
+            let (across, down) = (f64::from(x) / 2.0, f64::from(y));
+            let distance = across.hypot(down);
+            let hours = down.atan2(across) * 12.0 / std::f64::consts::PI;
+            let on_meridian = (hours / 2.0 - (hours / 2.0).round()).abs() * distance < 0.45;
+            text.push(match distance {
+                distance if distance > f64::from(RADIUS) + 0.4 => ' ',
+                distance if distance > f64::from(RADIUS) - 0.6 => 'o',
+                _ if on_meridian => '.',
+                _ => ' ',
+            });
+        }
+        text.truncate(text.trim_end().len());
+        text.push('\n');
+    }
+    let version = &context.shared.identity.version;
+    text.push_str(&format!("\nRedis ver. {REDIS_VERSION}, as meridian ver. {version}\n"));
+    reply.verbatim("txt", text.as_bytes());
+    Ok(())
+}
+
+/// Shows the connection every command from now on.
+///
+/// # Errors
+/// In a transaction, where the replies of other commands are still to come.
+pub(super) fn monitor(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
+    if context.session.executes() {
+        return Err(ReplyError::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
+    }
+    let (shared, output) = (Arc::clone(context.shared), Arc::clone(context.output));
+    let id = context.session.id();
+    // What is shown comes behind the reply.
+    output.hold();
+    let monitoring = shared.observed.monitors.add(id, &output);
+    context.session.monitor(monitoring);
+    Ok(Outcome::Push(Box::pin(std::future::ready(b"+OK\r\n".to_vec()))))
+}

@@ -1,0 +1,184 @@
+//! CLUSTER, as the listener of the client answers it: see [`crate::cluster::nodes`].
+
+use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_router::DatabasePart;
+use meridian_topology::{SLOT_COUNT, slot_of};
+
+use super::{Answer, Context};
+use crate::{
+    Member,
+    cluster::nodes::{Group, Told},
+};
+
+pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    reply.integer(i64::from(slot_of(&args[0]).number()));
+    Ok(())
+}
+
+pub(super) fn my_id(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let told = told(context);
+    reply.bulk(told.members[told.own].id.as_bytes());
+    Ok(())
+}
+
+pub(super) fn info(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let (summary, told) = (context.shared.cluster.summary(), told(context));
+    let state = if summary.slots_served == u64::from(SLOT_COUNT) { "ok" } else { "fail" };
+    let unserved = summary.slots_assigned.saturating_sub(summary.slots_served);
+    let text = format!(
+        "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{served}\r\n\
+         cluster_slots_pfail:0\r\ncluster_slots_fail:{unserved}\r\ncluster_known_nodes:{nodes}\r\n\
+         cluster_size:{masters}\r\ncluster_current_epoch:{epoch}\r\ncluster_my_epoch:{own_epoch}\r\n\
+         cluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n\
+         total_cluster_links_buffer_limit_exceeded:0\r\n",
+        assigned = summary.slots_assigned,
+        served = summary.slots_served,
+        nodes = told.reachable().count(),
+        masters = told.groups.len(),
+        epoch = summary.epoch,
+        own_epoch = told.config_epoch(told.own, summary.epoch),
+    );
+    reply.verbatim("txt", text.as_bytes());
+    Ok(())
+}
+
+fn told(context: &Context<'_>) -> Told {
+    Told::of(context.shared, context.session.entrance(), context.session.client())
+}
+
+impl Told {
+    /// The places of those that clients can reach.
+    fn reachable(&self) -> impl Iterator<Item = usize> {
+        (0..self.members.len()).filter(|place| !self.members[*place].host.is_empty())
+    }
+
+    fn place(&self, id: &[u8]) -> Result<usize, ReplyError> {
+        let place = self.reachable().find(|place| self.members[*place].id.as_bytes() == id);
+        place.ok_or_else(|| ReplyError::from_bytes([b"ERR Unknown node ", id].concat()))
+    }
+
+    /// The members of a group, its master first; `lost` replicas too, if they are asked for.
+    fn members_of<'a>(&'a self, group: &'a Group, lost: bool) -> impl Iterator<Item = &'a Member> + Clone {
+        let replicas = group.replicas.iter().filter(move |place| lost || !self.members[**place].lost);
+        std::iter::once(&group.master).chain(replicas).map(|place| &self.members[*place])
+    }
+
+    /// A line of CLUSTER NODES.
+    fn line(&self, place: usize, current_epoch: u64) -> String {
+        let epoch = self.config_epoch(place, current_epoch);
+        let Member { id, host, port, lost, .. } = &self.members[place];
+        let myself = if place == self.own { "myself," } else { "" };
+        let (failed, link) = if *lost { (",fail", "disconnected") } else { ("", "connected") };
+        let group = self.group_of(place);
+        let (role, master) = match group.filter(|group| group.master != place) {
+            Some(group) => ("slave", self.members[group.master].id.as_str()),
+            None => ("master", "-"),
+        };
+        let mut line = format!("{id} {host}:{port}@0 {myself}{role}{failed} {master} 0 0 {epoch} {link}");
+        for (first, last) in self.led_by(place).iter().flat_map(|group| &group.runs) {
+            line += &if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
+        }
+        line
+    }
+}
+
+pub(super) fn nodes(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    // Read first: if slots move in between, a snapshot is refused rather than incomplete.
+    let slot_version = context.shared.router.table().slot_version(context.shared.database);
+    let (told, epoch) = (told(context), context.shared.cluster.summary().epoch);
+    if context.session.entrance().is_cluster() {
+        context.session.wish().note_cluster_tool(DatabasePart { shards: told.own_shards(), slot_version });
+    }
+    let lines: String = told.reachable().map(|place| told.line(place, epoch) + "\n").collect();
+    reply.verbatim("txt", lines.as_bytes());
+    Ok(())
+}
+
+pub(super) fn slots(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let told = told(context);
+    let mut runs: Vec<_> =
+        told.groups.iter().flat_map(|group| group.runs.iter().map(move |run| (*run, group))).collect();
+    runs.sort_unstable_by_key(|(run, _)| *run);
+    reply.array(runs.len());
+    for ((first, last), group) in runs {
+        let members = told.members_of(group, false);
+        reply.array(2 + members.clone().count());
+        reply.integer(i64::from(first));
+        reply.integer(i64::from(last));
+        for Member { id, host, port, .. } in members {
+            reply.array(4);
+            reply.bulk(host.as_bytes());
+            reply.integer(i64::from(*port));
+            reply.bulk(id.as_bytes());
+            reply.map(0);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn shards(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let told = told(context);
+    reply.array(told.groups.len());
+    for group in &told.groups {
+        reply.map(2);
+        reply.bulk(b"slots");
+        reply.array(group.runs.len() * 2);
+        for (first, last) in &group.runs {
+            reply.integer(i64::from(*first));
+            reply.integer(i64::from(*last));
+        }
+        let members = told.members_of(group, true);
+        reply.bulk(b"nodes");
+        reply.array(members.clone().count());
+        for (at, Member { id, host, port, lost, .. }) in members.enumerate() {
+            reply.map(7);
+            reply.bulk(b"id");
+            reply.bulk(id.as_bytes());
+            reply.bulk(if told.tls { b"tls-port".as_slice() } else { b"port" });
+            reply.integer(i64::from(*port));
+            for (name, value) in [
+                ("ip", host.as_str()),
+                ("endpoint", host),
+                ("role", if at == 0 { "master" } else { "replica" }),
+            ] {
+                reply.bulk(name.as_bytes());
+                reply.bulk(value.as_bytes());
+            }
+            // There is no stream of commands that could be counted in bytes.
+            reply.bulk(b"replication-offset");
+            reply.integer(0);
+            reply.bulk(b"health");
+            reply.bulk(if *lost { "fail" } else { "online" }.as_bytes());
+        }
+    }
+    Ok(())
+}
+
+/// The replicas of a master.
+pub(super) fn replicas(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let told = told(context);
+    let place = told.place(&args[0])?;
+    if told.group_of(place).is_some_and(|group| group.master != place) {
+        return Err(ReplyError::new("ERR The specified node is not a master"));
+    }
+    let epoch = context.shared.cluster.summary().epoch;
+    let replicas: &[usize] = told.led_by(place).map_or(&[], |group| &group.replicas);
+    reply.array(replicas.len());
+    replicas.iter().for_each(|replica| reply.bulk(told.line(*replica, epoch).as_bytes()));
+    Ok(())
+}
+
+/// There is no gossip, so nobody reports.
+pub(super) fn failure_reports(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    told(context).place(&args[0])?;
+    reply.integer(0);
+    Ok(())
+}
+
+pub(super) fn my_shard_id(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let told = told(context);
+    let group = told.group_of(told.own);
+    let group = group.ok_or(ReplyError::new("ERR this process has no shard, it only forwards"))?;
+    reply.bulk(group.id.as_bytes());
+    Ok(())
+}

@@ -1,0 +1,355 @@
+//! CONFIG.
+//!
+//! Some settings are this process' own ([`crate::Settings`]); others are part of every shard's state
+//! ([`meridian_command::settings`]). `proto-max-bulk-len` is both: what a client may send here, and what shards may make
+//! of it. A change of both kinds is checked as a whole before anything is changed.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::select_ok;
+use meridian_command::{
+    Args, EngineCommand, ReplyError, ReplyWriter,
+    acl::{User, password_hash},
+    glob_match,
+    settings::{self, SETTINGS, Setting},
+    wire,
+};
+use meridian_router::{ForAll, Link};
+
+use super::{Answer, Context, Outcome};
+use crate::{
+    Shared,
+    auth::users::{DEFAULT_USER, change::change},
+    config::{Values, yes_or_no},
+    connection::split_reply,
+};
+
+/// How long CONFIG GET waits for a shard if it knows what one has last told. That may be old, as another process may have
+/// changed it since: it is for a shard that does not answer, not for a slow one.
+const PATIENCE: Duration = Duration::from_millis(1500);
+/// How long it waits for the first shard before it asks the others too.
+const SLOW: Duration = Duration::from_millis(100);
+/// The settings of the process that users of every database see, as clients ask for them.
+const SHOWN_TO_ALL: [&[u8]; 5] = [b"appendonly", b"databases", b"proto-max-bulk-len", b"save", b"timeout"];
+/// What users of every database may set: it is their own.
+const EVENTS: &[u8] = b"notify-keyspace-events";
+/// The setting that is the password of the user `default`.
+const PASSWORD: &[u8] = b"requirepass";
+/// The setting that every listener has its own value of.
+const PORT: &[u8] = b"port";
+/// The setting that may be decided by how the cluster was made.
+const PROTECTED: &[u8] = b"protected-mode";
+
+/// Answers the settings that match; asks a shard for those that shards have.
+pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let mut found = context.shared.config.get(args.as_slice());
+    if !context.shared.is_first() {
+        found.retain(|(name, _)| SHOWN_TO_ALL.iter().any(|shown| name.eq_ignore_ascii_case(shown)));
+    }
+    for (name, value) in &mut found {
+        if name.eq_ignore_ascii_case(PASSWORD) {
+            *value = shown_password(&context.shared.users.load().default_account().rules, value);
+        } else if name.eq_ignore_ascii_case(PROTECTED) {
+            yes_or_no(context.shared.is_protected()).clone_into(value);
+        } else if let Some(told) = told_by_listener(context, name) {
+            *value = told;
+        }
+    }
+    let replicated: Vec<(Vec<u8>, &'static Setting)> = SETTINGS
+        .iter()
+        .flat_map(|setting| setting.names().map(move |name| (name, setting)))
+        .filter(|(name, _)| !context.shared.config.has(name.as_bytes()))
+        .filter_map(|(name, setting)| Some((asked_for(args, name)?, setting)))
+        .collect();
+    if replicated.is_empty() {
+        write_pairs(&found, reply);
+        return Outcome::Done;
+    }
+    let (shared, protocol) = (Arc::clone(context.shared), reply.protocol());
+    Outcome::Async(Box::pin(async move {
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        match values_of_shards(&shared).await {
+            Ok(values) => {
+                found.extend(replicated.into_iter().map(|(name, setting)| {
+                    let value = values.iter().find(|(known, _)| *known == setting.name);
+                    (name, value.map(|(_, value)| value.clone()).unwrap_or_default())
+                }));
+                write_pairs(&found, &mut reply);
+            }
+            Err(error) => reply.error(&error),
+        }
+        bytes
+    }))
+}
+
+/// What the listener for cluster clients tells of a setting that is different there.
+fn told_by_listener(context: &Context<'_>, name: &[u8]) -> Option<String> {
+    if !context.session.entrance().is_cluster() {
+        None
+    } else if name.eq_ignore_ascii_case(b"cluster-enabled") {
+        Some(yes_or_no(true).to_owned())
+    } else if name.eq_ignore_ascii_case(PORT) {
+        Some(context.session.client().local_address.port().to_string())
+    } else {
+        None
+    }
+}
+
+/// The password of the user `default`, as far as it is known: only hashes are kept, but the process that it was told to
+/// remembers it. A hash is shown as ACL shows it.
+fn shown_password(user: &User, told: &str) -> String {
+    match user.passwords() {
+        [hash, ..] if !user.passwords().contains(&password_hash(told.as_bytes())) => format!("#{hash}"),
+        [_, ..] => told.to_owned(),
+        [] => String::new(),
+    }
+}
+
+/// The name as it is answered, if a pattern asks for it.
+fn asked_for(args: &Args<'_>, name: &str) -> Option<Vec<u8>> {
+    args.iter().find_map(|pattern| {
+        let literal = !pattern.iter().any(|byte| matches!(byte, b'*' | b'?' | b'['));
+        if literal {
+            pattern.eq_ignore_ascii_case(name.as_bytes()).then(|| pattern.to_vec())
+        } else {
+            glob_match(pattern, name.as_bytes(), true).then(|| name.as_bytes().to_vec())
+        }
+    })
+}
+
+fn write_pairs(pairs: &[(Vec<u8>, String)], reply: &mut ReplyWriter<'_>) {
+    reply.map(pairs.len());
+    for (name, value) in pairs {
+        reply.bulk(name);
+        reply.bulk(value.as_bytes());
+    }
+}
+
+/// Names and values of the replicated settings; as they were last told if no shard answers.
+async fn values_of_shards(shared: &Arc<Shared>) -> Result<Values, ReplyError> {
+    if !shared.is_first() {
+        // What is kept is the first database's.
+        return values_of_any_shard(shared).await;
+    }
+    let (mark, known) = shared.config.of_shards.load();
+    let asking = Arc::clone(shared);
+    let asked = tokio::spawn(async move {
+        let values = values_of_any_shard(&asking).await;
+        if let Ok(values) = &values {
+            asking.config.of_shards.keep(mark, values);
+        }
+        values
+    });
+    let Some(known) = known else { return asked.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)) };
+    match tokio::time::timeout(PATIENCE, asked).await {
+        Ok(Ok(Ok(values))) => Ok(values),
+        _ => Ok(known),
+    }
+}
+
+/// Names and values of the replicated settings. All shards have the same: the others are asked if the first is slow.
+async fn values_of_any_shard(shared: &Shared) -> Result<Values, ReplyError> {
+    let table = shared.router.table();
+    let mut asked = Vec::new();
+    for (place, link) in table.owners(shared.database).enumerate() {
+        let link = Arc::clone(table.link(link));
+        asked.push(Box::pin(async move {
+            if place > 0 {
+                tokio::time::sleep(SLOW).await;
+            }
+            values_of_shard(shared, &link).await
+        }));
+    }
+    if asked.is_empty() {
+        return Err(ReplyError::NO_MAP);
+    }
+    let (values, _) = select_ok(asked).await?;
+    Ok(values)
+}
+
+async fn values_of_shard(shared: &Shared, link: &Link) -> Result<Values, ReplyError> {
+    let call = wire::record(EngineCommand::Settings, &[]);
+    let replies = shared.router.call(link, shared.database, false, 1, call).await?;
+    let text = std::str::from_utf8(replies.get(4..).unwrap_or_default()).unwrap_or_default();
+    if let Some(error) = text.strip_prefix('-') {
+        return Err(ReplyError::from_text(error));
+    }
+    // Names and values hold no line break: of an array of bulk strings every second line is one of them.
+    let texts: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
+    Ok(texts.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect())
+}
+
+/// Sets all of the named settings, or none. Those of this process come last: the others may have to wait for somebody.
+pub(super) fn set(
+    context: &Context<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<Outcome, ReplyError> {
+    let (pairs, []) = args.as_slice().as_chunks::<2>() else { return Err(ReplyError::SYNTAX) };
+    let is_own = |name: &[u8]| name.eq_ignore_ascii_case(EVENTS);
+    if let Some([name, _]) = pairs.iter().find(|[name, _]| !context.shared.is_first() && !is_own(name)) {
+        return Err(ReplyError::setting_refused(name, "only users of the database default may set it"));
+    }
+    let (mut own, mut replicated) = (Vec::new(), Vec::<(&'static Setting, &[u8])>::new());
+    let mut checked = settings::Settings::default();
+    let mut names = Vec::<Vec<u8>>::new();
+    for [name, value] in pairs {
+        if name.eq_ignore_ascii_case(PORT)
+            && told_by_listener(context, name).is_some_and(|told| told.as_bytes() == *value)
+        {
+            // It is that already.
+            continue;
+        }
+        let Some(setting) = settings::find(name) else {
+            own.push((*name, *value));
+            continue;
+        };
+        if names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
+            return Err(ReplyError::setting_refused(name, "duplicate parameter"));
+        }
+        if context.shared.config.has(name) {
+            own.push((*name, *value));
+        } else {
+            setting.set(&mut checked, value).map_err(|reason| ReplyError::setting_refused(name, &reason))?;
+        }
+        names.push(name.to_vec());
+        replicated.push((setting, *value));
+    }
+    let password = own.iter().find(|(name, _)| name.eq_ignore_ascii_case(PASSWORD));
+    let password = password.map(|(_, password)| password.to_vec());
+    if replicated.is_empty() && password.is_none() {
+        set_here(context.shared, &own)?;
+        reply.ok();
+        return Ok(Outcome::Done);
+    }
+    context.shared.config.changed(&own)?;
+    let own: Vec<(Vec<u8>, Vec<u8>)> =
+        own.into_iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+    let mut calls = Vec::new();
+    for (setting, value) in &replicated {
+        calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[setting.name.as_bytes(), value]));
+    }
+    let (calls, count) = (Bytes::from(calls), replicated.len() as u32);
+    let (shared, protocol) = (Arc::clone(context.shared), reply.protocol());
+    Ok(Outcome::Async(Box::pin(async move {
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        let set = async {
+            if let Some(password) = &password {
+                set_password(&shared, password).await?;
+            }
+            let set = if count > 0 { set_on_all_shards(&shared, calls, count).await } else { Ok(()) };
+            if let Err(error) = &set
+                && error.is_not_applied()
+            {
+                return Err(if password.is_some() { ReplyError::partly_set(error) } else { error.clone() });
+            }
+            let own: Vec<(&[u8], &[u8])> = own.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+            set_here(&shared, &own)?;
+            set
+        };
+        match set.await {
+            Ok(()) => reply.ok(),
+            Err(error) => reply.error(&error),
+        }
+        bytes
+    })))
+}
+
+/// Gives the user `default` this password instead of all others; none if it is empty.
+async fn set_password(shared: &Arc<Shared>, password: &[u8]) -> Result<(), ReplyError> {
+    let set = change(shared, |accounts| {
+        let before = &accounts.default_account().rules;
+        let mut user = before.clone();
+        user.set_password(Some(password).filter(|password| !password.is_empty()));
+        let edits = if *before == user { vec![] } else { vec![(DEFAULT_USER.to_vec(), Some(user))] };
+        Ok((edits, ()))
+    });
+    set.await
+}
+
+/// Sets what is this process' own.
+fn set_here(shared: &Shared, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
+    shared.config.set(own)?;
+    let tracks = shared.config.load().latency_tracking;
+    shared.stats.tracks_latency.store(tracks, std::sync::atomic::Ordering::Relaxed);
+    shared.tracking.limit();
+    Ok(())
+}
+
+async fn set_on_all_shards(shared: &Shared, commands: Bytes, count: u32) -> Result<(), ReplyError> {
+    let set = try_set_on_all_shards(shared, commands, count).await;
+    // Also if it has failed: some shards may have the change.
+    shared.config.of_shards.forget();
+    set
+}
+
+async fn try_set_on_all_shards(shared: &Shared, commands: Bytes, count: u32) -> Result<(), ReplyError> {
+    // Shards without data of the first database have the settings too.
+    let everywhere = shared.is_first();
+    let call = ForAll { database: shared.database, everywhere, client: 0, count, commands };
+    for replies in Arc::clone(&shared.router).call_all(call).await? {
+        let mut rest = &replies[..];
+        while let Some((reply, behind)) = split_reply(rest) {
+            if let Some(error) = reply.strip_prefix(b"-") {
+                return Err(ReplyError::from_bytes(error.to_vec()));
+            }
+            rest = behind;
+        }
+    }
+    Ok(())
+}
+
+/// Gives shards that were made for other databases the settings that those of the first have. Goes on until both are equal: they
+/// may be changed meanwhile.
+pub(crate) async fn bring_settings(shared: Arc<Shared>, links: Vec<Arc<Link>>) {
+    for link in links {
+        loop {
+            match bring_to(&shared, &link).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                // It has no leader yet, or the first database has none.
+                Err(error) => {
+                    tracing::debug!(shard = %link.shard(), error = %error.text(), "settings are not there yet");
+                    if !shared.router.map().shards.contains_key(&link.shard()) {
+                        break;
+                    }
+                    tokio::time::sleep(PATIENCE).await;
+                }
+            }
+        }
+    }
+}
+
+/// Whether the shard had them already.
+async fn bring_to(shared: &Arc<Shared>, link: &Link) -> Result<bool, ReplyError> {
+    let (wanted, there) = (values_of_any_shard(shared).await?, values_of_shard(shared, link).await?);
+    let missing: Vec<_> = wanted.into_iter().filter(|pair| !there.contains(pair)).collect();
+    if missing.is_empty() {
+        return Ok(true);
+    }
+    let mut calls = Vec::new();
+    for (name, value) in &missing {
+        calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()]));
+    }
+    shared.router.call(link, shared.database, true, missing.len() as u32, calls.into()).await?;
+    Ok(false)
+}
+
+pub(super) fn reset_statistics(context: &Context<'_>) -> Outcome {
+    let shared = Arc::clone(context.shared);
+    Outcome::Async(Box::pin(async move {
+        shared.stats.reset(shared.cluster.contents(None).await.counted);
+        if shared.is_first() {
+            shared.router.cross_slot().reset();
+        }
+        b"+OK\r\n".to_vec()
+    }))
+}
+
+/// What was set at run time is this process' and is gone with it: no file is written.
+pub(super) fn rewrite() -> Answer {
+    Err(ReplyError::NO_CONFIG_FILE)
+}

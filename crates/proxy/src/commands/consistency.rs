@@ -1,0 +1,121 @@
+//! How the connection reads: CLIENT CONSISTENCY, READONLY and READWRITE.
+
+use std::{sync::Arc, time::Duration};
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_topology::ReadLevel;
+
+use super::{Answer, Context, Outcome};
+use crate::{
+    clients::ClientFlags,
+    follower_read::{level::Seen, session_token::Scope},
+};
+
+/// How old a read may be of a client that knows the cluster, in milliseconds: what it has seen elsewhere is not known here.
+const REPLICA_AGE_MS: u32 = 1000;
+
+fn choose(context: &mut Context<'_>, level: ReadLevel) {
+    context.session.reads_mut().choose(Some(level));
+    let modest = level != ReadLevel::Linearizable;
+    context.session.client().set(ClientFlags::READONLY, modest);
+}
+
+/// READONLY: replicas may answer, as new as user or database say, if they say anything.
+pub(super) fn read_only(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let default = context.shared.read_level();
+    let level = match context.session.account().reads.unwrap_or(default) {
+        ReadLevel::Linearizable if context.session.entrance().is_cluster() => {
+            ReadLevel::Bounded { age_ms: REPLICA_AGE_MS }
+        }
+        ReadLevel::Linearizable => ReadLevel::Session,
+        level => level,
+    };
+    choose(context, level);
+    reply.ok();
+    Ok(())
+}
+
+/// READWRITE: the leaders answer.
+pub(super) fn read_write(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    choose(context, ReadLevel::Linearizable);
+    reply.ok();
+    Ok(())
+}
+
+/// CLIENT CONSISTENCY.
+pub(super) fn consistency(
+    context: &mut Context<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<Outcome, ReplyError> {
+    let word = args.get(0).unwrap_or_default().to_ascii_lowercase();
+    let level = match (&word[..], args.from(1).as_slice()) {
+        (b"get", []) => return Ok(show(context, reply)),
+        (b"linearizable", []) => ReadLevel::Linearizable,
+        (b"eventual", []) => ReadLevel::Eventual,
+        (b"session", []) => ReadLevel::Session,
+        (b"session", [token]) => {
+            let token = URL_SAFE_NO_PAD.decode(token);
+            let token =
+                token.map_err(|_| ReplyError::new("ERR the token is none of CLIENT CONSISTENCY GET"))?;
+            let scope = scope(context);
+            seen(context).lock().follow(scope, &token);
+            ReadLevel::Session
+        }
+        (b"bounded", [age]) => {
+            let age_ms = parse_i64(age).and_then(|age| u32::try_from(age).ok());
+            let age_ms =
+                age_ms.ok_or(ReplyError::new("ERR the age is a number of milliseconds below 4294967296"))?;
+            ReadLevel::Bounded { age_ms }
+        }
+        _ => return Err(ReplyError::SYNTAX),
+    };
+    choose(context, level);
+    reply.ok();
+    Ok(Outcome::Done)
+}
+
+fn scope(context: &Context<'_>) -> Scope {
+    context.shared.scope()
+}
+
+/// What the client has seen. If that was not noted so far, whatever this process was answered.
+fn seen(context: &mut Context<'_>) -> Seen {
+    if let Some(seen) = context.session.reads().seen() {
+        return Arc::clone(seen);
+    }
+    let table = context.shared.router.table();
+    let links = table.owners(context.shared.database).map(|link| table.link(link));
+    let seen = context.session.reads_mut().begin();
+    seen.lock().touch_answered(links);
+    Arc::clone(seen)
+}
+
+/// Once all commands before it are answered.
+fn show(context: &mut Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
+    let (scope, seen, client) = (scope(context), seen(context), context.session.id());
+    let level = context.session.read_level(context.shared.read_level());
+    let protocol = reply.protocol();
+    Outcome::Async(Box::pin(async move {
+        let (age, token) = {
+            let mut seen = seen.lock();
+            (seen.age(), URL_SAFE_NO_PAD.encode(seen.token(scope, client)))
+        };
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        reply.map(3);
+        reply.bulk(b"level");
+        reply.bulk(level.to_string().as_bytes());
+        reply.bulk(b"age-ms");
+        reply.integer(whole_ms(age));
+        reply.bulk(b"token");
+        reply.bulk(token.as_bytes());
+        bytes
+    }))
+}
+
+/// Rounded up: it is no older than that.
+fn whole_ms(age: Duration) -> i64 {
+    i64::try_from(age.as_micros().div_ceil(1000)).unwrap_or(i64::MAX)
+}

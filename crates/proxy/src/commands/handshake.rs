@@ -1,0 +1,216 @@
+//! Who the client is and how it speaks: HELLO, AUTH, SELECT, PING and their like.
+
+use std::sync::Arc;
+
+use meridian_command::{Args, Protocol, REDIS_VERSION, ReplyError, ReplyWriter, number::parse_i64};
+
+use super::{Answer, Context, Outcome, administration::modules};
+use crate::{
+    Shared,
+    auth::{
+        acl_log::{Place, Reason, Subject},
+        throttle,
+        users::{DEFAULT_USER, Login, Rejected},
+    },
+    cluster::nodes::Told,
+    session::NUMBERED_DATABASES,
+    transaction::unwatch,
+};
+
+pub(super) fn ping(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    match args.as_slice() {
+        [] | [_] if context.session.only_subscribes() => {
+            reply.array(2);
+            reply.bulk(b"pong");
+            reply.bulk(args.get(0).unwrap_or_default());
+        }
+        [] => reply.simple("PONG"),
+        [message] => reply.bulk(message),
+        _ => return Err(ReplyError::wrong_arity(meridian_command::ProxyCommand::Ping.spec())),
+    }
+    Ok(())
+}
+
+pub(super) fn echo(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    reply.bulk(&args[0]);
+    Ok(())
+}
+
+pub(super) fn select(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let number = parse_i64(&args[0]).ok_or(ReplyError::NOT_AN_INTEGER)?;
+    if i32::try_from(number).is_err() {
+        return Err(ReplyError::new(
+            "ERR value is out of range, value must between -2147483648 and 2147483647",
+        ));
+    }
+    if number != 0 && context.session.entrance().is_cluster() {
+        return Err(ReplyError::new("ERR SELECT is not allowed in cluster mode"));
+    }
+    let numbered = u8::try_from(number).ok().filter(|numbered| *numbered < NUMBERED_DATABASES);
+    context.session.select(numbered.ok_or(ReplyError::DB_OUT_OF_RANGE)?);
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn quit(reply: &mut ReplyWriter<'_>) -> Outcome {
+    reply.ok();
+    Outcome::Close
+}
+
+pub(super) fn reset(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    let first = context.shared.databases.first().ok_or(ReplyError::NO_MAP)?;
+    let accounts = first.users.load();
+    context.session.reset();
+    unwatch(context.session.take_watched(), context.shared);
+    if context.shared.is_first() {
+        context.session.log_in(accounts.newcomer(context.session.client().address.ip()))
+    } else {
+        // Even where `default` needs no password: a pool that resets its connections must not write there by mistake.
+        context.session.move_to(Arc::clone(&first), Login::Guest(Arc::clone(accounts.default_account())))
+    }
+    reply.simple("RESET");
+    Ok(())
+}
+
+pub(super) fn auth(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+    match args.as_slice() {
+        [_] if takes_any_password(context) => return Err(ReplyError::NO_PASSWORD_SET),
+        [password] => authenticate(context, DEFAULT_USER, password)?,
+        [user, password] => authenticate(context, user, password)?,
+        _ => return Err(ReplyError::SYNTAX),
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// Whether the user `default` needs no password.
+fn takes_any_password(context: &Context<'_>) -> bool {
+    let first = context.shared.databases.first();
+    first.is_some_and(|first| first.users.load().default_account().rules.takes_any_password())
+}
+
+/// Makes the connection the user, if the password is right. A user without a password takes any. A user of another database
+/// takes the connection there.
+fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Answer {
+    let client = Arc::clone(context.session.client());
+    let is_here = context.shared.users.load().get(user).is_some();
+    let home =
+        if is_here { Some(Arc::clone(context.shared)) } else { context.shared.databases.of_user(user) };
+    let verify =
+        |home: Arc<Shared>| Ok((home.users.load().verify(user, password, client.address.ip())?, home));
+    let verified = home.ok_or(Rejected::Credentials).and_then(verify);
+    context.late =
+        throttle::hold_back(context.shared, &client, (user, password), verified.is_ok(), context.called);
+    let error = match verified {
+        Ok((proof, _)) if is_here => {
+            context.session.log_in(Login::Proven(proof));
+            return Ok(());
+        }
+        Ok((proof, home)) => {
+            if context.session.executes() {
+                return Err(ReplyError::new("ERR a transaction cannot go to another database"));
+            }
+            home.limiter.connect(home.clients.count())?;
+            context.session.move_to(home, Login::Proven(proof));
+            return Ok(());
+        }
+        Err(Rejected::Credentials) => ReplyError::WRONG_PASS,
+        Err(Rejected::Address) => Rejected::ADDRESS,
+    };
+    tracing::info!(client = context.session.id(), "authentication failed");
+    let place = if context.session.executes() { Place::Multi } else { Place::TopLevel };
+    let (object, user) = (context.called.to_vec(), user.to_vec());
+    let subject = Subject { reason: Reason::Auth, place, object, user };
+    let settings = context.shared.config.load();
+    context.shared.observed.refusals.add(&settings, context.session.client(), subject, 1);
+    Err(error)
+}
+
+/// Whether a text may stand in a line of `CLIENT LIST`.
+pub(super) fn is_printable_word(text: &[u8]) -> bool {
+    text.iter().all(|byte| (b'!'..=b'~').contains(byte))
+}
+
+pub(super) fn hello(
+    context: &mut Context<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<Outcome, ReplyError> {
+    let protocol = match args.get(0).map(parse_i64) {
+        None => None,
+        Some(None) => return Err(ReplyError::PROTO_NOT_AN_INTEGER),
+        Some(Some(2)) => Some(Protocol::Resp2),
+        Some(Some(3)) => Some(Protocol::Resp3),
+        Some(Some(_)) => return Err(ReplyError::NO_PROTO),
+    };
+    let mut rest = args.from(1).as_slice();
+    let mut credentials = None;
+    let mut name = None;
+    loop {
+        rest = match rest {
+            [] => break,
+            [option, user, password, tail @ ..] if option.eq_ignore_ascii_case(b"AUTH") => {
+                credentials = Some((*user, *password));
+                tail
+            }
+            [option, given, tail @ ..] if option.eq_ignore_ascii_case(b"SETNAME") => {
+                if !is_printable_word(given) {
+                    return Err(ReplyError::CLIENT_NAME);
+                }
+                name = Some(*given);
+                tail
+            }
+            [option, ..] => {
+                let line = [b"ERR Syntax error in HELLO option '", *option, b"'"].concat();
+                return Err(ReplyError::from_bytes(line));
+            }
+        };
+    }
+    if let Some((user, password)) = credentials {
+        authenticate(context, user, password)?;
+    }
+    if credentials.is_none() && !context.session.authenticated() {
+        return Err(ReplyError::HELLO_NO_AUTH);
+    }
+    if let Some(name) = name {
+        context.session.client().set_name(name);
+    }
+    let before = context.session.protocol();
+    let protocol = protocol.unwrap_or(before);
+    if protocol == before || !context.session.hears() {
+        context.session.set_protocol(protocol);
+        greet(context, reply);
+        return Ok(Outcome::Done);
+    }
+    // Replies before this one are still to come, and messages between them would be in the new protocol already.
+    context.output.hold();
+    context.session.set_protocol(protocol);
+    let mut bytes = Vec::new();
+    greet(context, &mut ReplyWriter::new(&mut bytes, protocol));
+    Ok(Outcome::Async(Box::pin(std::future::ready(bytes))))
+}
+
+/// The reply is already in the protocol that was chosen.
+fn greet(context: &Context<'_>, reply: &mut ReplyWriter<'_>) {
+    let protocol = context.session.protocol();
+    let mut bytes = Vec::with_capacity(160);
+    let mut writer = ReplyWriter::new(&mut bytes, protocol);
+    writer.map(7);
+    writer.bulk(b"server");
+    writer.bulk(b"redis");
+    writer.bulk(b"version");
+    writer.bulk(REDIS_VERSION.as_bytes());
+    writer.bulk(b"proto");
+    writer.integer(if protocol == Protocol::Resp3 { 3 } else { 2 });
+    writer.bulk(b"id");
+    writer.integer(context.session.id() as i64);
+    writer.bulk(b"mode");
+    let entrance = context.session.entrance();
+    writer.bulk(if entrance.is_cluster() { b"cluster".as_slice() } else { b"standalone" });
+    let is_replica = || Told::of(context.shared, entrance, context.session.client()).own_master().is_some();
+    writer.bulk(b"role");
+    writer.bulk(if entrance.is_cluster() && is_replica() { b"replica".as_slice() } else { b"master" });
+    writer.bulk(b"modules");
+    modules(&mut writer);
+    reply.raw(&bytes);
+}

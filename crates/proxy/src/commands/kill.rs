@@ -1,0 +1,123 @@
+//! CLIENT KILL, by address as of old or by filters. An id finds its client in other processes too.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
+
+use super::{Context, Outcome, client::unknown_kind};
+use crate::{
+    auth::users::Users,
+    clients::{Client, ClientFlags, Filter, Kind, Registry, Unblock},
+};
+
+/// What CLIENT KILL has begun.
+#[derive(Debug, Default)]
+pub(super) struct Killing {
+    killed: i64,
+    /// The client that has sent the command is among them: it gets the reply first.
+    is_own: bool,
+    /// These have sent a command that may have to wait, which has to end first.
+    waiting: Vec<Arc<Client>>,
+}
+
+impl Killing {
+    /// Has the clients of this process closed that match; `own` is the one that wants it.
+    pub(super) fn begin(registry: &Registry, filter: &Filter, own: u64) -> Killing {
+        let mut killing = Killing::default();
+        for client in registry.list().into_iter().filter(|client| filter.matches(client)) {
+            killing.killed += 1;
+            if client.id == own {
+                client.set(ClientFlags::CLOSE_AFTER_REPLY, true);
+                killing.is_own = true;
+            } else if client.may_wait() {
+                killing.waiting.push(client);
+            } else {
+                client.kill();
+            }
+        }
+        killing
+    }
+
+    /// How many were killed, once they are.
+    pub(super) async fn finish(self) -> i64 {
+        join_all(self.waiting.iter().map(|client| client.unblock(Unblock::Kill))).await;
+        self.waiting.iter().for_each(|client| client.kill());
+        self.killed
+    }
+}
+
+pub(super) fn kill(
+    context: &Context<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<Outcome, ReplyError> {
+    let by_address = args.len() == 1;
+    let own = context.session.id();
+    let filter = match args.as_slice() {
+        [address] => Filter { address: Some(address.to_vec()), ..Filter::default() },
+        options => parse(&context.shared.users, own, options)?,
+    };
+    let killing = Killing::begin(&context.shared.clients, &filter, own);
+    let elsewhere = filter.id.filter(|id| killing.killed == 0 && !context.shared.clients.has_given_out(*id));
+    let protocol = reply.protocol();
+    let answer = move |killed: i64, reply: &mut ReplyWriter<'_>| match (by_address, killed) {
+        (false, _) => reply.integer(killed),
+        (true, 0) => reply.error(&ReplyError::NO_SUCH_CLIENT),
+        (true, _) => reply.ok(),
+    };
+    if killing.waiting.is_empty() && elsewhere.is_none() {
+        answer(killing.killed, reply);
+        return Ok(if killing.is_own { Outcome::Close } else { Outcome::Done });
+    }
+    let there = elsewhere.map(|id| {
+        let question: Vec<&[u8]> = [&b"KILL"[..]].into_iter().chain(args.iter()).collect();
+        context.shared.elsewhere.inquire(id, &question)
+    });
+    Ok(Outcome::Async(Box::pin(async move {
+        let killed = match there {
+            Some(there) => {
+                there.await.map(|killed| killed.and_then(|killed| parse_i64(&killed)).unwrap_or(0))
+            }
+            None => Ok(killing.finish().await),
+        };
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        match killed {
+            Ok(killed) => answer(killed, &mut reply),
+            Err(error) => reply.error(&error),
+        }
+        bytes
+    })))
+}
+
+/// What the words behind CLIENT KILL mean; `own` is the client that has sent them.
+pub(super) fn parse(users: &Users, own: u64, options: &[&[u8]]) -> Result<Filter, ReplyError> {
+    let mut filter = Filter { except: Some(own), ..Filter::default() };
+    let (pairs, rest) = options.as_chunks::<2>();
+    for [option, value] in pairs {
+        match option.to_ascii_lowercase().as_slice() {
+            b"id" => {
+                let id = parse_i64(value).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0);
+                filter.id = Some(id.ok_or(ReplyError::CLIENT_ID)?);
+            }
+            b"maxage" => {
+                let age = parse_i64(value)
+                    .ok_or(ReplyError::new("ERR maxage is not an integer or out of range"))?;
+                let age = u64::try_from(age).ok().filter(|age| *age > 0);
+                filter.least_age = Some(age.ok_or(ReplyError::new("ERR maxage should be greater than 0"))?);
+            }
+            b"type" => filter.kind = Some(Kind::named(value).ok_or_else(|| unknown_kind(value))?),
+            b"addr" => filter.address = Some(value.to_vec()),
+            b"laddr" => filter.local_address = Some(value.to_vec()),
+            b"user" if users.load().get(value).is_some() => filter.user = Some(value.to_vec()),
+            b"user" => {
+                return Err(ReplyError::from_bytes([b"ERR No such user '", *value, b"'"].concat()));
+            }
+            b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.except = Some(own),
+            b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.except = None,
+            _ => return Err(ReplyError::SYNTAX),
+        }
+    }
+    if rest.is_empty() { Ok(filter) } else { Err(ReplyError::SYNTAX) }
+}

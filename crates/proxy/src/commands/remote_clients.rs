@@ -1,0 +1,83 @@
+//! What other processes want of the clients of this one: CLIENT commands that name them by id, and what those whose
+//! messages are redirected to them are to be told.
+//!
+//! Questions are words; an empty answer says that there is no such client, or that the question is not understood.
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, ready},
+};
+use meridian_command::number::parse_i64;
+use meridian_router::pubsub::Answers;
+use meridian_topology::DatabaseId;
+
+use super::{
+    client::line,
+    kill::{Killing, parse},
+};
+use crate::{
+    Shared,
+    clients::{OF_DATABASE, Unblock, words_of},
+};
+
+const YES: Bytes = Bytes::from_static(b"1");
+
+impl Answers for Shared {
+    fn answer(&self, question: Bytes) -> BoxFuture<'static, Bytes> {
+        let words = words_of(&question);
+        let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
+        if let [word, number, question @ ..] = &words[..]
+            && *word == OF_DATABASE
+        {
+            let number = parse_i64(number).and_then(|number| u32::try_from(number).ok());
+            let database = number.and_then(|number| self.databases.get(DatabaseId(number)));
+            return database.map_or_else(|| answer(None), |database| database.answer_words(question));
+        }
+        self.answer_words(&words)
+    }
+}
+
+impl Shared {
+    fn answer_words(&self, words: &[&[u8]]) -> BoxFuture<'static, Bytes> {
+        let client = |id: &[u8]| parse_i64(id).and_then(|id| self.clients.get(u64::try_from(id).ok()?));
+        match words {
+            [b"LIST", id] => answer(client(id).map(|client| line(&client).into())),
+            [b"KILL", options @ ..] => match parse(&self.users, 0, options) {
+                Ok(filter) if filter.id.is_some_and(|id| self.clients.get(id).is_some()) => {
+                    let killing = Killing::begin(&self.clients, &filter, 0);
+                    killing.finish().map(|killed| killed.to_string().into()).boxed()
+                }
+                Ok(_) => answer(None),
+                Err(error) => {
+                    // The process that asks has understood them, so it knows a user that is not known here yet.
+                    tracing::debug!(error = %error.text(), "another process' CLIENT KILL is refused");
+                    answer(None)
+                }
+            },
+            [b"UNBLOCK", id, how] => {
+                let how = if *how == b"ERROR" { Unblock::Error } else { Unblock::TimeOut };
+                let Some(client) = client(id) else { return answer(None) };
+                client.unblock(how).map(|ended| u8::from(ended).to_string().into()).boxed()
+            }
+            [b"INVALIDATE", id, keys @ ..] => {
+                let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+                answer(
+                    client(id)
+                        .and_then(|client| self.tracking.tell_for_other(&client, Some(keys)).then_some(YES)),
+                )
+            }
+            [b"INVALIDATE-ALL", id] => answer(
+                client(id).and_then(|client| self.tracking.tell_for_other(&client, None).then_some(YES)),
+            ),
+            _ => {
+                tracing::debug!("a question of another process is not understood");
+                answer(None)
+            }
+        }
+    }
+}
+
+fn answer(answer: Option<Bytes>) -> BoxFuture<'static, Bytes> {
+    ready(answer.unwrap_or_default()).boxed()
+}

@@ -1,0 +1,211 @@
+//! CLUSTER SLOT-STATS: the number of keys in each slot. A cluster listener reports the slots of its member, others all.
+
+use std::{cmp::Reverse, collections::BTreeMap, ops::RangeInclusive, sync::Arc};
+
+use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, number::parse_i64, wire};
+use meridian_topology::{SLOT_COUNT, ShardId, Slot};
+
+use super::{Context, Outcome};
+use crate::{Shared, cluster::nodes::Told, connection::split_reply};
+
+/// Slots that a shard counts in one batch, so that other commands come in between.
+const BATCH_SLOTS: usize = 1024;
+
+const INVALID_SLOT: ReplyError = ReplyError::new("ERR Invalid or out of range slot");
+const INVALID_METRIC: ReplyError = ReplyError::new("ERR Unrecognized sort metric for ORDERBY.");
+const INVALID_LIMIT: ReplyError =
+    ReplyError::new("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).");
+const REPEATED: ReplyError = ReplyError::new("ERR Multiple filters of the same type are disallowed.");
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    Slot,
+    Ascending,
+    Descending,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Query {
+    slots: RangeInclusive<u16>,
+    order: Order,
+    limit: usize,
+}
+
+fn number_in(word: &[u8], range: RangeInclusive<u16>) -> Option<u16> {
+    u16::try_from(parse_i64(word)?).ok().filter(|number| range.contains(number))
+}
+
+impl Query {
+    fn parse(words: &[&[u8]]) -> Result<Query, ReplyError> {
+        match words {
+            [filter, first, last] if filter.eq_ignore_ascii_case(b"SLOTSRANGE") => {
+                let slot = |word| number_in(word, 0..=SLOT_COUNT - 1).ok_or(INVALID_SLOT);
+                let (first, last) = (slot(first)?, slot(last)?);
+                if first > last {
+                    let line =
+                        format!("ERR Start slot number {first} is greater than end slot number {last}");
+                    return Err(ReplyError::from_text(line));
+                }
+                Ok(Query { slots: first..=last, order: Order::Slot, limit: usize::MAX })
+            }
+            [filter, metric, options @ ..] if filter.eq_ignore_ascii_case(b"ORDERBY") => {
+                if !metric.eq_ignore_ascii_case(b"key-count") {
+                    return Err(INVALID_METRIC);
+                }
+                Query::ordered(options)
+            }
+            _ => Err(ReplyError::subcommand_syntax(b"SLOT-STATS", "CLUSTER")),
+        }
+    }
+
+    fn ordered(options: &[&[u8]]) -> Result<Query, ReplyError> {
+        let (mut options, mut order, mut limit) = (options.iter(), None, None);
+        while let Some(option) = options.next() {
+            let is_repeated = match option.to_ascii_uppercase().as_slice() {
+                b"ASC" => order.replace(Order::Ascending).is_some(),
+                b"DESC" => order.replace(Order::Descending).is_some(),
+                b"LIMIT" => {
+                    let count = number_in(options.next().ok_or(ReplyError::SYNTAX)?, 1..=SLOT_COUNT);
+                    limit.replace(count.ok_or(INVALID_LIMIT)?).is_some()
+                }
+                _ => return Err(ReplyError::SYNTAX),
+            };
+            if is_repeated {
+                return Err(REPEATED);
+            }
+        }
+        let (order, limit) = (order.unwrap_or(Order::Descending), limit.map_or(usize::MAX, usize::from));
+        Ok(Query { slots: 0..=SLOT_COUNT - 1, order, limit })
+    }
+
+    /// Writes pairs of slot and number of keys. Slots with equally many keys are in ascending order.
+    fn write(&self, mut counts: Vec<(u16, i64)>, reply: &mut ReplyWriter<'_>) {
+        match self.order {
+            Order::Slot => counts.sort_unstable(),
+            Order::Ascending => counts.sort_unstable_by_key(|(slot, keys)| (*keys, *slot)),
+            Order::Descending => counts.sort_unstable_by_key(|(slot, keys)| (Reverse(*keys), *slot)),
+        }
+        counts.truncate(self.limit);
+        reply.array(counts.len());
+        for (slot, keys) in counts {
+            reply.array(2);
+            reply.integer(slot.into());
+            reply.map(1);
+            reply.bulk(b"key-count");
+            reply.integer(keys);
+        }
+    }
+}
+
+pub(super) fn slot_stats(context: &Context<'_>, args: &Args<'_>) -> Result<Outcome, ReplyError> {
+    let query = Query::parse(args.as_slice())?;
+    let only = Told::of_cluster(context.shared, context.session).map(|told| told.own_shards());
+    let shared = Arc::clone(context.shared);
+    let (protocol, numbered) = (context.session.protocol(), context.session.numbered());
+    Ok(Outcome::Async(Box::pin(async move {
+        let head = wire::Head {
+            command: EngineCommand::ClusterCountkeysinslot,
+            protocol: Protocol::Resp2,
+            numbered,
+        };
+        let counted = count(&shared, head, query.slots.clone(), only).await;
+        let mut bytes = Vec::new();
+        match counted {
+            Ok(counts) => query.write(counts, &mut ReplyWriter::new(&mut bytes, protocol)),
+            Err(error) => error.write(&mut bytes),
+        }
+        bytes
+    })))
+}
+
+/// Asks the shards, or `only` these, for the number of keys in their slots of the range.
+async fn count(
+    shared: &Shared,
+    head: wire::Head,
+    range: RangeInclusive<u16>,
+    only: Option<Vec<ShardId>>,
+) -> Result<Vec<(u16, i64)>, ReplyError> {
+    let (table, database) = (shared.router.table(), shared.database);
+    let mut by_link: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
+    for slot in range.filter_map(Slot::new) {
+        by_link
+            .entry(table.owner(database, slot).ok_or(ReplyError::NO_MAP)?)
+            .or_default()
+            .push(slot.number());
+    }
+    by_link.retain(|link, _| only.as_ref().is_none_or(|only| only.contains(&table.link(*link).shard())));
+    let mut counts = Vec::new();
+    for (link, slots) in by_link {
+        let link = &**table.link(link);
+        for batch in slots.chunks(BATCH_SLOTS) {
+            let mut records = Vec::new();
+            for slot in batch {
+                wire::encode(&mut records, head, std::iter::once(slot.to_string().as_bytes()));
+            }
+            let way = (link, table.version_on(database, link.shard()));
+            let replies =
+                shared.router.call_for(0, way, database, false, batch.len() as u32, records.into()).await?;
+            let mut rest = &replies[..];
+            for slot in batch {
+                let (reply, behind) = split_reply(rest).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+                counts.push((*slot, integer(reply)?));
+                rest = behind;
+            }
+        }
+    }
+    Ok(counts)
+}
+
+/// The number in a shard's reply, or its error.
+fn integer(reply: &[u8]) -> Result<i64, ReplyError> {
+    match reply.trim_ascii_end() {
+        [b':', number @ ..] => parse_i64(number).ok_or(ReplyError::INTERNAL_MALFORMED),
+        [b'-', line @ ..] => Err(ReplyError::from_bytes(line.to_vec())),
+        _ => Err(ReplyError::INTERNAL_MALFORMED),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(call: &str) -> Result<Query, ReplyError> {
+        Query::parse(&call.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn slots_are_sorted_and_cut_as_asked() {
+        for (call, expected) in [
+            ("slotsrange 1 3", &[(1, 5), (2, 0), (3, 5)][..]),
+            ("ORDERBY KEY-COUNT", &[(1, 5), (3, 5), (2, 0)]),
+            ("ORDERBY key-count asc LIMIT 2", &[(2, 0), (1, 5)]),
+        ] {
+            let mut bytes = Vec::new();
+            let query = parse(call).expect(call);
+            query.write(vec![(3, 5), (1, 5), (2, 0)], &mut ReplyWriter::new(&mut bytes, Protocol::Resp3));
+            let entries = expected
+                .iter()
+                .map(|(slot, keys)| format!("*2\r\n:{slot}\r\n%1\r\n$9\r\nkey-count\r\n:{keys}\r\n"));
+            assert_eq!(
+                bytes,
+                format!("*{}\r\n{}", expected.len(), entries.collect::<String>()).as_bytes(),
+                "{call}"
+            );
+        }
+    }
+
+    #[test]
+    fn wrong_calls_get_the_errors_of_redis() {
+        for (call, error) in [
+            ("SLOTSRANGE 0 16384", INVALID_SLOT),
+            ("SLOTSRANGE x 1", INVALID_SLOT),
+            ("ORDERBY cpu-usec", INVALID_METRIC),
+            ("ORDERBY key-count LIMIT 0", INVALID_LIMIT),
+            ("ORDERBY key-count LIMIT", ReplyError::SYNTAX),
+            ("ORDERBY key-count ASC DESC", REPEATED),
+        ] {
+            assert_eq!(parse(call), Err(error), "{call}");
+        }
+        assert!(parse("SLOTSRANGE 2 1").is_err() && parse("SLOTSRANGE 1").is_err());
+    }
+}

@@ -1,0 +1,108 @@
+//! How often replicas near this process could answer, by the level of the reads, and how old the answers were.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use super::level::Demand;
+use crate::stats::histogram::Histogram;
+
+/// The levels that let a replica answer, by their names.
+const LEVELS: [&str; 3] = ["session", "bounded", "eventual"];
+
+/// Reads of one level since the process started, or since the last `CONFIG RESETSTAT`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NearReads {
+    /// The level, `session`, `bounded` or `eventual`.
+    pub level: &'static str,
+    /// Those that a replica near this process answered, which may be the leader.
+    pub near: u64,
+    /// Those that had to go to the leader, because no replica was new enough.
+    pub forwarded: u64,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Counted {
+    /// By level: near, and forwarded.
+    reads: [[AtomicU64; 2]; LEVELS.len()],
+    /// How old the answers of replicas were, in microseconds; made with the first.
+    ages: OnceLock<Histogram>,
+    /// All of these ages together.
+    age_micros: AtomicU64,
+}
+
+impl Counted {
+    /// Counts reads that travelled together. They belong to the level that asks for most.
+    pub(crate) fn add(&self, demand: Demand, reads: u32, near: bool) {
+        let level = match demand {
+            Demand { session: true, .. } => 0,
+            Demand { max_age: Some(_), .. } => 1,
+            _ => 2,
+        };
+        self.reads[level][usize::from(!near)].fetch_add(reads.into(), Ordering::Relaxed);
+    }
+
+    /// Notes how old an answer to so many reads was.
+    pub(crate) fn note_age(&self, age: Duration, reads: u32) {
+        let micros = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
+        self.ages.get_or_init(Histogram::default).add(micros, reads.into());
+        self.age_micros.fetch_add(micros.saturating_mul(reads.into()), Ordering::Relaxed);
+    }
+
+    /// The sum of all ages in microseconds, and how many answers were no older than each of these ages, and older than the one
+    /// before it.
+    pub(crate) fn ages(&self, limits: &[u64]) -> (u64, Vec<u64>) {
+        let counts = self.ages.get().map(|ages| ages.between(limits)).unwrap_or_default();
+        (self.age_micros.load(Ordering::Relaxed), counts)
+    }
+
+    /// What was counted of each level.
+    pub(crate) fn levels(&self) -> Vec<NearReads> {
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let levels = LEVELS.iter().zip(&self.reads);
+        levels
+            .map(|(level, [near, forwarded])| NearReads {
+                level,
+                near: load(near),
+                forwarded: load(forwarded),
+            })
+            .collect()
+    }
+
+    pub(crate) fn reset(&self) {
+        self.reads.iter().flatten().for_each(|counter| counter.store(0, Ordering::Relaxed));
+        self.age_micros.store(0, Ordering::Relaxed);
+        if let Some(ages) = self.ages.get() {
+            ages.reset();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::ReadLevel;
+
+    use super::*;
+
+    #[test]
+    fn reads_that_travel_together_count_for_the_level_that_asks_for_most() {
+        let counted = Counted::default();
+        let mut demand = Demand::default();
+        for level in [ReadLevel::Eventual, ReadLevel::Bounded { age_ms: 5 }, ReadLevel::Session] {
+            demand.add(level);
+            counted.add(demand, 2, true);
+        }
+        counted.add(demand, 3, false);
+        let seen: Vec<_> = counted.levels().iter().map(|one| (one.level, one.near, one.forwarded)).collect();
+        assert_eq!(seen, [("session", 2, 3), ("bounded", 2, 0), ("eventual", 2, 0)]);
+        counted.note_age(Duration::from_millis(3), 4);
+        assert_eq!(counted.ages(&[1000, 5000]), (12_000, vec![0, 4, 0]));
+        counted.reset();
+        assert!(counted.levels().iter().all(|one| one.near + one.forwarded == 0));
+    }
+}

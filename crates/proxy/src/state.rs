@@ -1,0 +1,6 @@
+//! The state of the process, and of each database that it serves.
+
+pub(crate) mod buffer_pool;
+pub(crate) mod database;
+pub(crate) mod databases;
+pub(crate) mod readiness;

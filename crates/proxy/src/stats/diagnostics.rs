@@ -1,0 +1,117 @@
+//! What commands took: the slow ones, how latency is distributed, and who watches.
+
+use std::time::Duration;
+
+use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
+
+use super::{latency::Latency, monitor::Monitors, slow_log::SlowLog};
+use crate::{Settings, Shared, admission::pause::Pause, auth::acl_log::Refusals, clients::Client};
+
+/// All of it.
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    pub(crate) slow_log: SlowLog,
+    pub(crate) latency: Latency,
+    pub(crate) monitors: Monitors,
+    pub(crate) pause: Pause,
+    pub(crate) refusals: Refusals,
+}
+
+/// Counts a call that was refused because its keys live on several shards.
+pub(crate) fn note_refused(shared: &Shared, command: Command, error: &ReplyError) {
+    if error.code() == "CROSSSLOT" {
+        shared.router.cross_slot().note(command.spec().name);
+    }
+}
+
+impl Observed {
+    /// Whether a command that took so long is noted anywhere, so that its words are needed.
+    pub(crate) fn is_slow(settings: &Settings, took: Duration) -> bool {
+        let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
+        let slow = settings.slow_log_slower_than >= 0 && micros >= settings.slow_log_slower_than;
+        let threshold = settings.latency_threshold_ms;
+        slow || threshold > 0 && took.as_millis() >= u128::from(threshold)
+    }
+
+    /// Notes a command that took long.
+    pub(crate) fn note_slow<'a>(
+        &self,
+        settings: &Settings,
+        client: &Client,
+        command: Command,
+        took: Duration,
+        words: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) {
+        let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
+        if settings.slow_log_slower_than >= 0 && micros >= settings.slow_log_slower_than {
+            let hidden = Hidden::of(command);
+            self.slow_log.add(client, micros, words, hidden, settings.slow_log_length);
+        }
+        let threshold = settings.latency_threshold_ms;
+        let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        if threshold > 0 && millis >= threshold {
+            let fast = command.spec().flags.contains(Flags::FAST);
+            self.latency.add(if fast { "fast-command" } else { "command" }, millis);
+        }
+    }
+}
+
+/// Where the options of MIGRATE begin.
+const MIGRATE_OPTIONS: usize = 6;
+
+/// Which words of a command are secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hidden {
+    None,
+    /// All behind the name.
+    All,
+    /// All behind a name of two words.
+    BehindSubcommand,
+    /// Those that follow the word AUTH.
+    BehindAuth,
+    /// Those that follow the word AUTH, one, or AUTH2, two, before any keys.
+    OfMigrate,
+    /// Values of settings that are passwords.
+    Passwords,
+}
+
+impl Hidden {
+    pub(crate) fn of(command: Command) -> Hidden {
+        use ProxyCommand as C;
+        match command {
+            Command::Proxy(ProxyCommand::Auth) => Hidden::All,
+            // The name is two words.
+            Command::Proxy(
+                C::AclSetuser | C::AclDeluser | C::AclGetuser | C::AclResttoken | C::AclGentoken,
+            ) => Hidden::BehindSubcommand,
+            Command::Proxy(ProxyCommand::Hello) => Hidden::BehindAuth,
+            Command::Proxy(ProxyCommand::Migrate) => Hidden::OfMigrate,
+            Command::Proxy(ProxyCommand::ConfigSet) => Hidden::Passwords,
+            _ => Hidden::None,
+        }
+    }
+
+    /// Whether the word at `at` is secret; `before` are the words before it.
+    pub(crate) fn hides(self, at: usize, before: &[Vec<u8>]) -> bool {
+        const PASSWORDS: [&[u8]; 5] =
+            [b"masteruser", b"masterauth", b"requirepass", b"tls-key-file-pass", b"tls-client-key-file-pass"];
+        let back = |steps: usize| at.checked_sub(steps).and_then(|place| before.get(place));
+        let is = |steps: usize, name: &[u8]| back(steps).is_some_and(|word| word.eq_ignore_ascii_case(name));
+        match self {
+            Hidden::None => false,
+            Hidden::All => at > 0,
+            Hidden::BehindSubcommand => at > 1,
+            Hidden::BehindAuth => at > 1 && (is(1, b"auth") || is(2, b"auth")),
+            Hidden::OfMigrate => {
+                let options = before.get(MIGRATE_OPTIONS..).unwrap_or_default();
+                let has_keys = options.iter().any(|word| word.eq_ignore_ascii_case(b"keys"));
+                !options.is_empty() && !has_keys && (is(1, b"auth") || is(1, b"auth2") || is(2, b"auth2"))
+            }
+            Hidden::Passwords => {
+                at % 2 == 1
+                    && back(1)
+                        .is_some_and(|name| PASSWORDS.iter().any(|known| name.eq_ignore_ascii_case(known)))
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! MONITOR: connections that see every command of this process.
+
+use std::{
+    collections::BTreeMap,
+    fmt::{Display, Write},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use meridian_command::Command;
+use meridian_rt::clock::wall_micros;
+use parking_lot::{Mutex, RwLock};
+
+use super::diagnostics::Hidden;
+use crate::{clients::Client, connection::Output};
+
+/// Who watches.
+#[derive(Debug, Default)]
+pub(crate) struct Monitors {
+    outputs: Arc<RwLock<BTreeMap<u64, Arc<Output>>>>,
+    count: AtomicUsize,
+    /// What scripts have called, as lines that are still to be shown.
+    of_scripts: Mutex<Vec<String>>,
+}
+
+/// A connection that watches; dropped, it no longer does.
+#[derive(Debug)]
+pub(crate) struct Monitoring {
+    outputs: Arc<RwLock<BTreeMap<u64, Arc<Output>>>>,
+    client: u64,
+}
+
+impl Monitors {
+    pub(crate) fn add(&self, client: u64, output: &Arc<Output>) -> Monitoring {
+        self.outputs.write().insert(client, Arc::clone(output));
+        self.count.fetch_add(1, Ordering::AcqRel);
+        Monitoring { outputs: Arc::clone(&self.outputs), client }
+    }
+
+    /// Whether anybody has ever watched.
+    pub(crate) fn any(&self) -> bool {
+        self.count.load(Ordering::Acquire) > 0
+    }
+
+    /// Shows a command.
+    pub(crate) fn show(&self, client: &Client, numbered: u8, command: Command, words: &[&[u8]]) {
+        let outputs = self.outputs.read();
+        if outputs.is_empty() {
+            return;
+        }
+        let line = line(&client.address, numbered, command, words);
+        outputs.values().for_each(|output| {
+            output.send_message(line.as_bytes());
+        });
+    }
+
+    /// Takes what a script has called. It is heard of while an output is locked, and those who watch have outputs too: so it
+    /// is shown later, by [`Monitors::show_scripts`].
+    pub(crate) fn hear_of_script(&self, numbered: u8, command: Command, words: &[&[u8]]) {
+        self.of_scripts.lock().push(line(&"lua", numbered, command, words));
+    }
+
+    /// Shows what scripts have called. No output may be locked.
+    pub(crate) fn show_scripts(&self) {
+        if !self.any() {
+            return;
+        }
+        let lines = std::mem::take(&mut *self.of_scripts.lock());
+        if lines.is_empty() {
+            return;
+        }
+        let outputs = self.outputs.read();
+        for line in lines {
+            outputs.values().for_each(|output| {
+                output.send_message(line.as_bytes());
+            });
+        }
+    }
+}
+
+/// What is shown of a command.
+fn line(by: &dyn Display, numbered: u8, command: Command, words: &[&[u8]]) -> String {
+    let micros = wall_micros();
+    let mut line = String::from("+");
+    // Writing to a String cannot fail.
+    let _ = write!(line, "{}.{:06} [{numbered} {by}]", micros / 1_000_000, micros % 1_000_000);
+    let hidden = Hidden::of(command);
+    let mut before: Vec<Vec<u8>> = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        line.push(' ');
+        if hidden.hides(at, &before) {
+            line.push_str("\"(redacted)\"");
+        } else {
+            quote(word, &mut line);
+        }
+        if hidden != Hidden::None {
+            before.push(word.to_vec());
+        }
+    }
+    line.push_str("\r\n");
+    line
+}
+
+/// A word in quotes, what is not printable escaped.
+fn quote(word: &[u8], out: &mut String) {
+    out.push('"');
+    for byte in word {
+        match byte {
+            b'\\' | b'"' => {
+                out.push('\\');
+                out.push(char::from(*byte));
+            }
+            b'\n' => out.push_str("\\n"),
+            b'\r' => out.push_str("\\r"),
+            b'\t' => out.push_str("\\t"),
+            0x07 => out.push_str("\\a"),
+            0x08 => out.push_str("\\b"),
+            b' '..=b'~' => out.push(char::from(*byte)),
+            other => {
+                let _ = write!(out, "\\x{other:02x}");
+            }
+        }
+    }
+    out.push('"');
+}
+
+impl Drop for Monitoring {
+    fn drop(&mut self) {
+        self.outputs.write().remove(&self.client);
+    }
+}
