@@ -46,10 +46,14 @@ impl Once {
     /// # Errors
     /// If there may be replicas that would not understand it.
     pub(crate) fn new(key: Key, shared: &Shared) -> Result<Once, ReplyError> {
-        if shared.router.map().format < KNOWN {
+        if shared.process.router.map().format < KNOWN {
             return Err(ReplyError::KEY_TOO_EARLY);
         }
-        Ok(Once { key, keep_ms: shared.config.load().idempotency_seconds.saturating_mul(1000), whole: None })
+        Ok(Once {
+            key,
+            keep_ms: shared.process.config.load().idempotency_seconds.saturating_mul(1000),
+            whole: None,
+        })
     }
 
     /// Puts the last record, which begins at `start`, under the key.

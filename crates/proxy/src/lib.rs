@@ -2,7 +2,7 @@
 //!
 //! A connection is one task ([`connection`]): it reads, parses all complete commands, lets each through the gates
 //! ([`admission`]), and either answers it here ([`commands`]) or hands it to the shards. What all connections share is in
-//! [`Shared`]: settings, the registry of clients, counters, and the view of the cluster.
+//! [`ProcessState`] (settings, the router) and in one [`Shared`] per database (users, clients, channels, counters).
 
 mod admission;
 mod auth;
@@ -39,5 +39,6 @@ pub use meridian_router::ManageError;
 pub use saving::Snapshot;
 pub use server::{BindError, Server, ServerOptions, accept_any, listen, prepare};
 pub use state::buffer_pool::Lease;
-pub use state::database::{Identity, Shared};
+pub use state::database::Shared;
+pub use state::process::{Identity, ProcessState};
 pub use stats::metrics::{CommandMetrics, DatabaseMetrics, LATENCY_LIMITS, ProcessMetrics};

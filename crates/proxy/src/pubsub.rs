@@ -48,18 +48,18 @@ impl PubSub {
     pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<Stats>) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
         let follower = Follower::new(router, Arc::<AllSubscriptions>::clone(&all));
-        PubSub::with(DatabaseId::DEFAULT, (all, follower), config, stats)
+        PubSub::with(DatabaseId::DEFAULT, all, follower, config, stats)
     }
 
     /// Those of another.
     pub(crate) fn of(&self, database: DatabaseId, config: Arc<Config>, stats: Arc<Stats>) -> PubSub {
-        let ways = (Arc::clone(&self.all), Arc::clone(&self.follower));
-        PubSub::with(database, ways, config, stats)
+        PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.follower), config, stats)
     }
 
     fn with(
         database: DatabaseId,
-        (all, follower): (Arc<AllSubscriptions>, Arc<Follower>),
+        all: Arc<AllSubscriptions>,
+        follower: Arc<Follower>,
         config: Arc<Config>,
         stats: Arc<Stats>,
     ) -> PubSub {

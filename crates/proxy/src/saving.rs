@@ -1,16 +1,16 @@
 //! Snapshot files: SAVE and BGSAVE write them, SYNC sends them to whoever keeps them elsewhere.
 
-use std::{
-    io::{self, Write},
-    path::Path,
-    sync::Arc,
-};
+use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
 use meridian_router::{CopyError, DatabaseCopy, DatabasePart, Router};
-use meridian_rt::clock::{Instant, wall_micros};
+use meridian_rt::{
+    blocking::offload,
+    clock::{Instant, wall_micros},
+    disk::{Disk, RealDisk},
+};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
@@ -154,7 +154,7 @@ async fn write_file(router: &Router, path: &Path) -> Result<u64, String> {
     let result = write_partial(router, &partial, path).await;
     if result.is_err() {
         // It may never have been made.
-        let _ = std::fs::remove_file(&partial);
+        let _ = offload(move || RealDisk.remove(&partial)).await;
     }
     result
 }
@@ -163,25 +163,23 @@ async fn write_partial(router: &Router, partial: &Path, path: &Path) -> Result<u
     let on_disk = |error: io::Error| format!("{}: {error}", path.display());
     let mut snapshot =
         Snapshot::begin(router, DatabaseId::DEFAULT).await.map_err(|error| error.to_string())?;
-    let mut file = std::fs::File::create(partial).map_err(on_disk)?;
-    while let Some(piece) = snapshot.next().await.map_err(|error| error.to_string())? {
-        let write = move || file.write_all(&piece).map(|()| file);
-        file = aside(write).await.map_err(on_disk)?;
-    }
     let (partial, target) = (partial.to_owned(), path.to_owned());
+    let created = partial.clone();
+    let create = move || RealDisk.open(&created, true).and_then(|file| file.set_len(0).map(|()| file));
+    let (mut file, mut offset) = (offload(create).await.map_err(on_disk)?, 0);
+    while let Some(piece) = snapshot.next().await.map_err(|error| error.to_string())? {
+        let length = piece.len() as u64;
+        file = offload(move || file.write_at(&piece, offset).map(|()| file)).await.map_err(on_disk)?;
+        offset += length;
+    }
     let finish = move || {
-        file.sync_all()?;
-        std::fs::rename(&partial, &target)?;
+        file.sync()?;
+        RealDisk.rename(&partial, &target)?;
         let folder = target.parent().filter(|parent| !parent.as_os_str().is_empty());
-        std::fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+        RealDisk.sync_dir(folder.unwrap_or(Path::new(".")))
     };
-    aside(finish).await.map_err(on_disk)?;
+    offload(finish).await.map_err(on_disk)?;
     Ok(snapshot.keys)
-}
-
-/// Does what may wait for the disk, on a thread that others do not need.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 fn now_s() -> u64 {

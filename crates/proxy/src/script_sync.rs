@@ -132,7 +132,8 @@ pub(crate) async fn call_script(
     known: &KnownScripts,
     client: u64,
     by_sha: BySha<'_>,
-    (logged, record): (bool, Bytes),
+    logged: bool,
+    record: Bytes,
 ) -> Vec<u8> {
     let answered = async {
         by_sha.heal(router, known).await?;

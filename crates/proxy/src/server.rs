@@ -20,8 +20,13 @@ use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ClusterView, Entrance, Identity, Settings, Shared, auth::users::follow, clients::ClientFlags,
-    config::Listens, connection, pubsub::leaders::leader_changes, state::databases::Counted,
+    ClusterView, Entrance, Identity, ProcessState, Settings, Shared,
+    auth::users::follow,
+    clients::ClientFlags,
+    config::{Config, Listens},
+    connection,
+    pubsub::leaders::leader_changes,
+    state::databases::Counted,
 };
 use meridian_router::Router;
 use meridian_topology::DatabaseId;
@@ -84,8 +89,9 @@ impl Server {
         let identity = Identity { address, ..options.identity };
         let ServerOptions { settings, cluster, router, audit, .. } = options;
         let served = Arc::clone(router.served());
-        let shared = Arc::new(Shared::new(identity, listens, settings, cluster, router, audit));
-        shared.databases.begin(&shared);
+        let process = ProcessState::new(identity, Config::new(settings, listens), router, audit);
+        let shared = Arc::new(Shared::first(process, cluster));
+        shared.process.databases.begin(&shared);
         served.add(DatabaseId::DEFAULT, Arc::new(Counted::new(&shared)));
         shared.pubsub.follower.attach(Arc::downgrade(&shared) as _);
         tokio::spawn(follow::run(Arc::downgrade(&shared)));
@@ -100,11 +106,17 @@ impl Server {
     }
 
     /// What its clients share, for listeners of other protocols.
+    pub fn default_database(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    // COMPAT
+    /// See [`Server::default_database`].
     pub fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    /// Serves until `drain` is cancelled, and a moment longer after [`Shared::send_clients_away`]. Then nobody new is accepted, commands under way are finished and answered,
+    /// Serves until `drain` is cancelled, and a moment longer after [`ProcessState::send_clients_away`]. Then nobody new is accepted, commands under way are finished and answered,
     /// and whoever is not done after `shutdown-timeout` is cut off.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
@@ -113,7 +125,10 @@ impl Server {
             let is_reachable = listeners.iter().any(is_beyond_loopback);
             let cluster_clients = ClusterClients {
                 connections: TaskTracker::new(),
-                leaders: entrances.iter().any(|one| one.is_cluster()).then(|| leader_changes(Arc::clone(&shared.router))),
+                leaders: entrances
+                    .iter()
+                    .any(|one| one.is_cluster())
+                    .then(|| leader_changes(Arc::clone(&shared.process.router))),
             };
             let mut stop = std::pin::pin!(async {
                 drain.cancelled().await;
@@ -121,7 +136,9 @@ impl Server {
             });
             let mut tick = tokio::time::interval(TICK);
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            for (listener, Entrance { name, kind }) in listeners.iter().zip(entrances.iter().map(|one| &**one)) {
+            for (listener, Entrance { name, kind }) in
+                listeners.iter().zip(entrances.iter().map(|one| &**one))
+            {
                 let (address, tls) = (listener.address(), listener.tls().is_some());
                 match name.as_str() {
                     "" => tracing::info!(%address, tls, "listening for clients"),
@@ -138,7 +155,7 @@ impl Server {
                     }
                     (accepted, at) = accept_next(&listeners) => match accepted {
                         Ok((accepted, peer)) => {
-                            accept(&shared, (&connections, &cluster_clients), (accepted, peer), &entrances[at]);
+                            accept(&shared, &connections, &cluster_clients, accepted, peer, &entrances[at]);
                         }
                         Err(error) => {
                             tracing::info!(%error, "accept failed");
@@ -149,7 +166,7 @@ impl Server {
             }
             drop(listeners);
             finish(&shared, &connections).await;
-            shared.databases.end();
+            shared.process.databases.end();
             tracing::info!("no clients left");
         }
         .boxed()
@@ -168,8 +185,10 @@ impl ClusterClients {
     /// connection closes instead of retrying it at another node.
     async fn linger(&self, shared: &Shared) {
         self.connections.close();
-        let longest = LINGER.min(Duration::from_secs(shared.config.load().shutdown_timeout_seconds));
-        if shared.is_leaving() && tokio::time::timeout(longest, self.connections.wait()).await.is_err() {
+        let longest = LINGER.min(Duration::from_secs(shared.process.config.load().shutdown_timeout_seconds));
+        if shared.process.is_leaving()
+            && tokio::time::timeout(longest, self.connections.wait()).await.is_err()
+        {
             tracing::debug!(
                 connections = self.connections.len(),
                 "cluster clients have not left by themselves"
@@ -209,15 +228,16 @@ fn is_beyond_loopback(listener: &Listener) -> bool {
 }
 
 fn look_after(shared: &Shared, now: Instant) {
-    let map = shared.router.map();
-    for database in shared.databases.all() {
+    let router = &shared.process.router;
+    let map = router.map();
+    for database in shared.process.databases.all() {
         database.stats.sample(now);
         database.follow_limits(&map);
-        database.users.load().tell_uses(&database.router, database.database);
-        database.uses.tell(&database.router, database.database);
+        database.users.load().tell_uses(router, database.id);
+        database.uses.tell(router, database.id);
     }
     shared.elsewhere.announce();
-    let timeout = shared.config.load().timeout_seconds;
+    let timeout = shared.process.config.load().timeout_seconds;
     if timeout > 0 {
         shared.clients.kill_idle(Duration::from_secs(timeout), now);
     }
@@ -225,11 +245,13 @@ fn look_after(shared: &Shared, now: Instant) {
 
 fn accept(
     shared: &Arc<Shared>,
-    (connections, cluster_clients): (&TaskTracker, &ClusterClients),
-    (accepted, peer): (Accepted, SocketAddr),
+    connections: &TaskTracker,
+    cluster_clients: &ClusterClients,
+    accepted: Accepted,
+    peer: SocketAddr,
     entrance: &Arc<Entrance>,
 ) {
-    let settings = shared.config.load();
+    let settings = shared.process.config.load();
     if shared.turns_away(0) {
         connections.spawn(refuse(accepted));
         return;
@@ -292,9 +314,9 @@ async fn deny(accepted: Accepted) {
 
 /// Lets connections finish, for a bounded time.
 async fn finish(shared: &Shared, connections: &TaskTracker) {
-    shared.drain.cancel();
+    shared.process.drain.cancel();
     connections.close();
-    let patience = Duration::from_secs(shared.config.load().shutdown_timeout_seconds);
+    let patience = Duration::from_secs(shared.process.config.load().shutdown_timeout_seconds);
     if tokio::time::timeout(patience, connections.wait()).await.is_ok() {
         return;
     }

@@ -3,4 +3,5 @@
 pub(crate) mod buffer_pool;
 pub(crate) mod database;
 pub(crate) mod databases;
+pub(crate) mod process;
 pub(crate) mod readiness;

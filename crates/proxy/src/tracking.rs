@@ -28,6 +28,7 @@ use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
+    ProcessState,
     clients::{Client, ClientFlags, Elsewhere, Registry},
     config::Config,
     connection::Output,
@@ -97,12 +98,14 @@ pub(crate) struct Counts {
 impl Tracking {
     /// For the clients of a database in this process, and those in others.
     pub(crate) fn new(
-        (database, caches): (DatabaseId, Arc<AllCaches>),
-        router: Arc<Router>,
-        (registry, elsewhere): (Registry, Arc<Elsewhere>),
-        config: Arc<Config>,
+        process: &ProcessState,
+        database: DatabaseId,
+        registry: Registry,
+        elsewhere: Arc<Elsewhere>,
         stats: Arc<Stats>,
     ) -> Arc<Tracking> {
+        let (caches, router) = (Arc::clone(&process.caches), Arc::clone(&process.router));
+        let config = Arc::clone(&process.config);
         Arc::new_cyclic(|this| Tracking {
             this: Weak::clone(this),
             database,

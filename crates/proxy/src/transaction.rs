@@ -201,7 +201,7 @@ impl Transaction {
         let reads = |command: EngineCommand| !command.spec().is_write();
         prepared.only_reads = prepared.conditions.is_empty()
             && wire::commands(&prepared.records).all(reads)
-            && shared.router.map().format >= Format::BUDGETS;
+            && shared.process.router.map().format >= Format::BUDGETS;
         Ok(prepared)
     }
 
@@ -262,7 +262,7 @@ impl Transaction {
     }
 
     fn try_queue(&mut self, queued: Queued, table: &Table, shared: &Shared) -> Result<(), ReplyError> {
-        let database = shared.database;
+        let database = shared.id;
         if let Command::Engine(command) = queued.command
             && let Some((link, _)) = link_of(command, &queued, table, database)?
         {
@@ -466,13 +466,13 @@ pub(crate) fn unwatch(watched: Vec<Watched>, shared: &Shared) {
         let head = wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, numbered };
         wire::encode(&mut commands, head, group.iter().map(|watched| watched.key.as_slice()));
         group[0].link.submit(Part {
-            database: shared.database,
+            database: shared.id,
             logged: true,
             placed: false,
             count: 1,
             commands: Bytes::from(commands),
-            slot_version: shared.router.table().version_on(shared.database, shard),
-            deadline: shared.router.deadline(),
+            slot_version: shared.process.router.table().version_on(shared.id, shard),
+            deadline: shared.process.router.deadline(),
             client: 0,
             waiter: Waiter { target: Arc::new(Nobody), part: 0 },
         });
@@ -515,7 +515,7 @@ pub(crate) async fn watch(
         wire::encode(&mut commands, head, std::iter::once(key.as_slice()));
         let way = (&*link, table.version_on(setting.database, link.shard()));
         let commands = Bytes::from(commands);
-        let replies = shared.router.call_for(0, way, setting.database, true, 1, commands).await?;
+        let replies = shared.process.router.call_for(0, way, setting.database, true, 1, commands).await?;
         let line = replies.get(4..).and_then(|reply| reply.strip_prefix(b":")?.strip_suffix(b"\r\n"));
         let moment = line.and_then(parse_i64).and_then(|moment| u64::try_from(moment).ok());
         let moment = moment.ok_or(ReplyError::INTERNAL_MALFORMED)?;

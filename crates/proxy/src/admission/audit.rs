@@ -40,7 +40,7 @@ pub(crate) fn before_call(
     call: &Call<'_>,
     words: &[&[u8]],
 ) -> Option<Record> {
-    let scope = shared.audit.scope()?;
+    let scope = shared.process.audit.scope()?;
     if call.command == Command::Proxy(ProxyCommand::Exec) {
         return before_exec(session, shared, scope);
     }
@@ -58,7 +58,7 @@ pub(crate) fn before_refusal(
     refusal: &Refusal,
     words: &[&[u8]],
 ) -> Option<Record> {
-    let scope = shared.audit.scope()?;
+    let scope = shared.process.audit.scope()?;
     let command = refusal.command.filter(|_| refusal.denial.is_some())?;
     let synced = command.spec().is_administration();
     if !synced && !covers(scope, command) {
@@ -102,7 +102,7 @@ fn take(shared: &Shared, events: Vec<Event>, synced: bool, frees: bool) -> Optio
     if synced {
         return Some(Record { events, synced, frees });
     }
-    shared.audit.note(events).err().map(|events| Record { events, synced, frees })
+    shared.process.audit.note(events).err().map(|events| Record { events, synced, frees })
 }
 
 /// Returns once the log has the records.
@@ -115,14 +115,14 @@ pub(crate) async fn write(shared: &Shared, record: Record) -> Result<(), ReplyEr
     let later = if frees { events.clone() } else { Vec::new() };
     let written = async {
         match synced {
-            true => shared.audit.record(events).await,
-            false => shared.audit.note_late(events).await,
+            true => shared.process.audit.record(events).await,
+            false => shared.process.audit.note_late(events).await,
         }
     };
-    let reason = match tokio::time::timeout_at(shared.router.deadline(), written).await {
+    let reason = match tokio::time::timeout_at(shared.process.router.deadline(), written).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(_)) if frees => {
-            shared.audit.keep(later).await;
+            shared.process.audit.keep(later).await;
             return Ok(());
         }
         Ok(Err(error)) => error.to_string(),
@@ -133,7 +133,7 @@ pub(crate) async fn write(shared: &Shared, record: Record) -> Result<(), ReplyEr
 
 /// Somebody has tried to become a user, and is not let in. What is no name of a user may be a password.
 pub(crate) fn failed_login(client: &Client, shared: &Shared, user: &[u8], called: &[u8]) -> Event {
-    let home = shared.databases.of_user(user);
+    let home = shared.process.databases.of_user(user);
     let (user, database) = home.map(|home| (text(user), home.name.clone())).unwrap_or_default();
     Event { user, database, command: text(&called.to_ascii_uppercase()), ..of(shared, client) }.denied()
 }
@@ -141,12 +141,12 @@ pub(crate) fn failed_login(client: &Client, shared: &Shared, user: &[u8], called
 /// Writes down how a command has ended: always for administration, and for commands with data if they have failed.
 #[inline]
 pub(crate) fn outcome(shared: &Shared, client: &Client, command: Command, reply: &[u8]) {
-    let Some(scope) = shared.audit.scope() else { return };
+    let Some(scope) = shared.process.audit.scope() else { return };
     let error = reply.strip_prefix(b"-");
     if command.spec().is_administration() || error.is_some() && covers(scope, command) {
         // The rest of an error may quote a value.
         let code = error.and_then(|line| line.split(u8::is_ascii_whitespace).next()).map(text);
-        shared.audit.conclude(
+        shared.process.audit.conclude(
             Event { command: command.spec().name.replace('|', " "), ..of(shared, client) }.ended(code),
         );
     }
@@ -176,7 +176,7 @@ pub(crate) fn of(shared: &Shared, client: &Client) -> Event {
 fn names(shared: &Shared, command: Command, args: &[&[u8]]) -> Vec<String> {
     use ProxyCommand as C;
     let Command::Proxy(command) = command else { return Vec::new() };
-    let setting = |name: &&[u8]| match shared.config.has(name) || settings::find(name).is_some() {
+    let setting = |name: &&[u8]| match shared.process.config.has(name) || settings::find(name).is_some() {
         true => text(name),
         // Who has changed the order may have put a value here.
         false => "(unknown)".to_owned(),

@@ -117,9 +117,9 @@ impl Paused {
 
 /// What a script that any shard knows says of itself.
 async fn flags_of_script(shared: &Shared, sha: &[u8]) -> Option<ScriptFlags> {
-    let table = shared.router.table();
-    for link in table.owners(shared.database) {
-        match script_sync::text_at(&shared.router, table.link(link), shared.database, sha).await {
+    let table = shared.process.router.table();
+    for link in table.owners(shared.id) {
+        match script_sync::text_at(&shared.process.router, table.link(link), shared.id, sha).await {
             Ok(Some((_, text))) => return script_head(&text).ok().map(|head| head.flags),
             Ok(None) => {}
             Err(error) => tracing::debug!(error = %error.text(), "a shard did not tell a script"),
@@ -141,11 +141,11 @@ async fn flags_of_function(shared: &Shared, name: &[u8]) -> Option<ScriptFlags> 
 
 /// The reply to FUNCTION LIST.
 async fn libraries(shared: &Shared) -> Result<Value, ReplyError> {
-    let table = shared.router.table();
-    let link = table.owners(shared.database).next().ok_or(ReplyError::NO_MAP)?;
+    let table = shared.process.router.table();
+    let link = table.owners(shared.id).next().ok_or(ReplyError::NO_MAP)?;
     let list = EngineCommand::FunctionList;
     let args = std::iter::empty::<&[u8]>();
-    let reply = script_sync::call(&shared.router, table.link(link), shared.database, list, args).await?;
+    let reply = script_sync::call(&shared.process.router, table.link(link), shared.id, list, args).await?;
     let decoded = decode(&Bytes::from(reply)).ok().flatten();
     decoded.map(|(value, _)| value).ok_or(ReplyError::INTERNAL_MALFORMED)
 }

@@ -50,7 +50,7 @@ pub(crate) fn check(
     if !session.entrance().is_cluster() {
         let is_disabled = spec.group == Group::Cluster
             && spec.parent() == Some("CLUSTER")
-            && shared.config.load().told_topology == ToldTopology::None;
+            && shared.process.config.load().told_topology == ToldTopology::None;
         return if is_disabled { Err(DISABLED) } else { Ok(None) };
     }
     let slot = match call.command {
@@ -110,8 +110,8 @@ fn send_to_leader(
     command: Command,
     slot: Slot,
 ) -> Result<(), ReplyError> {
-    let link = table.link(table.owner(shared.database, slot).ok_or(ReplyError::NO_MAP)?);
-    let Some(leader) = shared.router.leads_elsewhere(link) else { return Ok(()) };
+    let link = table.link(table.owner(shared.id, slot).ok_or(ReplyError::NO_MAP)?);
+    let Some(leader) = shared.process.router.leads_elsewhere(link) else { return Ok(()) };
     let client = session.client();
     let may_follow = match command {
         Command::Engine(command) => {
@@ -121,12 +121,12 @@ fn send_to_leader(
         Command::Proxy(ProxyCommand::Ssubscribe | ProxyCommand::Spublish) => true,
         Command::Proxy(_) => false,
     };
-    if may_follow && !shared.is_leaving() && shared.router.has_replica(link.shard()) {
+    if may_follow && !shared.process.is_leaving() && shared.process.router.has_replica(link.shard()) {
         return Ok(());
     }
-    let map = shared.router.map();
+    let map = shared.process.router.map();
     // One node after the other hears that a slot has moved. Until this one has, the others may send its clients here.
-    let moving = map.databases.get(&shared.database).and_then(|database| database.moving.as_ref());
+    let moving = map.databases.get(&shared.id).and_then(|database| database.moving.as_ref());
     if moving.is_some_and(|moving| have_slot(&moving.runs, slot)) {
         return Ok(());
     }
@@ -184,7 +184,7 @@ pub(crate) fn own_part(
     if shards.is_empty() && is_anywhere {
         return Ok(None);
     }
-    Ok(Some(Arc::new(table.only(shared.database, &shards))))
+    Ok(Some(Arc::new(table.only(shared.id, &shards))))
 }
 
 /// Whether a call about the keys of one slot finds none here, as the slot is another node's to clients that know the cluster.
@@ -194,7 +194,7 @@ pub(crate) fn finds_none(session: &Session, shared: &Shared, table: &Table, args
     let numbers: Option<Vec<i64>> =
         args.iter().map(|word| parse_i64(word).filter(|number| *number >= 0)).collect();
     let slot = numbers.and_then(|numbers| Slot::new(u16::try_from(*numbers.first()?).ok()?));
-    let owner = slot.and_then(|slot| table.owner(shared.database, slot));
+    let owner = slot.and_then(|slot| table.owner(shared.id, slot));
     owner.is_some_and(|link| !told.own_shards().contains(&table.link(link).shard()))
 }
 

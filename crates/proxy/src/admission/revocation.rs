@@ -13,7 +13,7 @@ const LOOK: Duration = Duration::from_millis(5);
 
 /// Whether the users of this process are known to be those of the cluster.
 pub(crate) fn is_confirmed(shared: &Shared) -> bool {
-    shared.router.confirmed_epoch().is_some_and(|epoch| shared.users.has_reached(epoch.0))
+    shared.process.router.confirmed_epoch().is_some_and(|epoch| shared.users.has_reached(epoch.0))
 }
 
 /// Whether a command has to wait for that. Reads that may be old anyway do not.

@@ -70,17 +70,18 @@ struct Recent {
 pub(crate) fn hold_back(
     shared: &Shared,
     client: &Client,
-    (user, password): (&[u8], &[u8]),
+    user: &[u8],
+    password: &[u8],
     is_right: bool,
     called: &[u8],
 ) -> Option<BoxFuture<'static, ()>> {
-    let delay = shared.logins.note(client.address.ip(), (user, password), is_right, Instant::now());
-    let failed = !is_right && shared.audit.scope().is_some();
+    let delay = shared.process.logins.note(client.address.ip(), user, password, is_right, Instant::now());
+    let failed = !is_right && shared.process.audit.scope().is_some();
     if delay.is_zero() && !failed {
         return None;
     }
     let events = if failed { vec![failed_login(client, shared, user, called)] } else { Vec::new() };
-    let (audit, deadline) = (shared.audit.clone(), shared.router.deadline());
+    let (audit, deadline) = (shared.process.audit.clone(), shared.process.router.deadline());
     Some(Box::pin(async move {
         if !events.is_empty() {
             // It is refused whether the disk takes the record or not; then it is written later.
@@ -95,7 +96,8 @@ impl Logins {
     pub(crate) fn note(
         &self,
         address: IpAddr,
-        (user, password): (&[u8], &[u8]),
+        user: &[u8],
+        password: &[u8],
         is_right: bool,
         now: Instant,
     ) -> Duration {
@@ -213,7 +215,7 @@ mod tests {
     fn guess(logins: &Logins, address: IpAddr, user: &str, count: u32, now: Instant) -> Vec<u128> {
         let guesses = (0..count).map(|guess| {
             let password = format!("{address} {guess} {now:?}");
-            logins.note(address, (user.as_bytes(), password.as_bytes()), false, now).as_millis()
+            logins.note(address, user.as_bytes(), password.as_bytes(), false, now).as_millis()
         });
         guesses.collect()
     }
@@ -235,7 +237,7 @@ mod tests {
     fn who_has_not_failed_is_not_slowed_by_those_who_guess_for_the_same_user() {
         let (logins, now) = (Logins::default(), Instant::now());
         guess(&logins, BAD, "a", 20, now);
-        assert_eq!(logins.note(GOOD, (b"a", b"right"), true, now), Duration::ZERO);
+        assert_eq!(logins.note(GOOD, b"a", b"right", true, now), Duration::ZERO);
         // But guesses from many addresses are as slow as from one, from the second on.
         assert_eq!(guess(&logins, GOOD, "a", 2, now), [0, 1000]);
         assert_eq!(guess(&logins, GOOD, "b", 1, now), [0]);
@@ -245,7 +247,7 @@ mod tests {
     fn an_outdated_password_is_no_guess() {
         let (logins, now) = (Logins::default(), Instant::now());
         for _ in 0..100 {
-            assert_eq!(logins.note(BAD, (b"a", b"old"), false, now), Duration::ZERO);
+            assert_eq!(logins.note(BAD, b"a", b"old", false, now), Duration::ZERO);
         }
     }
 
@@ -257,7 +259,7 @@ mod tests {
         assert_eq!(address("::ffff:192.0.2.1"), BAD);
         let (logins, now) = (Logins::default(), Instant::now());
         for number in 0..5 * REMEMBERED as u32 {
-            logins.note(IpAddr::V4(number.into()), (b"a", b"b"), false, now);
+            logins.note(IpAddr::V4(number.into()), b"a", b"b", false, now);
         }
         let failures = logins.failures.lock();
         assert!(failures.addresses.new.len() + failures.addresses.old.len() <= 2 * REMEMBERED);

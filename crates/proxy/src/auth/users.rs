@@ -52,11 +52,11 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    fn new(name: &[u8], (made, revision): (u64, u64), rules: User) -> Arc<Account> {
-        Arc::new(Account::of(name, (made, revision), rules))
+    fn new(name: &[u8], made: u64, revision: u64, rules: User) -> Arc<Account> {
+        Arc::new(Account::of(name, made, revision, rules))
     }
 
-    fn of(name: &[u8], (made, revision): (u64, u64), rules: User) -> Account {
+    fn of(name: &[u8], made: u64, revision: u64, rules: User) -> Account {
         let unrestricted = rules.is_unrestricted();
         // A later version may know others.
         let reads = rules.reads().and_then(|level| level.parse().ok());
@@ -172,7 +172,7 @@ impl Users {
     /// `password` is that of `default` as long as nobody has changed that user; empty is none.
     pub(crate) fn new(password: &str) -> Users {
         let password = Some(password.as_bytes()).filter(|password| !password.is_empty());
-        let initial = Account::new(DEFAULT_USER, (0, 0), User::all_powerful(password));
+        let initial = Account::new(DEFAULT_USER, 0, 0, User::all_powerful(password));
         let by_name = [(DEFAULT_USER.to_vec(), Arc::clone(&initial))].into();
         let accounts = RwLock::new(Arc::new(Accounts { by_name, ..Accounts::default() }));
         let (version, epoch) = (AtomicU64::new(0), watch::Sender::new(0));
@@ -218,7 +218,7 @@ impl Users {
     pub(crate) fn add_own(&self, name: &[u8], rules: User) -> bool {
         let mut accounts = self.accounts.write();
         let (mut own, version) = (accounts.own.clone(), accounts.version + 1);
-        own.insert(name.to_vec(), Account::new(name, (0, 0), rules));
+        own.insert(name.to_vec(), Account::new(name, 0, 0, rules));
         let is_free = !accounts.by_name.contains_key(name);
         *accounts = Arc::new(Accounts {
             version,
@@ -252,7 +252,7 @@ impl Users {
                     tracing::error!(%name, reason = error.text(), "a user is off here: this version of the program does not understand its rules");
                     User::default()
                 });
-                Arc::new(Account { has_expired, ..Account::of(name, (user.made, user.revision), without_listing(rules)) })
+                Arc::new(Account { has_expired, ..Account::of(name, user.made, user.revision, without_listing(rules)) })
             });
             by_name.insert(name.clone(), account);
         }
@@ -363,7 +363,7 @@ mod tests {
         let accounts = users.load();
         assert_eq!(&*accounts.default_account().granted(Route::Script, "0-9", false), b"0-9");
         assert_eq!(&*accounts.default_account().granted(Route::Script, "0-9", true), b"!0-9");
-        let bob = Account::new(b"bob", (1, 1), User::default());
+        let bob = Account::new(b"bob", 1, 1, User::default());
         assert_eq!(&*bob.granted(Route::Keys, "0-9", true), b"0-9");
         let granted = bob.granted(Route::Script, "0-9", false);
         assert_eq!(Grant::decode(&granted[4..]).expect("a grant").name, b"bob");

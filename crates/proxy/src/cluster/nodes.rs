@@ -70,12 +70,13 @@ impl Told {
                 member.port = address.port();
             }
         }
-        let is_single = !entrance.is_cluster() && shared.config.load().told_topology == ToldTopology::Single;
+        let is_single =
+            !entrance.is_cluster() && shared.process.config.load().told_topology == ToldTopology::Single;
         let groups = if is_single { single(&members, own, &shards) } else { groups(&members, own, &shards) };
         let mut told = Told { members, own, groups, tls };
         if entrance.is_cluster() {
             told.list_masters_as_replicas(&shards, entrance.kind, address.ip());
-            if shared.is_leaving() {
+            if shared.process.is_leaving() {
                 told.fail_as_replica(own);
             }
         }

@@ -154,7 +154,7 @@ pub(super) fn rest_token(context: &mut Context<'_>, args: &Args<'_>, reply: &mut
         |account: &Arc<Account>| !account.rules.takes_any_password() && account.rules.admits(password);
     let is_right = context.shared.users.load().get(user).is_some_and(has_token);
     let client = Arc::clone(context.session.client());
-    context.late = throttle::hold_back(context.shared, &client, (user, password), is_right, context.called);
+    context.late = throttle::hold_back(context.shared, &client, user, password, is_right, context.called);
     if !is_right {
         let name = String::from_utf8_lossy(user);
         return Err(ReplyError::from_text(format!("ERR Wrong password or user \"{name}\" does not exist")));
@@ -185,7 +185,7 @@ pub(super) fn file() -> Answer {
 }
 
 pub(super) fn log(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let refusals = &context.shared.observed.refusals;
+    let refusals = &context.shared.acl_log;
     let count = match args.as_slice() {
         [] => SHOWN,
         [word] if word.eq_ignore_ascii_case(b"reset") => {

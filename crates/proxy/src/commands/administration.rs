@@ -132,7 +132,7 @@ pub(super) fn lolwut(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
         text.truncate(text.trim_end().len());
         text.push('\n');
     }
-    let version = &context.shared.identity.version;
+    let version = &context.shared.process.identity.version;
     text.push_str(&format!("\nRedis ver. {REDIS_VERSION}, as meridian ver. {version}\n"));
     reply.verbatim("txt", text.as_bytes());
     Ok(())

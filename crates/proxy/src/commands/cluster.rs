@@ -84,7 +84,7 @@ impl Told {
 
 pub(super) fn nodes(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
     // Read first: if slots move in between, a snapshot is refused rather than incomplete.
-    let slot_version = context.shared.router.table().slot_version(context.shared.database);
+    let slot_version = context.shared.process.router.table().slot_version(context.shared.id);
     let (told, epoch) = (told(context), context.shared.cluster.summary().epoch);
     if context.session.entrance().is_cluster() {
         context.session.wish().note_cluster_tool(DatabasePart { shards: told.own_shards(), slot_version });

@@ -22,7 +22,6 @@ use crate::{
     Shared,
     auth::users::{DEFAULT_USER, change::change},
     config::{Values, yes_or_no},
-    connection::split_reply,
 };
 
 /// How long CONFIG GET waits for a shard if it knows what one has last told. That may be old, as another process may have
@@ -43,7 +42,7 @@ const PROTECTED: &[u8] = b"protected-mode";
 
 /// Answers the settings that match; asks a shard for those that shards have.
 pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let mut found = context.shared.config.get(args.as_slice());
+    let mut found = context.shared.process.config.get(args.as_slice());
     if !context.shared.is_first() {
         found.retain(|(name, _)| SHOWN_TO_ALL.iter().any(|shown| name.eq_ignore_ascii_case(shown)));
     }
@@ -51,7 +50,7 @@ pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWrite
         if name.eq_ignore_ascii_case(PASSWORD) {
             *value = shown_password(&context.shared.users.load().default_account().rules, value);
         } else if name.eq_ignore_ascii_case(PROTECTED) {
-            yes_or_no(context.shared.is_protected()).clone_into(value);
+            yes_or_no(context.shared.process.is_protected()).clone_into(value);
         } else if let Some(told) = told_by_listener(context, name) {
             *value = told;
         }
@@ -59,7 +58,7 @@ pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWrite
     let replicated: Vec<(Vec<u8>, &'static Setting)> = SETTINGS
         .iter()
         .flat_map(|setting| setting.names().map(move |name| (name, setting)))
-        .filter(|(name, _)| !context.shared.config.has(name.as_bytes()))
+        .filter(|(name, _)| !context.shared.process.config.has(name.as_bytes()))
         .filter_map(|(name, setting)| Some((asked_for(args, name)?, setting)))
         .collect();
     if replicated.is_empty() {
@@ -133,12 +132,12 @@ async fn values_of_shards(shared: &Arc<Shared>) -> Result<Values, ReplyError> {
         // What is kept is the first database's.
         return values_of_any_shard(shared).await;
     }
-    let (mark, known) = shared.config.of_shards.load();
+    let (mark, known) = shared.process.config.of_shards.load();
     let asking = Arc::clone(shared);
     let asked = tokio::spawn(async move {
         let values = values_of_any_shard(&asking).await;
         if let Ok(values) = &values {
-            asking.config.of_shards.keep(mark, values);
+            asking.process.config.of_shards.keep(mark, values);
         }
         values
     });
@@ -151,9 +150,9 @@ async fn values_of_shards(shared: &Arc<Shared>) -> Result<Values, ReplyError> {
 
 /// Names and values of the replicated settings. All shards have the same: the others are asked if the first is slow.
 async fn values_of_any_shard(shared: &Shared) -> Result<Values, ReplyError> {
-    let table = shared.router.table();
+    let table = shared.process.router.table();
     let mut asked = Vec::new();
-    for (place, link) in table.owners(shared.database).enumerate() {
+    for (place, link) in table.owners(shared.id).enumerate() {
         let link = Arc::clone(table.link(link));
         asked.push(Box::pin(async move {
             if place > 0 {
@@ -171,7 +170,7 @@ async fn values_of_any_shard(shared: &Shared) -> Result<Values, ReplyError> {
 
 async fn values_of_shard(shared: &Shared, link: &Link) -> Result<Values, ReplyError> {
     let call = wire::record(EngineCommand::Settings, &[]);
-    let replies = shared.router.call(link, shared.database, false, 1, call).await?;
+    let replies = shared.process.router.call(link, shared.id, false, 1, call).await?;
     let text = std::str::from_utf8(replies.get(4..).unwrap_or_default()).unwrap_or_default();
     if let Some(error) = text.strip_prefix('-') {
         return Err(ReplyError::from_text(error));
@@ -209,7 +208,7 @@ pub(super) fn set(
         if names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
             return Err(ReplyError::setting_refused(name, "duplicate parameter"));
         }
-        if context.shared.config.has(name) {
+        if context.shared.process.config.has(name) {
             own.push((*name, *value));
         } else {
             setting.set(&mut checked, value).map_err(|reason| ReplyError::setting_refused(name, &reason))?;
@@ -224,7 +223,7 @@ pub(super) fn set(
         reply.ok();
         return Ok(Outcome::Done);
     }
-    context.shared.config.changed(&own)?;
+    context.shared.process.config.changed(&own)?;
     let own: Vec<(Vec<u8>, Vec<u8>)> =
         own.into_iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
     let mut calls = Vec::new();
@@ -272,8 +271,8 @@ async fn set_password(shared: &Arc<Shared>, password: &[u8]) -> Result<(), Reply
 
 /// Sets what is this process' own.
 fn set_here(shared: &Shared, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
-    shared.config.set(own)?;
-    let tracks = shared.config.load().latency_tracking;
+    shared.process.config.set(own)?;
+    let tracks = shared.process.config.load().latency_tracking;
     shared.stats.tracks_latency.store(tracks, std::sync::atomic::Ordering::Relaxed);
     shared.tracking.limit();
     Ok(())
@@ -282,21 +281,19 @@ fn set_here(shared: &Shared, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
 async fn set_on_all_shards(shared: &Shared, commands: Bytes, count: u32) -> Result<(), ReplyError> {
     let set = try_set_on_all_shards(shared, commands, count).await;
     // Also if it has failed: some shards may have the change.
-    shared.config.of_shards.forget();
+    shared.process.config.of_shards.forget();
     set
 }
 
 async fn try_set_on_all_shards(shared: &Shared, commands: Bytes, count: u32) -> Result<(), ReplyError> {
     // Shards without data of the first database have the settings too.
     let everywhere = shared.is_first();
-    let call = ForAll { database: shared.database, everywhere, client: 0, count, commands };
-    for replies in Arc::clone(&shared.router).call_all(call).await? {
-        let mut rest = &replies[..];
-        while let Some((reply, behind)) = split_reply(rest) {
+    let call = ForAll { database: shared.id, everywhere, client: 0, count, commands };
+    for replies in Arc::clone(&shared.process.router).call_all(call).await? {
+        for reply in wire::Replies::new(&replies) {
             if let Some(error) = reply.strip_prefix(b"-") {
                 return Err(ReplyError::from_bytes(error.to_vec()));
             }
-            rest = behind;
         }
     }
     Ok(())
@@ -313,7 +310,7 @@ pub(crate) async fn bring_settings(shared: Arc<Shared>, links: Vec<Arc<Link>>) {
                 // It has no leader yet, or the first database has none.
                 Err(error) => {
                     tracing::debug!(shard = %link.shard(), error = %error.text(), "settings are not there yet");
-                    if !shared.router.map().shards.contains_key(&link.shard()) {
+                    if !shared.process.router.map().shards.contains_key(&link.shard()) {
                         break;
                     }
                     tokio::time::sleep(PATIENCE).await;
@@ -334,7 +331,7 @@ async fn bring_to(shared: &Arc<Shared>, link: &Link) -> Result<bool, ReplyError>
     for (name, value) in &missing {
         calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()]));
     }
-    shared.router.call(link, shared.database, true, missing.len() as u32, calls.into()).await?;
+    shared.process.router.call(link, shared.id, true, missing.len() as u32, calls.into()).await?;
     Ok(false)
 }
 
@@ -343,7 +340,7 @@ pub(super) fn reset_statistics(context: &Context<'_>) -> Outcome {
     Outcome::Async(Box::pin(async move {
         shared.stats.reset(shared.cluster.contents(None).await.counted);
         if shared.is_first() {
-            shared.router.cross_slot().reset();
+            shared.process.router.cross_slot().reset();
         }
         b"+OK\r\n".to_vec()
     }))

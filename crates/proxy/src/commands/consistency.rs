@@ -85,8 +85,8 @@ fn seen(context: &mut Context<'_>) -> Seen {
     if let Some(seen) = context.session.reads().seen() {
         return Arc::clone(seen);
     }
-    let table = context.shared.router.table();
-    let links = table.owners(context.shared.database).map(|link| table.link(link));
+    let table = context.shared.process.router.table();
+    let links = table.owners(context.shared.id).map(|link| table.link(link));
     let seen = context.session.reads_mut().begin();
     seen.lock().touch_answered(links);
     Arc::clone(seen)

@@ -57,7 +57,7 @@ pub(super) fn debug(
             })))
         }
         [key] if sub.eq_ignore_ascii_case(b"OBJECT") => {
-            let (router, numbered) = (Arc::clone(&context.shared.router), context.session.numbered());
+            let (router, numbered) = (Arc::clone(&context.shared.process.router), context.session.numbered());
             let key = key.to_vec();
             Ok(Outcome::Async(Box::pin(async move {
                 let mut bytes = Vec::new();

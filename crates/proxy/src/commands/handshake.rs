@@ -58,7 +58,7 @@ pub(super) fn quit(reply: &mut ReplyWriter<'_>) -> Outcome {
 }
 
 pub(super) fn reset(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let first = context.shared.databases.first().ok_or(ReplyError::NO_MAP)?;
+    let first = context.shared.process.databases.first().ok_or(ReplyError::NO_MAP)?;
     let accounts = first.users.load();
     context.session.reset();
     unwatch(context.session.take_watched(), context.shared);
@@ -85,7 +85,7 @@ pub(super) fn auth(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply
 
 /// Whether the user `default` needs no password.
 fn takes_any_password(context: &Context<'_>) -> bool {
-    let first = context.shared.databases.first();
+    let first = context.shared.process.databases.first();
     first.is_some_and(|first| first.users.load().default_account().rules.takes_any_password())
 }
 
@@ -94,13 +94,16 @@ fn takes_any_password(context: &Context<'_>) -> bool {
 fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Answer {
     let client = Arc::clone(context.session.client());
     let is_here = context.shared.users.load().get(user).is_some();
-    let home =
-        if is_here { Some(Arc::clone(context.shared)) } else { context.shared.databases.of_user(user) };
+    let home = if is_here {
+        Some(Arc::clone(context.shared))
+    } else {
+        context.shared.process.databases.of_user(user)
+    };
     let verify =
         |home: Arc<Shared>| Ok((home.users.load().verify(user, password, client.address.ip())?, home));
     let verified = home.ok_or(Rejected::Credentials).and_then(verify);
     context.late =
-        throttle::hold_back(context.shared, &client, (user, password), verified.is_ok(), context.called);
+        throttle::hold_back(context.shared, &client, user, password, verified.is_ok(), context.called);
     let error = match verified {
         Ok((proof, _)) if is_here => {
             context.session.log_in(Login::Proven(proof));
@@ -121,8 +124,8 @@ fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Answ
     let place = if context.session.executes() { Place::Multi } else { Place::TopLevel };
     let (object, user) = (context.called.to_vec(), user.to_vec());
     let subject = Subject { reason: Reason::Auth, place, object, user };
-    let settings = context.shared.config.load();
-    context.shared.observed.refusals.add(&settings, context.session.client(), subject, 1);
+    let settings = context.shared.process.config.load();
+    context.shared.acl_log.add(&settings, context.session.client(), subject, 1);
     Err(error)
 }
 

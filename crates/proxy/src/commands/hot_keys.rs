@@ -102,8 +102,8 @@ async fn order(
     order: HotKeysOrder,
     wanted: Option<HotKeysWanted>,
 ) -> Result<Vec<HotKeysReport>, ReplyError> {
-    let request = HotKeysRequest { database: shared.database.0, order: order.into(), wanted };
-    shared.router.hot_keys(request).await.map_err(|node| {
+    let request = HotKeysRequest { database: shared.id.0, order: order.into(), wanted };
+    shared.process.router.hot_keys(request).await.map_err(|node| {
         ReplyError::from_text(format!("ERR HOTKEYS is not known to node {node}: upgrade it first"))
     })
 }

@@ -64,7 +64,7 @@ pub(super) fn info(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWrit
     let told = Told::of_cluster(&shared, context.session);
     let port = match told {
         Some(_) => context.session.client().local_address.port(),
-        None => shared.identity.address.port(),
+        None => shared.process.identity.address.port(),
     };
     if !ASKS_SHARDS.iter().any(|section| wanted.contains(section)) {
         let report = report(shared, Contents::default(), port, told);

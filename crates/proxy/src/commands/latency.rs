@@ -91,7 +91,7 @@ fn age(seconds: u64) -> String {
 
 pub(super) fn doctor(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
     let events = context.shared.observed.latency.all();
-    let threshold = context.shared.config.load().latency_threshold_ms;
+    let threshold = context.shared.process.config.load().latency_threshold_ms;
     let mut text = String::new();
     if threshold == 0 {
         text.push_str(

@@ -55,7 +55,7 @@ pub(super) fn stats(context: &Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
         let (resident, allocated) = match shared.is_first() {
             true => {
                 let resident = Process::read().resident;
-                (resident, in_use(resident, shared.router.data_bytes()))
+                (resident, in_use(resident, shared.process.router.data_bytes()))
             }
             false => (memory.used, memory.used),
         };

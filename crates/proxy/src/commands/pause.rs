@@ -24,13 +24,13 @@ pub(super) fn pause(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWri
         return Err(ReplyError::TIMEOUT_OUT_OF_RANGE);
     }
     let length = Duration::from_millis(millis).min(LONGEST);
-    context.shared.observed.pause.begin(Instant::now() + length, all);
+    context.shared.pause.begin(Instant::now() + length, all);
     reply.ok();
     Ok(())
 }
 
 pub(super) fn unpause(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    context.shared.observed.pause.end();
+    context.shared.pause.end();
     reply.ok();
     Ok(())
 }

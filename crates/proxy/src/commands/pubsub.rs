@@ -123,7 +123,7 @@ pub(super) fn publish(
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
     let message = Message {
-        database: context.shared.database,
+        database: context.shared.id,
         space,
         channel: Bytes::copy_from_slice(&args[0]),
         payload: Bytes::copy_from_slice(&args[1]),

@@ -31,7 +31,7 @@ impl Answers for Shared {
             && *word == OF_DATABASE
         {
             let number = parse_i64(number).and_then(|number| u32::try_from(number).ok());
-            let database = number.and_then(|number| self.databases.get(DatabaseId(number)));
+            let database = number.and_then(|number| self.process.databases.get(DatabaseId(number)));
             return database.map_or_else(|| answer(None), |database| database.answer_words(question));
         }
         self.answer_words(&words)

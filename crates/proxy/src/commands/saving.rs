@@ -44,9 +44,9 @@ impl Wish {
 pub(super) fn save(context: &Context<'_>) -> Result<Outcome, ReplyError> {
     check(context)?;
     let shared = Arc::clone(context.shared);
-    let under_way = shared.saving.begin().ok_or(UNDER_WAY)?;
+    let under_way = shared.process.saving.begin().ok_or(UNDER_WAY)?;
     Ok(Outcome::Async(Box::pin(async move {
-        match under_way.write(&shared.router, &shared.config.load().directory).await {
+        match under_way.write(&shared.process.router, &shared.process.config.load().directory).await {
             Ok(()) => b"+OK\r\n".to_vec(),
             Err(error) => format!("-ERR {FILE} was not written: {error}\r\n").into_bytes(),
         }
@@ -64,9 +64,11 @@ pub(super) fn save_in_background(
     }
     check(context)?;
     let shared = Arc::clone(context.shared);
-    let under_way = shared.saving.begin().ok_or(UNDER_WAY)?;
+    let under_way = shared.process.saving.begin().ok_or(UNDER_WAY)?;
     // What became of it stands in the log and in INFO.
-    tokio::spawn(async move { under_way.write(&shared.router, &shared.config.load().directory).await });
+    tokio::spawn(async move {
+        under_way.write(&shared.process.router, &shared.process.config.load().directory).await
+    });
     reply.simple("Background saving started");
     Ok(())
 }
@@ -82,7 +84,7 @@ fn check(context: &Context<'_>) -> Result<(), ReplyError> {
 }
 
 pub(super) fn last_save(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    reply.integer(context.shared.saving.saved().at_s.cast_signed());
+    reply.integer(context.shared.process.saving.saved().at_s.cast_signed());
     Ok(())
 }
 
@@ -126,7 +128,7 @@ pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
     // What is sent comes behind the reply.
     output.hold();
     Ok(Outcome::Push(Box::pin(async move {
-        match Snapshot::of_shards(&shared.router, shared.database, wish.part.as_deref()).await {
+        match Snapshot::of_shards(&shared.process.router, shared.id, wish.part.as_deref()).await {
             Err(error) => format!("-ERR {error}\r\n").into_bytes(),
             Ok(snapshot) => {
                 let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);
@@ -161,7 +163,7 @@ async fn send(
     }
     output.send_message(mark.as_bytes());
     if output.drained().await {
-        tracing::info!(keys = snapshot.keys, database = %shared.database, "snapshot sent to a client");
+        tracing::info!(keys = snapshot.keys, database = %shared.id, "snapshot sent to a client");
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, n
 use meridian_topology::{SLOT_COUNT, ShardId, Slot};
 
 use super::{Context, Outcome};
-use crate::{Shared, cluster::nodes::Told, connection::split_reply};
+use crate::{Shared, cluster::nodes::Told};
 
 /// Slots that a shard counts in one batch, so that other commands come in between.
 const BATCH_SLOTS: usize = 1024;
@@ -125,7 +125,7 @@ async fn count(
     range: RangeInclusive<u16>,
     only: Option<Vec<ShardId>>,
 ) -> Result<Vec<(u16, i64)>, ReplyError> {
-    let (table, database) = (shared.router.table(), shared.database);
+    let (table, database) = (shared.process.router.table(), shared.id);
     let mut by_link: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
     for slot in range.filter_map(Slot::new) {
         by_link
@@ -143,13 +143,15 @@ async fn count(
                 wire::encode(&mut records, head, std::iter::once(slot.to_string().as_bytes()));
             }
             let way = (link, table.version_on(database, link.shard()));
-            let replies =
-                shared.router.call_for(0, way, database, false, batch.len() as u32, records.into()).await?;
-            let mut rest = &replies[..];
+            let replies = shared
+                .process
+                .router
+                .call_for(0, way, database, false, batch.len() as u32, records.into())
+                .await?;
+            let mut replies = wire::Replies::new(&replies);
             for slot in batch {
-                let (reply, behind) = split_reply(rest).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+                let reply = replies.next().ok_or(ReplyError::INTERNAL_MALFORMED)?;
                 counts.push((*slot, integer(reply)?));
-                rest = behind;
             }
         }
     }

@@ -67,8 +67,8 @@ fn until_replicated(context: &Context<'_>, wait: Wait, write: fn(i64, &mut Reply
 /// The shards that have what the connection wrote. If its database has moved since, the shard that it is on has it too.
 fn written(context: &Context<'_>) -> Vec<ShardId> {
     let mut written = context.session.written();
-    let table = context.shared.router.table();
-    let owners = || table.owners(context.shared.database).map(|link| table.link(link).shard());
+    let table = context.shared.process.router.table();
+    let owners = || table.owners(context.shared.id).map(|link| table.link(link).shard());
     if !written.iter().all(|shard| owners().any(|owner| owner == *shard)) {
         written.extend(owners());
         written.sort_unstable();

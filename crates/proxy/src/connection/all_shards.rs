@@ -2,20 +2,18 @@
 
 use std::sync::Arc;
 
-use meridian_command::wire::Head;
+use meridian_command::wire::{Head, Replies};
 use meridian_router::{
     ForAll, Router,
     merge::{Answer, merge},
 };
-
-use super::split_reply;
 
 /// Calls one command on all shards; its reply.
 pub(super) async fn call(router: Arc<Router>, head: Head, call: ForAll) -> Vec<u8> {
     let mut reply = Vec::new();
     match router.call_all(call).await {
         Ok(replies) => {
-            let only = |replies| split_reply(replies).map(|(reply, _)| reply).unwrap_or_default();
+            let only = |replies| Replies::new(replies).next().unwrap_or_default();
             let answers: Vec<Answer<'_>> = replies.iter().map(|replies| Ok(only(replies))).collect();
             merge(head.command.spec().merge, true, head.protocol, &answers, &[], &mut reply);
         }

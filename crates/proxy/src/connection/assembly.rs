@@ -4,7 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 
 use meridian_command::{
     Args, Command, ReplyError, Route,
-    wire::{Records, without_key},
+    wire::{Records, Replies, without_key},
 };
 use meridian_resp::elements;
 use meridian_router::merge::{Answer, merge, without_mark};
@@ -35,15 +35,18 @@ fn take_over(slots: &[Slot], results: &mut [Option<PartResult>], out: &mut Vec<u
     };
     let [Some(Ok(replies))] = results else { return false };
     let is_one = || {
-        split_reply(replies)
-            .is_some_and(|(reply, rest)| rest.is_empty() && without_mark(reply).len() == reply.len())
+        let mut replies = Replies::new(replies);
+        replies
+            .next()
+            .is_some_and(|reply| replies.rest().is_empty() && without_mark(reply).len() == reply.len())
     };
     // The report of a script has to be taken out first.
     if replies.len() < MOVED_BYTES || !out.is_empty() || command.spec().route == Route::Script || !is_one() {
         return false;
     }
+    let length = Replies::new(replies).next().map_or(0, <[u8]>::len);
     *out = Vec::from(std::mem::take(replies));
-    out.drain(..4);
+    out.drain(..out.len() - length);
     true
 }
 
@@ -62,7 +65,8 @@ pub(super) fn assemble(
     slots: &[Slot],
     here: &[u8],
     results: &mut [Option<PartResult>],
-    (shared, client): (&Shared, &Client),
+    shared: &Shared,
+    client: &Client,
     started: Instant,
     out: &mut Vec<u8>,
 ) {
@@ -70,17 +74,31 @@ pub(super) fn assemble(
     let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
     let taken_over = take_over(slots, results, out);
     let mut readers: Vec<Reader<'_>> = results.iter().map(|result| Reader::new(&[], result)).collect();
-    write((slots, here), &mut readers, (shared, client), (took, taken_over), out);
+    write(Completed { slots, here, took, taken_over }, &mut readers, shared, client, out);
 }
 
-/// Appends the replies of some commands, each of which `took` so long. `taken_over`: the only reply is in `out` already.
+/// Consecutive commands of a batch whose replies have all arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Completed<'a> {
+    pub(super) slots: &'a [Slot],
+    /// The replies that this process has made itself.
+    pub(super) here: &'a [u8],
+    /// The latency that is counted for each command.
+    pub(super) took: Duration,
+    /// The only reply is in the output buffer already.
+    pub(super) taken_over: bool,
+}
+
+/// Appends the replies of `commands` to `out`, and counts them.
 pub(super) fn write(
-    (slots, here): (&[Slot], &[u8]),
+    commands: Completed<'_>,
     readers: &mut [Reader<'_>],
-    (shared, client): (&Shared, &Client),
-    (took, taken_over): (Duration, bool),
+    shared: &Shared,
+    client: &Client,
+
     out: &mut Vec<u8>,
 ) {
+    let Completed { slots, here, took, taken_over } = commands;
     let (stats, mut tally) = (&shared.stats, Tally::default());
     for slot in slots {
         let start = if taken_over { 0 } else { out.len() };
@@ -129,7 +147,7 @@ pub(super) fn note_slow<'a>(
     started: Instant,
 ) {
     let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
-    let settings = shared.config.load();
+    let settings = shared.process.config.load();
     if !Observed::is_slow(&settings, took) {
         return;
     }
@@ -144,7 +162,7 @@ pub(super) fn note_slow<'a>(
                     let share = took / u32::try_from(exec.commands.len().max(1)).unwrap_or(u32::MAX);
                     for ((command, capitals), record) in exec.commands.iter().zip(Records::new(inner)) {
                         let Ok(record) = record else { break };
-                        note(shared, &settings, client, share, (*command, *capitals), &record.args());
+                        note(shared, &settings, client, share, *command, *capitals, &record.args());
                     }
                 }
                 continue;
@@ -160,7 +178,7 @@ pub(super) fn note_slow<'a>(
             first = first.or(next);
         }
         let (Some(command), Some(Ok(record))) = (slot.command, first) else { continue };
-        note(shared, &settings, client, took, (command, slot.capitals), &record.args());
+        note(shared, &settings, client, took, command, slot.capitals, &record.args());
     }
 }
 
@@ -170,7 +188,8 @@ fn note(
     settings: &Settings,
     client: &Client,
     took: Duration,
-    (command, capitals): (Command, u64),
+    command: Command,
+    capitals: u64,
     args: &Args<'_>,
 ) {
     if !Observed::is_slow(settings, took) {
@@ -193,8 +212,8 @@ fn merge_next(merged: &Merged, readers: &mut [Reader<'_>], out: &mut Vec<u8>) {
 #[derive(Clone)]
 pub(super) struct Reader<'a> {
     /// Replies that came before the part's end, because the shard deferred the rest.
-    pub(super) early: &'a [u8],
-    pub(super) rest: Result<&'a [u8], &'a ReplyError>,
+    pub(super) early: Replies<'a>,
+    pub(super) rest: Result<Replies<'a>, &'a ReplyError>,
 }
 
 impl<'a> Reader<'a> {
@@ -204,19 +223,16 @@ impl<'a> Reader<'a> {
             Some(Err(error)) => Err(error),
             None => Ok(&[][..]),
         };
-        Reader { early, rest }
+        Reader { early: Replies::new(early), rest: rest.map(Replies::new) }
     }
 
     /// The reply to the next command. A part with too few replies answers with an error rather than shifting them.
     pub(super) fn answer(&mut self) -> Answer<'a> {
         static MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
-        if let Some((reply, early)) = split_reply(self.early) {
-            self.early = early;
+        if let Some(reply) = self.early.next() {
             return Ok(reply);
         }
-        let (reply, rest) = split_reply(self.rest?).ok_or(&MALFORMED)?;
-        self.rest = Ok(rest);
-        Ok(reply)
+        self.rest.as_mut().map_err(|error| *error)?.next().ok_or(&MALFORMED)
     }
 
     /// The next reply.
@@ -230,9 +246,4 @@ impl<'a> Reader<'a> {
             Cow::Borrowed,
         )
     }
-}
-
-pub(crate) fn split_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = replies.split_first_chunk::<4>()?;
-    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }

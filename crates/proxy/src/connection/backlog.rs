@@ -58,7 +58,7 @@ impl Backlog {
     /// Whether more replies may be made for a client now. Closes it if it does not read at all.
     pub(super) fn look(&mut self, output: &Output, shared: &Shared) -> Verdict {
         let (pool, waiting, now) = (&shared.stats.pools.replies, output.waiting_bytes(), Instant::now());
-        let limit = match shared.config.load().output_limits.normal.hard {
+        let limit = match shared.process.config.load().output_limits.normal.hard {
             0 => ALLOWED_LAST.min(pool.bound()),
             hard => hard,
         };

@@ -11,14 +11,17 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
-use meridian_command::{Command, EngineCommand, Merge, Protocol, ReplyError, wire::Records};
+use meridian_command::{
+    Command, EngineCommand, Merge, Protocol, ReplyError,
+    wire::{Records, Replies},
+};
 use meridian_router::{Table, WaitFor, plan::ByKey};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::{
-    assembly::{self, Reader, assemble, note_slow, split_reply},
+    assembly::{self, Completed, Reader, assemble, note_slow},
     backlog::{Backlog, Verdict},
     output::{NOTABLE_BYTES, Output},
 };
@@ -257,7 +260,7 @@ impl Batch {
         if parked > 0 {
             output.parked().fetch_add(parked, Ordering::Relaxed);
         }
-        let by_sha = (missing > 0 && slots.iter().any(is_by_sha) && table.owners(shared.database).len() > 1)
+        let by_sha = (missing > 0 && slots.iter().any(is_by_sha) && table.owners(shared.id).len() > 1)
             .then(|| Arc::clone(table));
         let missing = missing + usize::from(by_sha.is_some());
         let calls_scripts = slots.iter().any(Slot::calls_script);
@@ -311,7 +314,7 @@ impl Batch {
             self.stream_to(out);
         } else {
             let mut results = std::mem::take(&mut *self.results.lock());
-            assemble(&self.slots, &self.here, &mut results, (&self.shared, &self.client), self.started, out);
+            assemble(&self.slots, &self.here, &mut results, &self.shared, &self.client, self.started, out);
         }
         self.set_parked(0);
         note_slow(&self.slots, &|part| &self.texts[part][..], &self.shared, &self.client, self.started);
@@ -329,7 +332,8 @@ impl Batch {
         let mut readers: Vec<Reader<'_>> = readers.collect();
         let (slots, mut ahead) = (&self.slots[stream.written..], readers.clone());
         let ready = slots.iter().take_while(|slot| {
-            let is_missing = |part: &&usize| results[**part].is_none() && ahead[**part].early.is_empty();
+            let is_missing =
+                |part: &&usize| results[**part].is_none() && ahead[**part].early.rest().is_empty();
             let missing = slot.parts().iter().find(is_missing).copied();
             self.awaited.store(missing.unwrap_or(usize::MAX), Ordering::Relaxed);
             slot.parts().iter().for_each(|part| _ = ahead[*part].answer());
@@ -337,8 +341,11 @@ impl Batch {
         });
         let slots = &slots[..ready.count()];
         let took = self.started.elapsed() / u32::try_from(self.slots.len().max(1)).unwrap_or(u32::MAX);
-        assembly::write((slots, &self.here), &mut readers, (&self.shared, &self.client), (took, false), out);
-        let left = readers.iter().map(|reader| (reader.early.len(), reader.rest.map_or(0, <[u8]>::len)));
+        let completed = Completed { slots, here: &self.here, took, taken_over: false };
+        assembly::write(completed, &mut readers, &self.shared, &self.client, out);
+        let left = readers
+            .iter()
+            .map(|reader| (reader.early.rest().len(), reader.rest.map_or(0, |rest| rest.rest().len())));
         let left: Vec<(usize, usize)> = left.collect();
         self.set_parked(left.iter().map(|(early, rest)| early + rest).sum());
         for (part, (early, rest)) in left.into_iter().enumerate() {
@@ -503,10 +510,10 @@ impl Batch {
         let mut found = Vec::new();
         for (part, (result, text)) in results.iter().zip(&self.texts).enumerate() {
             let Some(Ok(replies)) = result else { continue };
-            let mut start = 0;
+            let (mut start, mut frames) = (0, Replies::new(replies));
             for (record, call) in Records::new(text).enumerate() {
-                let Some((reply, _)) = replies.get(start..).and_then(split_reply) else { break };
-                let end = start + 4 + reply.len();
+                let Some(reply) = frames.next() else { break };
+                let end = replies.len() - frames.rest().len();
                 let by_sha = call.is_ok_and(|call| {
                     matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo)
                 });
@@ -527,21 +534,18 @@ impl Batch {
             let Some(Ok(call)) = Records::new(text).nth(missing.record) else { continue };
             let args = call.args();
             let PartOf { link, logged } = self.parts[missing.part];
-            let by_sha = BySha {
-                table: &table,
-                database: self.shared.database,
-                link,
-                sha: args.get(1).unwrap_or_default(),
-            };
-            let record = (logged, Bytes::copy_from_slice(call.bytes));
-            let (router, known) = (&self.shared.router, &self.shared.known_scripts);
-            let reply = script_sync::call_script(router, known, self.client.id, by_sha, record).await;
+            let by_sha =
+                BySha { table: &table, database: self.shared.id, link, sha: args.get(1).unwrap_or_default() };
+            let record = Bytes::copy_from_slice(call.bytes);
+            let (router, known) = (&self.shared.process.router, &self.shared.known_scripts);
+            let reply = script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await;
             self.note_seen(link);
             let mut results = self.results.lock();
             if let Some(Ok(replies)) = &mut results[missing.part] {
-                let length = u32::try_from(reply.len()).expect("replies are bounded").to_le_bytes();
-                let (before, behind) = (&replies[..missing.start], &replies[missing.end..]);
-                *replies = Bytes::from([before, &length, &reply, behind].concat());
+                let mut frames = replies[..missing.start].to_vec();
+                Replies::put(&mut frames, &reply);
+                frames.extend_from_slice(&replies[missing.end..]);
+                *replies = Bytes::from(frames);
             }
         }
         self.whole();

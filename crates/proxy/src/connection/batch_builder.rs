@@ -27,7 +27,6 @@ use crate::{
     Shared,
     admission::paused::says_it_reads,
     auth::users::Account,
-    clients::Client,
     follower_read::level::{Demand, Seen, is_for_replicas},
     idempotency::Once,
     script_sync,
@@ -404,8 +403,8 @@ impl Building {
         let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
         let mut results: Vec<Option<PartResult>> = results.collect();
         if output.unfinished() == 0 && results.iter().all(Option::is_some) {
-            let owner: (&Shared, &Client) = (shared, session.client());
-            output.write(flight, |out| assemble(&slots, &here, &mut results, owner, started, out));
+            let client = session.client();
+            output.write(flight, |out| assemble(&slots, &here, &mut results, shared, client, started, out));
             shared.observed.monitors.show_scripts();
             note_slow(&slots, &|part| &parts[part].commands[..], shared, session.client(), started);
             return;
@@ -431,7 +430,7 @@ impl Building {
             shared.observed.monitors.show_scripts();
             return;
         }
-        let deadline = shared.router.deadline();
+        let deadline = shared.process.router.deadline();
         for index in pending {
             let (head, commands) = &mut parts[index];
             let (OpenPartHead { of, database, count, placed }, commands) = (*head, std::mem::take(commands));

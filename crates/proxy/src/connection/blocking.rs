@@ -95,7 +95,8 @@ enum End {
 
 impl Blocking {
     pub(super) fn new(
-        (link, slot_version): (Arc<Link>, u64),
+        link: Arc<Link>,
+        slot_version: u64,
         head: Head,
         words: &[&[u8]],
         name: usize,
@@ -200,7 +201,7 @@ impl Connection {
             let Some(parked) = Parked::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
             // Where the database was when the command was executed, it waits.
-            let link = self.shared.router.link_of(parked.session);
+            let link = self.shared.process.router.link_of(parked.session);
             let link = link.unwrap_or_else(|| Arc::clone(&blocking.link));
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);
             let held = self.hold(blocking);
@@ -260,7 +261,7 @@ impl Connection {
         let command = Command::Engine(blocking.head.command);
         denial.error(&self.session.account().name, command.spec()).write(&mut error);
         let words: Vec<&[u8]> = blocking.words.iter().map(Vec::as_slice).collect();
-        note_denial(&mut self.session, &self.shared, (denial, command), &words);
+        note_denial(&mut self.session, &self.shared, denial, command, &words);
         error
     }
 
@@ -288,10 +289,10 @@ impl Connection {
         deadline: Option<Instant>,
     ) -> End {
         let client: Arc<Client> = Arc::clone(self.session.client());
-        let drain = self.shared.drain.clone();
+        let drain = self.shared.process.drain.clone();
         loop {
             // As much as a client may send ahead: behind that its end would not be seen.
-            let reads = (reader.buffered().0 as u64) < self.settings.request_limit();
+            let reads = (reader.buffered().bytes as u64) < self.settings.request_limit();
             tokio::select! {
                 biased;
                 late = awaited.reply() => return End::Late(late),
@@ -345,7 +346,7 @@ fn call(
     Box::pin(async move {
         let record = Bytes::from(record);
         let way = (&*link, slot_version);
-        let replies = shared.router.call_for(client, way, shared.database, true, 1, record).await?;
+        let replies = shared.process.router.call_for(client, way, shared.id, true, 1, record).await?;
         Ok(replies.get(4..).unwrap_or_default().to_vec())
     })
 }

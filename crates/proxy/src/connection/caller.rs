@@ -13,7 +13,10 @@ use meridian_resp::Limits;
 use meridian_topology::ReadLevel;
 use thiserror::Error;
 
-use super::{Connection, Output, requests::Requests};
+use super::{
+    Connection, Output,
+    requests::{Buffered, Requests},
+};
 use crate::{
     Allowance, Lease, Settings, Shared,
     admission::audit,
@@ -139,7 +142,7 @@ impl Caller {
             return Err(ReplyError::MAX_CLIENTS);
         }
         shared.stats.totals.connections.fetch_add(1, Ordering::Relaxed);
-        let settings = shared.config.load();
+        let settings = shared.process.config.load();
         let limit = Some(settings.output_limits.normal.hard).filter(|hard| *hard > 0).unwrap_or(REPLIES_MAX);
         let account = Arc::clone(shared.users.load().default_account());
         let registration = shared.clients.register(peer, local, -1, account);
@@ -214,7 +217,7 @@ impl Caller {
 
     /// What is in force.
     pub fn settings(&self) -> Arc<Settings> {
-        self.connection.shared.config.load()
+        self.connection.shared.process.config.load()
     }
 
     /// Becomes the user that a token stands for. A token that has no name in it is a password of `default`.
@@ -231,7 +234,8 @@ impl Caller {
             return Ok(Login::Succeeded);
         }
         self.credentials = None;
-        let databases = Arc::clone(&self.connection.shared.databases);
+        let process = Arc::clone(&self.connection.shared.process);
+        let databases = &process.databases;
         // A user that takes any password must not catch the tokens of one whose name begins with its own.
         let is_right = |(user, password): &(Vec<u8>, Vec<u8>)| {
             let account = databases.of_user(user)?.users.load().get(user).cloned()?;
@@ -248,7 +252,7 @@ impl Caller {
         if account.is_none_or(|account| account.rules.takes_any_password()) {
             let Connection { shared, session, .. } = &self.connection;
             let client = Arc::clone(session.client());
-            if let Some(late) = throttle::hold_back(shared, &client, (&user, &password), false, b"AUTH") {
+            if let Some(late) = throttle::hold_back(shared, &client, &user, &password, false, b"AUTH") {
                 late.await;
             }
             return Ok(Login::Wrong);
@@ -303,7 +307,7 @@ impl Caller {
     /// Waits for messages that are no replies: of channels, or of MONITOR. `None` once there will be no more.
     pub async fn messages(&mut self) -> Option<Vec<u8>> {
         let client = Arc::clone(self.connection.session.client());
-        let drain = self.connection.shared.drain.clone();
+        let drain = self.connection.shared.process.drain.clone();
         let limit = self.settings().output_limits.pubsub.hard;
         self.connection.output.keep_at_most(if limit > 0 { limit } else { REPLIES_MAX });
         loop {
@@ -378,8 +382,8 @@ impl Requests for Handed<'_> {
 
     fn forget(&mut self) {}
 
-    fn buffered(&self) -> (usize, usize) {
-        (0, 0)
+    fn buffered(&self) -> Buffered {
+        Buffered::default()
     }
 
     async fn more(&mut self) -> usize {

@@ -121,7 +121,7 @@ pub(super) fn begin(session: &mut Session, shared: &Shared, building: &mut Build
             show(session, shared, setting, &prepared.queued);
             // The shard ends the watches.
             session.take_watched();
-            let doubtful = || has_doubtful_scripts(&prepared, building.table(), shared.database);
+            let doubtful = || has_doubtful_scripts(&prepared, building.table(), shared.id);
             match prepared.link {
                 link if prepared.has_local() || link.is_some() && doubtful() => {
                     if let (Some(seen), Some(link)) = (session.reads().seen(), link) {
@@ -144,7 +144,7 @@ fn note_denied(session: &Session, shared: &Shared, prepared: &Prepared) {
         let object = denial.object(queued.command.spec(), &queued.words());
         let (reason, user) = (Reason::Denied(denial.reason), session.account().name.clone());
         let subject = Subject { reason, place: Place::Multi, object, user };
-        shared.observed.refusals.add(&shared.config.load(), session.client(), subject, 1);
+        shared.acl_log.add(&shared.process.config.load(), session.client(), subject, 1);
     }
 }
 
@@ -184,7 +184,7 @@ impl Connection {
         let has_missed = self.session.has_missed_watch();
         let mut watched = self.session.take_watched();
         let setting = Setting {
-            database: shared.database,
+            database: shared.id,
             numbered: self.session.numbered(),
             protocol: self.session.protocol(),
             manner: self.session.manner(),
@@ -227,7 +227,7 @@ impl Connection {
         let flight = self.session.begin_flight(reads, scripts);
         let Some(executed) = self.executed_by_shard(reader, &prepared).await else { return true };
         self.session.set_executes(true);
-        let composed = self.compose(reader, &prepared, (executed, started.elapsed())).await;
+        let composed = self.compose(reader, &prepared, executed, started.elapsed()).await;
         self.session.set_executes(false);
         self.session.begin_skip();
         let Some((reply, open)) = composed else { return true };
@@ -289,16 +289,16 @@ impl Connection {
         let client = self.session.id();
         let call: BoxFuture<'static, Vec<u8>> = Box::pin(async move {
             for sha in &scripts {
-                let by_sha = BySha { table: &table, database: shared.database, link: index, sha };
+                let by_sha = BySha { table: &table, database: shared.id, link: index, sha };
                 if by_sha.has_others()
-                    && let Err(error) = by_sha.heal(&shared.router, &shared.known_scripts).await
+                    && let Err(error) = by_sha.heal(&shared.process.router, &shared.known_scripts).await
                 {
                     tracing::debug!(error = %error.text(), "nobody said whether they know a script");
                 }
             }
             let record = Bytes::from(record);
-            let way = (&*link, table.version_on(shared.database, link.shard()));
-            let called = shared.router.call_for(client, way, shared.database, logged, 1, record);
+            let way = (&*link, table.version_on(shared.id, link.shard()));
+            let called = shared.process.router.call_for(client, way, shared.id, logged, 1, record);
             match called.await {
                 Ok(replies) => replies.get(4..).unwrap_or_default().to_vec(),
                 Err(error) => {
@@ -320,7 +320,8 @@ impl Connection {
         &mut self,
         reader: &mut impl Requests,
         prepared: &Prepared,
-        (executed, took): (Vec<u8>, Duration),
+        executed: Vec<u8>,
+        took: Duration,
     ) -> Option<(Vec<u8>, bool)> {
         let Some(mut by_shard) = elements(&executed) else { return Some((executed, true)) };
         let engine = |queued: &&Queued| matches!((queued.command, queued.denied), (Command::Engine(_), None));

@@ -37,7 +37,7 @@ impl Connection {
         let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
         match level {
             ReadLevel::Linearizable => level,
-            _ if needs_newest() || !shared.router.reads_near() => ReadLevel::Linearizable,
+            _ if needs_newest() || !shared.process.router.reads_near() => ReadLevel::Linearizable,
             _ => level,
         }
     }
@@ -71,7 +71,7 @@ impl Building {
             parts.resize_with(at + 1, || None);
             let link = self.table().link(part.link);
             let slot_version = self.table().slot_version(part.database);
-            let newest = shared.router.newest_slot_version(part.database);
+            let newest = shared.process.router.newest_slot_version(part.database);
             // While the database moves, its leaders know where it is. An old value is still to be had where it was.
             if seen.lock().moved(newest) > slot_version && !part.demand.is_eventual() {
                 continue;
@@ -79,7 +79,7 @@ impl Building {
             let version = self.table().version_on(part.database, link.shard());
             let Some(wanted) = part.demand.of(link.shard(), version, seen) else { continue };
             let mut replies = Vec::with_capacity(part.commands.len() * 2 + 64);
-            match shared.router.read_near(link, part.database, wanted, part.commands, &mut replies) {
+            match shared.process.router.read_near(link, part.database, wanted, part.commands, &mut replies) {
                 NearAnswer::Done(shown) => {
                     note(part, shown);
                     parts[at] = Some(Ok(replies.into()));
@@ -90,7 +90,8 @@ impl Building {
         }
         let later = later.into_iter().map(|(at, part, wanted)| async move {
             let (link, commands) = (self.table().link(part.link), Bytes::copy_from_slice(part.commands));
-            let answer = shared.router.read_nearest(link, part.database, wanted, part.count, commands);
+            let answer =
+                shared.process.router.read_nearest(link, part.database, wanted, part.count, commands);
             (at, part, answer.await)
         });
         for (at, part, answer) in join_all(later).await {

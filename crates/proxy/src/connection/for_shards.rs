@@ -29,6 +29,17 @@ use crate::{
     tracking::keys_named,
 };
 
+/// An admitted command for the shards.
+pub(super) struct ShardCommand<'a> {
+    pub(super) command: EngineCommand,
+    /// The whole call, name first.
+    pub(super) words: &'a [&'a [u8]],
+    /// The number of words in the name.
+    pub(super) name: usize,
+    /// The idempotency key, once [`take`] has looked it up.
+    pub(super) once: Option<Once>,
+}
+
 /// A call of a script by its SHA-1, which the shard may have to be told first.
 fn by_sha<'a>(
     command: EngineCommand,
@@ -52,9 +63,9 @@ fn on_all_shards(
     shared: &Shared,
     table: &Table,
     terms: Terms,
-    (command, name, once): (EngineCommand, usize, Option<Once>),
-    words: &[&[u8]],
+    call: ShardCommand<'_>,
 ) -> Step {
+    let ShardCommand { command, words, name, once } = call;
     table.owners(terms.database).for_each(|link| session.note_write(table.link(link).shard()));
     let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
     let mut record = Vec::new();
@@ -64,7 +75,7 @@ fn on_all_shards(
     }
     let (client, commands) = (session.id(), Bytes::from(record));
     let call = ForAll { database: terms.database, everywhere: false, client, count: 1, commands };
-    let reply = Box::pin(all_shards::call(Arc::clone(&shared.router), head, call));
+    let reply = Box::pin(all_shards::call(Arc::clone(&shared.process.router), head, call));
     let (command, words) = (Command::Engine(command), owned(words));
     Step::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
@@ -75,9 +86,11 @@ fn script(
     shared: &Arc<Shared>,
     table: &Arc<Table>,
     terms: Terms,
-    ((command, name, once), (link, slots)): ((EngineCommand, usize, Option<Once>), (usize, &str)),
-    words: &[&[u8]],
+    call: ShardCommand<'_>,
+    link: usize,
+    slots: &str,
 ) -> Step {
+    let ShardCommand { command, words, name, once } = call;
     let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
     let mut record = Vec::new();
     let granted = session.account().granted(command.spec().route, slots, terms.monitored);
@@ -97,8 +110,8 @@ fn script(
     let reads = if terms.remembers { keys_named(command, words) } else { Vec::new() };
     let reply = Box::pin(async move {
         let by_sha = BySha { table: &table, database: terms.database, link, sha: &sha };
-        let (router, known) = (&shared.router, &shared.known_scripts);
-        script_sync::call_script(router, known, client, by_sha, (logged, Bytes::from(record))).await
+        let (router, known) = (&shared.process.router, &shared.known_scripts);
+        script_sync::call_script(router, known, client, by_sha, logged, Bytes::from(record)).await
     });
     let (command, words) = (Command::Engine(command), owned(words));
     Step::Pending { command, reply, push: false, words, reads }
@@ -110,9 +123,9 @@ pub(super) fn take(
     shared: &Arc<Shared>,
     building: &mut Building,
     terms: Terms,
-    (command, name): (EngineCommand, usize),
-    words: &[&[u8]],
+    call: ShardCommand<'_>,
 ) -> Step {
+    let ShardCommand { command, words, name, .. } = call;
     if command.spec().route == Route::Slot
         && redirect::finds_none(session, shared, building.table(), &words[name..])
     {
@@ -144,8 +157,8 @@ pub(super) fn take(
     note_seen(session, building.table(), terms);
     let noted =
         session.reads().seen().and_then(|seen| Some((Arc::clone(seen), planned.as_ref().ok()?.clone())));
-    let what = (command, name, once);
-    let step = execute(session, shared, building, terms, what, (planned, part), words);
+
+    let step = execute(session, shared, building, terms, ShardCommand { once, ..call }, planned, part);
     // Of what is in the batch it is known what its answer shows.
     if let Some((seen, plan)) = noted.filter(|_| !matches!(step, Step::Taken)) {
         seen.lock().touch_all(&plan, building.table(), terms.database);
@@ -159,35 +172,34 @@ fn execute(
     shared: &Arc<Shared>,
     building: &mut Building,
     terms: Terms,
-    (command, name, once): (EngineCommand, usize, Option<Once>),
-    (planned, part): (Result<Plan, ReplyError>, Option<Arc<Table>>),
-    words: &[&[u8]],
+    call: ShardCommand<'_>,
+    planned: Result<Plan, ReplyError>,
+    part: Option<Arc<Table>>,
 ) -> Step {
+    let ShardCommand { command, words, name, .. } = call;
     let table = part.as_ref().unwrap_or_else(|| building.table());
     match planned {
         Ok(Plan::Random) => {
             let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
-            let router = Arc::clone(&shared.router);
+            let router = Arc::clone(&shared.process.router);
             let reply = Box::pin(random_key::draw(router, Arc::clone(table), terms.database, head));
             let (command, words) = (Command::Engine(command), owned(words));
             Step::Pending { command, reply, push: false, words, reads: Vec::new() }
         }
-        Ok(_) if end_scripts::is_one(command, &shared.router) => {
-            end_scripts::step(&shared.router, terms, command, words)
+        Ok(_) if end_scripts::is_one(command, &shared.process.router) => {
+            end_scripts::step(&shared.process.router, terms, command, words)
         }
         Ok(Plan::Cursor { .. })
             if table.is_part(terms.database) || table.owners(terms.database).len() > 1 =>
         {
             scan::begin(shared, table, terms, command, words)
         }
-        Ok(Plan::All) if command.spec().is_write() => {
-            on_all_shards(session, shared, table, terms, (command, name, once), words)
-        }
+        Ok(Plan::All) if command.spec().is_write() => on_all_shards(session, shared, table, terms, call),
         Ok(Plan::One(link)) if command.spec().may_block(words) => {
             let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
             let link = Arc::clone(table.link(link));
             let version = table.version_on(terms.database, link.shard());
-            let mut blocking = Blocking::new((link, version), head, words, name);
+            let mut blocking = Blocking::new(link, version, head, words, name);
             if !terms.remembers {
                 blocking.reads.clear();
             }
@@ -197,14 +209,14 @@ fn execute(
             if by_sha(command, building.table(), terms, link, words)
                 // Under a key it is not called again by itself.
                 .is_some_and(|by_sha| {
-                    by_sha.is_in_doubt(&shared.known_scripts) || once.is_some() && by_sha.has_others()
+                    by_sha.is_in_doubt(&shared.known_scripts) || call.once.is_some() && by_sha.has_others()
                 }) =>
         {
-            script(session, shared, building.table(), terms, ((command, name, once), (link, &slots)), words)
+            script(session, shared, building.table(), terms, call, link, &slots)
         }
         Ok(plan) => {
             let account = session.account();
-            building.engine_with(once, part, |building| {
+            building.engine_with(call.once, part, |building| {
                 building.engine(command, plan, terms, words, name, account);
             });
             Step::Taken

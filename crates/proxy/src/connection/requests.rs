@@ -5,6 +5,13 @@ use meridian_resp::Limits;
 
 use crate::{Shared, idempotency::Key, session::Session};
 
+/// The fill of an input buffer, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Buffered {
+    pub(crate) bytes: usize,
+    pub(crate) free: usize,
+}
+
 /// The requests of one client, in their order. A [`Connection`](super::Connection) takes commands from here and does not
 /// know how they came.
 pub(crate) trait Requests: Send {
@@ -35,7 +42,7 @@ pub(crate) trait Requests: Send {
     fn forget(&mut self);
 
     /// How many bytes wait to be taken, and how many more there is room for.
-    fn buffered(&self) -> (usize, usize);
+    fn buffered(&self) -> Buffered;
 
     /// Waits for more, and answers how many bytes came; 0 if the client sends nothing more. Nothing is lost when the
     /// future is dropped.

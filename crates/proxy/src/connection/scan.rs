@@ -33,7 +33,7 @@ pub(super) fn begin(
     words: &[&[u8]],
 ) -> Step {
     let scan = Scan {
-        router: Arc::clone(&shared.router),
+        router: Arc::clone(&shared.process.router),
         table: Arc::clone(table),
         client: terms.client,
         database: terms.database,

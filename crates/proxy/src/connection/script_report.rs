@@ -22,10 +22,10 @@ pub(super) fn hear(replies: &mut Vec<u8>, start: usize, shared: &Shared, client:
     for (code, count) in &told.errors {
         shared.stats.failed(code, u64::from(*count));
     }
-    let settings = shared.config.load();
+    let settings = shared.process.config.load();
     for (refused, object, count) in told.refused {
         let user = told.user.clone();
         let subject = Subject { reason: Reason::Denied(refused), place: Place::Lua, object, user };
-        shared.observed.refusals.add(&settings, client, subject, u64::from(count));
+        shared.acl_log.add(&settings, client, subject, u64::from(count));
     }
 }

@@ -18,7 +18,10 @@ use tokio::{
     sync::watch,
 };
 
-use super::{Connection, Output, READ, READ_MAX, requests::Requests};
+use super::{
+    Connection, Output, READ, READ_MAX,
+    requests::{Buffered, Requests},
+};
 use crate::{
     Entrance, Shared, admission::gate, clients::Registration, commands, session::Session,
     state::buffer_pool::Lease,
@@ -83,7 +86,7 @@ pub(crate) async fn run(
         biased;
         opened = accepted.open(Protocol::Redis, USE_TLS) => opened,
         () = client.killed() => None,
-        () = shared.drain.cancelled() => None,
+        () = shared.process.drain.cancelled() => None,
     };
     let Some(stream) = opened else { return };
     let (reader, writer) = stream.into_split();
@@ -136,7 +139,7 @@ impl Requests for Socket {
             tracing::info!(client = session.id(), "closed: speaks HTTP");
             return true;
         }
-        let limit = shared.config.load().request_limit();
+        let limit = shared.process.config.load().request_limit();
         if self.input.len() as u64 <= limit
             || words.iter().map(|word| word.len() as u64).sum::<u64>() <= limit
         {
@@ -165,8 +168,8 @@ impl Requests for Socket {
         }
     }
 
-    fn buffered(&self) -> (usize, usize) {
-        (self.input.len(), self.input.capacity() - self.input.len())
+    fn buffered(&self) -> Buffered {
+        Buffered { bytes: self.input.len(), free: self.input.capacity() - self.input.len() }
     }
 
     async fn more(&mut self) -> usize {
@@ -205,7 +208,7 @@ impl Connection {
 
     /// Waits for more from the client, and sees to the output meanwhile; whether there is more.
     async fn read(&mut self, socket: &mut Socket) -> bool {
-        let drain = self.shared.drain.clone();
+        let drain = self.shared.process.drain.clone();
         loop {
             if self.output.is_broken() || self.exceeds_limit() {
                 return false;

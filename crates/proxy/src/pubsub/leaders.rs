@@ -34,8 +34,8 @@ pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
 
 /// The other node that leads the slot of a channel, if there is one and clients reach it at a listener of this name.
 pub(crate) fn other_leader(shared: &Shared, listener: &str, channel: &[u8]) -> Option<NodeId> {
-    let table = shared.router.table();
+    let table = shared.process.router.table();
     let leader =
-        shared.router.leads_elsewhere(table.link(table.owner(shared.database, slot_of(channel))?))?;
-    shared.router.map().nodes.get(&leader)?.listeners.contains_key(listener).then_some(leader)
+        shared.process.router.leads_elsewhere(table.link(table.owner(shared.id, slot_of(channel))?))?;
+    shared.process.router.map().nodes.get(&leader)?.listeners.contains_key(listener).then_some(leader)
 }

@@ -1,68 +1,31 @@
-//! What all connections of a listener share.
+//! The state that the connections to one database share.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    net::IpAddr,
+    sync::{Arc, atomic::Ordering},
 };
 
-use tokio_util::sync::CancellationToken;
-
-use meridian_audit::Audit;
 use meridian_command::acl::{RuleError, User};
 use meridian_router::Router;
-use meridian_topology::{ClusterMap, DatabaseId, Epoch, ReadLevel};
+use meridian_topology::{ClusterMap, DatabaseId, ReadLevel};
 use parking_lot::RwLock;
 
 use crate::{
-    ClusterView, Settings,
-    admission::quota::Limiter,
-    auth::{throttle::Logins, users::Users},
+    ClusterView, ProcessState,
+    admission::{pause::Pause, quota::Limiter},
+    auth::{acl_log::Refusals, users::Users},
     clients::{Elsewhere, Registry},
-    config::{Config, Listens},
     follower_read::{access_samples::Uses, session_token::Scope},
     pubsub::PubSub,
-    saving::Saving,
     script_sync::KnownScripts,
-    state::{
-        databases::{AllCaches, Databases},
-        readiness::Readiness,
-    },
     stats::{counters::Stats, diagnostics::Observed, held_keys::HeldKeys},
     tracking::Tracking,
 };
 
-/// Who this process is, for `INFO` and `HELLO`.
-#[derive(Clone, Debug)]
-pub struct Identity {
-    /// 40 hexadecimal digits, drawn when the process starts.
-    pub run_id: String,
-    /// Where clients connect to.
-    pub address: SocketAddr,
-    /// The version of the binary.
-    pub version: &'static str,
-    /// The file that the process was configured from; empty if none.
-    pub config_file: String,
-}
-
-impl Identity {
-    /// An identity with a fresh run id.
-    pub fn new(version: &'static str, config_file: String) -> Identity {
-        let words = [meridian_rt::random::next_u64(), meridian_rt::random::next_u64()];
-        let run_id =
-            format!("{:016x}{:016x}{:08x}", words[0], words[1], meridian_rt::random::next_u64() as u32);
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        Identity { run_id, address, version, config_file }
-    }
-}
-
 /// What all connections to a database share.
 pub struct Shared {
-    pub(crate) database: DatabaseId,
-    /// All that this process serves.
-    pub(crate) databases: Arc<Databases>,
+    pub(crate) id: DatabaseId,
+    pub(crate) process: Arc<ProcessState>,
     /// The name of the database.
     pub(crate) name: String,
     pub(crate) limiter: Arc<Limiter>,
@@ -70,21 +33,19 @@ pub struct Shared {
     reads: RwLock<ReadLevel>,
     /// What replicas were read for.
     pub(crate) uses: Uses,
-    caches: Arc<AllCaches>,
-    pub(crate) identity: Identity,
-    pub(crate) config: Arc<Config>,
+
     pub(crate) clients: Registry,
     /// The clients of other processes.
     pub(crate) elsewhere: Arc<Elsewhere>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) users: Users,
-    /// Those of all databases.
-    pub(crate) logins: Arc<Logins>,
-    pub(crate) audit: Audit,
+
     /// What clients may have cached.
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) observed: Observed,
+    pub(crate) pause: Pause,
+    pub(crate) acl_log: Refusals,
     /// What clients watch.
     pub(crate) watched_keys: Arc<HeldKeys>,
     /// What clients wait for.
@@ -94,128 +55,83 @@ pub struct Shared {
     /// Which shards know which scripts.
     pub(crate) known_scripts: KnownScripts,
     pub(crate) cluster: Arc<dyn ClusterView>,
-    pub(crate) router: Arc<Router>,
-    /// Cancelled when connections shall finish what is in flight and close.
-    pub(crate) drain: CancellationToken,
-    is_leaving: Arc<AtomicBool>,
-    pub(crate) readiness: Readiness,
-    /// Writes snapshot files of the first database.
-    pub(crate) saving: Arc<Saving>,
 }
 
 impl Shared {
     /// The first database. Nobody is connected yet.
-    pub(crate) fn new(
-        identity: Identity,
-        listens: Listens,
-        settings: Settings,
-        cluster: Arc<dyn ClusterView>,
-        router: Arc<Router>,
-        audit: Audit,
-    ) -> Shared {
-        let users = Users::new(&settings.password);
+    pub(crate) fn first(process: Arc<ProcessState>, cluster: Arc<dyn ClusterView>) -> Shared {
+        let (router, users) = (&process.router, Users::new(&process.config.load().password));
         // Before the first client: a password that was set must not be forgotten even for a moment.
         users.take(&router.map(), router.wall_ms());
-        let config = Arc::new(Config::new(settings, listens));
         let stats = Arc::new(Stats::new());
-        let pubsub = PubSub::new(Arc::clone(&router), Arc::clone(&config), Arc::clone(&stats));
-        let clients = Registry::new();
-        let elsewhere = Elsewhere::new(Arc::clone(&pubsub.follower), clients.clone(), DatabaseId::DEFAULT);
-        let elsewhere = Arc::new(elsewhere);
-        let caches = AllCaches::new(Arc::clone(&router));
-        let tracking = Tracking::new(
-            (DatabaseId::DEFAULT, Arc::clone(&caches)),
-            Arc::clone(&router),
-            (clients.clone(), Arc::clone(&elsewhere)),
-            Arc::clone(&config),
-            Arc::clone(&stats),
-        );
-        Shared {
-            database: DatabaseId::DEFAULT,
-            databases: Arc::default(),
-            name: "default".to_owned(),
-            limiter: limiter(&router, DatabaseId::DEFAULT),
-            reads: RwLock::default(),
-            uses: Uses::default(),
-            caches,
-            config,
-            users,
-            logins: Arc::default(),
-            audit,
-            tracking,
-            pubsub: Arc::new(pubsub),
-            observed: Observed::default(),
-            watched_keys: Arc::default(),
-            blocking_keys: Arc::default(),
-            blocking_keys_on_none: Arc::default(),
-            known_scripts: KnownScripts::default(),
-            identity,
-            clients,
-            elsewhere,
-            stats,
-            cluster,
-            router,
-            drain: CancellationToken::new(),
-            is_leaving: Arc::default(),
-            readiness: Readiness::default(),
-            saving: Arc::default(),
-        }
+        let pubsub = PubSub::new(Arc::clone(router), Arc::clone(&process.config), Arc::clone(&stats));
+        Shared::new(process, "default".to_owned(), users, Registry::new(), pubsub, stats, cluster)
     }
 
     /// The same for another database of this process.
-    pub(crate) fn of_database(&self, database: DatabaseId) -> Shared {
-        let (config, stats) = (Arc::clone(&self.config), Arc::new(Stats::new()));
-        let pubsub = self.pubsub.of(database, Arc::clone(&config), Arc::clone(&stats));
-        let clients = self.clients.of(database);
-        let elsewhere = Arc::new(Elsewhere::new(Arc::clone(&pubsub.follower), clients.clone(), database));
-        let tracking = Tracking::new(
-            (database, Arc::clone(&self.caches)),
-            Arc::clone(&self.router),
-            (clients.clone(), Arc::clone(&elsewhere)),
-            Arc::clone(&config),
-            Arc::clone(&stats),
-        );
-        let users = Users::of(database);
-        let map = self.router.map();
-        users.take(&map, self.router.wall_ms());
+    pub(crate) fn of_database(&self, id: DatabaseId) -> Shared {
+        let (process, stats) = (Arc::clone(&self.process), Arc::new(Stats::new()));
+        let pubsub = self.pubsub.of(id, Arc::clone(&process.config), Arc::clone(&stats));
+        let (users, map) = (Users::of(id), process.router.map());
+        users.take(&map, process.router.wall_ms());
         users.arrived(&map);
-        let shared = Shared {
-            database,
-            databases: Arc::clone(&self.databases),
-            name: map.databases.get(&database).map(|known| known.name.clone()).unwrap_or_default(),
-            limiter: limiter(&self.router, database),
-            reads: RwLock::default(),
-            uses: Uses::default(),
-            caches: Arc::clone(&self.caches),
-            identity: Identity { config_file: String::new(), ..self.identity.clone() },
-            config,
-            clients,
-            elsewhere,
-            stats,
-            pubsub: Arc::new(pubsub),
-            users,
-            logins: Arc::clone(&self.logins),
-            audit: self.audit.clone(),
-            tracking,
-            observed: Observed::default(),
-            watched_keys: Arc::default(),
-            blocking_keys: Arc::default(),
-            blocking_keys_on_none: Arc::default(),
-            known_scripts: KnownScripts::default(),
-            cluster: self.cluster.of(database),
-            router: Arc::clone(&self.router),
-            drain: self.drain.clone(),
-            is_leaving: Arc::clone(&self.is_leaving),
-            readiness: Readiness::default(),
-            saving: Arc::clone(&self.saving),
-        };
+        let name = map.databases.get(&id).map(|known| known.name.clone()).unwrap_or_default();
+        let shared =
+            Shared::new(process, name, users, self.clients.of(id), pubsub, stats, self.cluster.of(id));
         shared.follow_limits(&map);
         shared
     }
 
+    /// The state of the database that `pubsub` belongs to.
+    fn new(
+        process: Arc<ProcessState>,
+        name: String,
+        users: Users,
+        clients: Registry,
+        pubsub: PubSub,
+        stats: Arc<Stats>,
+        cluster: Arc<dyn ClusterView>,
+    ) -> Shared {
+        let id = pubsub.database;
+        let elsewhere = Arc::new(Elsewhere::new(Arc::clone(&pubsub.follower), clients.clone(), id));
+        Shared {
+            id,
+            name,
+            limiter: limiter(&process.router, id),
+            reads: RwLock::default(),
+            uses: Uses::default(),
+            tracking: Tracking::new(
+                &process,
+                id,
+                clients.clone(),
+                Arc::clone(&elsewhere),
+                Arc::clone(&stats),
+            ),
+            clients,
+            elsewhere,
+            stats,
+            pubsub: Arc::new(pubsub),
+            users,
+            observed: Observed::default(),
+            pause: Pause::default(),
+            acl_log: Refusals::default(),
+            watched_keys: Arc::default(),
+            blocking_keys: Arc::default(),
+            blocking_keys_on_none: Arc::default(),
+            known_scripts: KnownScripts::default(),
+            cluster,
+            process,
+        }
+    }
+
+    /// The state that all databases of the process share.
+    pub fn process(&self) -> &Arc<ProcessState> {
+        &self.process
+    }
+
     /// Whether this is the first database, whose users may administrate the process and the cluster.
     pub(crate) fn is_first(&self) -> bool {
-        self.database == DatabaseId::DEFAULT
+        self.id == DatabaseId::DEFAULT
     }
 
     /// How the users of the database read unless they say so themselves.
@@ -225,9 +141,9 @@ impl Shared {
 
     /// Puts into force what the cluster map says of the database: its limits, and how its users read.
     pub(crate) fn follow_limits(&self, map: &ClusterMap) {
-        let Some(database) = map.databases.get(&self.database) else { return };
+        let Some(database) = map.databases.get(&self.id) else { return };
         *self.reads.write() = database.reads;
-        let load = self.router.served().load(self.database);
+        let load = self.process.router.served().load(self.id);
         self.limiter.set(&database.limits, load.as_ref(), self.clients.count() as u64);
         if !self.is_first() {
             self.stats.pools.bound_by(database.limits.memory_bytes);
@@ -245,8 +161,8 @@ impl Shared {
 
     /// What tokens of this database's clients are good for.
     pub(crate) fn scope(&self) -> Scope {
-        let slot_version = self.router.newest_slot_version(self.database);
-        Scope { cluster: self.router.map().cluster, database: self.database, slot_version }
+        let slot_version = self.process.router.newest_slot_version(self.id);
+        Scope { cluster: self.process.router.map().cluster, database: self.id, slot_version }
     }
 
     /// Closes the connections of all databases at once, whatever they wait for, as the end of the process would.
@@ -254,40 +170,11 @@ impl Shared {
         self.clients.everybody().iter().for_each(|client| client.kill());
     }
 
-    /// Tells clients of cluster listeners from now on to use other nodes. For a node that has handed its leaders over, and stops.
-    pub fn send_clients_away(&self) {
-        self.is_leaving.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether [`Shared::send_clients_away`] was called.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Ordering::Relaxed)
-    }
-
-    /// The audit log of the process.
-    pub fn audit(&self) -> &Audit {
-        &self.audit
-    }
-
-    /// The settings in force.
-    pub fn settings(&self) -> Arc<Settings> {
-        self.config.load()
-    }
-
-    /// Whether clients of other machines are refused while the user `default` needs no password.
-    pub(crate) fn is_protected(&self) -> bool {
-        self.config.load().protected_mode.unwrap_or_else(|| {
-            let map = self.router.map();
-            // Without a map the cluster is being made.
-            map.protected || map.epoch == Epoch(0)
-        })
-    }
-
     /// Whether a client that has come from `peer` to `local` is refused for that reason.
     pub(crate) fn keeps_out(&self, peer: IpAddr, local: IpAddr) -> bool {
         let keeps_out = !is_near(peer, local)
             && self.users.load().default_account().rules.needs_no_password()
-            && self.is_protected();
+            && self.process.is_protected();
         if keeps_out {
             self.stats.totals.rejected_connections.fetch_add(1, Ordering::Relaxed);
         }
@@ -297,17 +184,17 @@ impl Shared {
     /// Whether somebody who has come from `peer` to `local`, and has to have a password, cannot have one for that reason: there
     /// is none.
     pub fn lacks_passwords(&self, peer: IpAddr, local: IpAddr) -> bool {
-        !is_near(peer, local) && self.is_protected() && self.users.load().have_no_password()
+        !is_near(peer, local) && self.process.is_protected() && self.users.load().have_no_password()
     }
 
     /// Tells administrators if clients of other machines need no password and nobody has said that it is to be so.
     /// `is_reachable`: they can connect at all.
     pub(crate) fn tell_whether_open(&self, is_reachable: bool) {
         let is_open = is_reachable
-            && self.config.load().protected_mode.is_none()
+            && self.process.config.load().protected_mode.is_none()
             && self.users.load().default_account().rules.needs_no_password()
-            && !self.is_protected();
-        if self.router.cross_slot().set_open(is_open) && is_open {
+            && !self.process.is_protected();
+        if self.process.router.cross_slot().set_open(is_open) && is_open {
             tracing::warn!(
                 "clients of other machines need no password. Set one with CONFIG SET requirepass, or protected_mode if this \
                  is how it should be"
@@ -318,11 +205,52 @@ impl Shared {
     /// Whether a new connection is one too many; it is counted as refused then. `connections` are those that a listener has
     /// by its own count: with other protocols than RESP there may be connections that are no clients yet.
     pub fn turns_away(&self, connections: usize) -> bool {
-        let is_full = self.clients.len().max(connections) as u64 >= self.config.load().max_clients;
+        let is_full = self.clients.len().max(connections) as u64 >= self.process.config.load().max_clients;
         if is_full {
             self.stats.totals.rejected_connections.fetch_add(1, Ordering::Relaxed);
         }
         is_full
+    }
+}
+
+// COMPAT
+impl Shared {
+    /// See [`ProcessState::send_clients_away`].
+    pub fn send_clients_away(&self) {
+        self.process.send_clients_away();
+    }
+
+    /// See [`ProcessState::audit`].
+    pub fn audit(&self) -> &meridian_audit::Audit {
+        self.process.audit()
+    }
+
+    /// See [`ProcessState::settings`].
+    pub fn settings(&self) -> Arc<crate::Settings> {
+        self.process.settings()
+    }
+
+    /// See [`ProcessState::metrics`].
+    pub fn metrics(&self) -> Vec<crate::DatabaseMetrics> {
+        self.process.metrics()
+    }
+
+    /// See [`ProcessState::unseen_errors`].
+    pub fn unseen_errors(&self, metrics: &[crate::DatabaseMetrics]) -> Vec<(String, &'static str)> {
+        self.process.unseen_errors(metrics)
+    }
+
+    /// See [`ProcessState::map`].
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.process.map()
+    }
+
+    /// See [`ProcessState::ready`].
+    ///
+    /// # Errors
+    /// If the process is not ready.
+    pub async fn ready(&self) -> Result<(), String> {
+        self.process.ready().await
     }
 }
 
@@ -340,6 +268,6 @@ fn is_near(peer: IpAddr, local: IpAddr) -> bool {
 
 impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("identity", &self.identity).finish_non_exhaustive()
+        f.debug_struct("DatabaseState").field("id", &self.id).finish_non_exhaustive()
     }
 }

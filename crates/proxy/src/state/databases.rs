@@ -53,7 +53,7 @@ impl Databases {
         let mut others = self.others.write();
         let shared = others.entry(id).or_insert_with(|| {
             let shared = Arc::new(first.of_database(id));
-            first.router.served().add(id, Arc::new(Counted::new(&shared)));
+            first.process.router.served().add(id, Arc::new(Counted::new(&shared)));
             shared
         });
         Some(Arc::clone(shared))
@@ -83,7 +83,7 @@ impl Databases {
         let gone: Vec<_> = self.others.write().extract_if(.., |id, _| !is_there(id)).collect();
         for (id, shared) in gone {
             tracing::info!(database = %id, "dropped: its clients are closed");
-            shared.router.served().remove(id);
+            shared.process.router.served().remove(id);
             shared.clients.list().iter().for_each(|client| client.kill());
         }
     }
@@ -95,7 +95,7 @@ impl Shared {
     /// # Errors
     /// If that is refused, or the cluster does not answer.
     pub async fn change_database(&self, change: DatabaseChange) -> Result<(), ManageError> {
-        self.router.change_database(change).await
+        self.process.router.change_database(change).await
     }
 
     /// All databases, or the one of that name, with what they use.
@@ -103,7 +103,7 @@ impl Shared {
     /// # Errors
     /// If the cluster does not answer.
     pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, ManageError> {
-        self.router.list_databases(name).await
+        self.process.router.list_databases(name).await
     }
 }
 
@@ -118,7 +118,7 @@ pub(crate) struct Counted {
 impl Counted {
     pub(crate) fn new(shared: &Shared) -> Counted {
         let (stats, clients) = (Arc::clone(&shared.stats), shared.clients.clone());
-        Counted { database: shared.database, stats, clients }
+        Counted { database: shared.id, stats, clients }
     }
 }
 

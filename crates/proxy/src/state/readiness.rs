@@ -6,7 +6,7 @@ use meridian_rt::clock::Instant;
 use meridian_topology::ShardId;
 use tokio::sync::Mutex;
 
-use crate::Shared;
+use crate::ProcessState;
 
 /// How long a shard may be without a leader: another node takes over within that time, and all processes would turn their
 /// clients away meanwhile.
@@ -20,7 +20,7 @@ const FRESH: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct Readiness(Mutex<Option<(Instant, Result<(), String>)>>);
 
-impl Shared {
+impl ProcessState {
     /// Whether this process serves clients as well as any other: it reaches the leader of every shard that has slots, but for
     /// those that no node can serve. Taking it out of a load balancer would not help with these.
     ///

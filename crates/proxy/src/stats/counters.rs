@@ -17,7 +17,9 @@ use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
-use crate::{Counted, follower_read::level, state::buffer_pool::Pools, stats::histogram::Histogram};
+use crate::{
+    Counted, follower_read::counters::Counted, state::buffer_pool::Pools, stats::histogram::Histogram,
+};
 
 /// Codes of errors counted by name; further ones are only in the total.
 const ERROR_CODES_MAX: usize = 128;
@@ -120,7 +122,7 @@ pub(crate) struct Stats {
     pub(crate) totals: Totals,
     pub(crate) pools: Pools,
     /// Reads that replicas may answer.
-    pub(crate) near: level::Counted,
+    pub(crate) near: Counted,
     engine: Counters,
     proxy: Counters,
     errors: Mutex<BTreeMap<String, u64>>,
@@ -142,7 +144,7 @@ impl Stats {
             started,
             totals: Totals::default(),
             pools: Pools::default(),
-            near: level::Counted::default(),
+            near: Counted::default(),
             engine: Counters::new(EngineCommand::ALL.iter().map(|command| command.id())),
             proxy: Counters::new(ProxyCommand::ALL.iter().map(|command| command.id())),
             errors: Mutex::default(),

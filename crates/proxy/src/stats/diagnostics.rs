@@ -5,7 +5,7 @@ use std::time::Duration;
 use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
 
 use super::{latency::Latency, monitor::Monitors, slow_log::SlowLog};
-use crate::{Settings, Shared, admission::pause::Pause, auth::acl_log::Refusals, clients::Client};
+use crate::{Settings, Shared, clients::Client};
 
 /// All of it.
 #[derive(Debug, Default)]
@@ -13,14 +13,12 @@ pub(crate) struct Observed {
     pub(crate) slow_log: SlowLog,
     pub(crate) latency: Latency,
     pub(crate) monitors: Monitors,
-    pub(crate) pause: Pause,
-    pub(crate) refusals: Refusals,
 }
 
 /// Counts a call that was refused because its keys live on several shards.
 pub(crate) fn note_refused(shared: &Shared, command: Command, error: &ReplyError) {
     if error.code() == "CROSSSLOT" {
-        shared.router.cross_slot().note(command.spec().name);
+        shared.process.router.cross_slot().note(command.spec().name);
     }
 }
 

@@ -10,7 +10,9 @@ use std::{
 
 use meridian_topology::ClusterMap;
 
-use crate::{NearReads, Shared, clients::ClientFlags, commands::Process, stats::counters::ALERTED_CODES};
+use crate::{
+    NearReads, ProcessState, Shared, clients::ClientFlags, commands::Process, stats::counters::ALERTED_CODES,
+};
 
 /// Calls are told apart by whether they took longer than these times, in microseconds.
 pub const LATENCY_LIMITS: [u64; 17] = [
@@ -84,19 +86,19 @@ impl ProcessMetrics {
     }
 }
 
-impl Shared {
+impl ProcessState {
     /// What the process has done for the users of each database that it serves.
     pub fn metrics(&self) -> Vec<DatabaseMetrics> {
         let map = self.router.map();
-        let name = |shared: &Shared| match map.databases.get(&shared.database) {
+        let name = |shared: &Shared| match map.databases.get(&shared.id) {
             Some(database) => database.name.clone(),
-            None => shared.database.to_string(),
+            None => shared.id.to_string(),
         };
         self.databases.all().iter().map(|shared| shared.own_metrics(name(shared))).collect()
     }
 
     /// The error counters that have not counted yet and that alerts watch, as database and code. They are exported as 0,
-    /// because a rate misses what a counter has counted before its first sample. `metrics` are from [`Shared::metrics`].
+    /// because a rate misses what a counter has counted before its first sample. `metrics` are from [`ProcessState::metrics`].
     pub fn unseen_errors(&self, metrics: &[DatabaseMetrics]) -> Vec<(String, &'static str)> {
         let seen: BTreeMap<&String, _> = metrics.iter().map(|one| (&one.name, &one.errors)).collect();
         let mut unseen = Vec::new();
@@ -115,7 +117,9 @@ impl Shared {
     pub fn map(&self) -> Arc<ClusterMap> {
         self.router.map()
     }
+}
 
+impl Shared {
     fn own_metrics(&self, name: String) -> DatabaseMetrics {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (clients, totals) = (self.clients.list(), &self.stats.totals);

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use meridian_router::pubsub::Answer;
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, clock::Instant};
 
 use super::{Tracked, Tracking, flight::Invalid, message};
 use crate::clients::{Client, ClientFlags};
@@ -133,8 +133,7 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<Tracked>) {
                 }
                 drop(tracking);
                 // Whether the time is over or the client has chosen another one: it is tried again.
-                drop(tokio::time::timeout(silence.pause, tracked.chosen()).await);
-                silence.pause = (silence.pause * 2).min(AGAIN_LAST);
+                drop(tokio::time::timeout(silence.backoff.next_delay(), tracked.chosen()).await);
             }
         }
     }
@@ -144,13 +143,12 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<Tracked>) {
 struct Silence {
     redirect: i64,
     since: Option<Instant>,
-    /// Before the next try.
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Silence {
     fn new(redirect: i64) -> Silence {
-        Silence { redirect, since: None, pause: AGAIN_FIRST }
+        Silence { redirect, since: None, backoff: Backoff::new(AGAIN_FIRST, AGAIN_LAST) }
     }
 }
 

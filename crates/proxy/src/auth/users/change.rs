@@ -38,16 +38,18 @@ pub(crate) async fn change<T>(
             })
             .collect();
         // Before anything enters the log of the meta group, and also while that has an earlier format.
-        shared.router.map().check_users(shared.database, &changes).map_err(refused)?;
+        shared.process.router.map().check_users(shared.id, &changes).map_err(refused)?;
         match shared.cluster.change_users(changes.clone()).await {
             UsersChanged::Made(epoch) => {
-                let here = tokio::time::timeout_at(shared.router.deadline(), shared.users.reached(epoch));
+                let here =
+                    tokio::time::timeout_at(shared.process.router.deadline(), shared.users.reached(epoch));
                 here.await.map_err(|_| ReplyError::USERS_NOT_HERE)?;
                 shared.cluster.spread(epoch).await;
                 return Ok(answer);
             }
             UsersChanged::Conflict { again, epoch } => {
-                let here = tokio::time::timeout_at(shared.router.deadline(), shared.users.reached(epoch));
+                let here =
+                    tokio::time::timeout_at(shared.process.router.deadline(), shared.users.reached(epoch));
                 here.await.map_err(|_| ReplyError::USERS_NOT_CHANGED)?;
                 if again && is_made(&shared.users.load(), &changes) {
                     shared.cluster.spread(epoch).await;
@@ -70,7 +72,7 @@ fn check_reads(shared: &Shared, user: Option<&User>) -> Result<(), ReplyError> {
     let Some(level) = user.and_then(User::reads) else { return Ok(()) };
     let known = level.parse::<ReadLevel>();
     known.map_err(|error| ReplyError::from_text(format!("ERR Error in ACL SETUSER modifier: {error}")))?;
-    match shared.router.reads_near() {
+    match shared.process.router.reads_near() {
         true => Ok(()),
         false => Err(ReplyError::new("ERR users have read levels once all nodes run this version")),
     }

@@ -25,17 +25,17 @@ const CLOCK_LOOK: Duration = Duration::from_secs(10);
 
 /// Follows the cluster map until nobody needs the users any more.
 pub(crate) async fn run(shared: Weak<Shared>) {
-    let Some(mut maps) = shared.upgrade().map(|shared| shared.router.map_changes()) else { return };
+    let Some(mut maps) = shared.upgrade().map(|shared| shared.process.router.map_changes()) else { return };
     let mut with_settings = BTreeSet::new();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         let Some(shared) = shared.upgrade() else { return };
         // Whoever logs in to a new database finds its shards.
-        shared.router.follows(map.epoch).await;
-        shared.databases.take(&map);
+        shared.process.router.follows(map.epoch).await;
+        shared.process.databases.take(&map);
         follow_shards(&shared, &map, &mut with_settings);
-        let now_ms = shared.router.wall_ms();
-        for shared in shared.databases.all() {
+        let now_ms = shared.process.router.wall_ms();
+        for shared in shared.process.databases.all() {
             if let Some(before) = shared.users.take(&map, now_ms) {
                 close_revoked(&shared, &before, &shared.users.load());
             }
@@ -61,7 +61,7 @@ fn follow_shards(shared: &Arc<Shared>, map: &ClusterMap, known: &mut BTreeSet<Sh
     if let Some(first) = map.databases.get(&DatabaseId::DEFAULT) {
         known.extend(first.slots.shards());
     }
-    let links = shared.router.data_links();
+    let links = shared.process.router.data_links();
     let new: Vec<_> = links.into_iter().filter(|link| known.insert(link.shard())).collect();
     if !new.is_empty() {
         tokio::spawn(bring_settings(Arc::clone(shared), new));

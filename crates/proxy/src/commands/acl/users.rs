@@ -21,7 +21,7 @@ pub(crate) fn set_user(context: &Context<'_>, args: &Args<'_>) -> Result<Outcome
         return Err(ReplyError::new("ERR Usernames can't contain spaces or null characters"));
     }
     let rules: Vec<Vec<u8>> = args.from(1).iter().map(<[u8]>::to_vec).collect();
-    let all_channels = context.shared.config.load().new_users_have_channels;
+    let all_channels = context.shared.process.config.load().new_users_have_channels;
     let shared = Arc::clone(context.shared);
     Ok(answered(context, async move {
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();

@@ -40,7 +40,7 @@ macro_rules! fields {
 }
 
 fn server(report: &Report, out: &mut String) {
-    let identity = &report.shared.identity;
+    let identity = &report.shared.process.identity;
     let uptime = report.now.saturating_duration_since(report.shared.stats.started).as_secs();
     let micros = wall_micros();
     fields!(out,
@@ -66,7 +66,7 @@ fn server(report: &Report, out: &mut String) {
         "configured_hz" => 1,
         "lru_clock" => (micros / 1_000_000) & 0xFF_FFFF,
         "executable" => report.process.executable,
-        "config_file" => identity.config_file,
+        "config_file" => if report.shared.is_first() { identity.config_file.as_str() } else { "" },
         "io_threads_active" => 0,
         "meridian_version" => identity.version,
     );
@@ -84,7 +84,7 @@ fn clients(report: &Report, out: &mut String) {
     fields!(out,
         "connected_clients" => clients.len(),
         "cluster_connections" => 0,
-        "maxclients" => report.shared.config.load().max_clients,
+        "maxclients" => report.shared.process.config.load().max_clients,
         "client_recent_max_input_buffer" => largest(|(_, query)| query),
         "client_recent_max_output_buffer" => largest(|(unsent, _)| unsent),
         "blocked_clients" => count(ClientFlags::BLOCKED),
@@ -103,7 +103,8 @@ fn memory(report: &Report, out: &mut String) {
     let (data, scripts) = (&report.contents.memory, &report.contents.scripts);
     let clients = report.shared.clients.buffered();
     let script_bytes = scripts.script_bytes + scripts.library_bytes;
-    let data_bytes = if report.shared.is_first() { report.shared.router.data_bytes() } else { data.used };
+    let data_bytes =
+        if report.shared.is_first() { report.shared.process.router.data_bytes() } else { data.used };
     let allocated = in_use(process.resident, data_bytes);
     let fragmented = Excess::new(process.resident, allocated);
     let nothing = Excess::new(process.resident, process.resident);
@@ -168,7 +169,7 @@ fn memory(report: &Report, out: &mut String) {
 
 fn persistence(report: &Report, out: &mut String) {
     let log = report.contents.memory.log;
-    let saved = report.shared.saving.saved();
+    let saved = report.shared.process.saving.saved();
     let seconds = |took: Option<u64>| took.map_or(-1, u64::cast_signed);
     fields!(out,
         "loading" => 0,
@@ -218,7 +219,7 @@ fn stats(report: &Report, out: &mut String) {
     let closed = load(&totals.output_limit_closed);
     let channels = &report.shared.pubsub.table;
     let counted = &report.contents.counted;
-    let refusals = &report.shared.observed.refusals;
+    let refusals = &report.shared.acl_log;
     let tracked = report.shared.tracking.counts();
     fields!(out,
         "total_connections_received" => load(&totals.connections),
@@ -371,7 +372,7 @@ fn commandstats(report: &Report, out: &mut String) {
 }
 
 fn latencystats(report: &Report, out: &mut String) {
-    let settings = report.shared.config.load();
+    let settings = report.shared.process.config.load();
     if !settings.latency_tracking {
         return;
     }
@@ -410,7 +411,7 @@ fn cluster(report: &Report, out: &mut String) {
         "meridian_shards_led" => report.summary.led,
     );
     let refused = match report.shared.is_first() {
-        true => report.shared.router.cross_slot().own().commands,
+        true => report.shared.process.router.cross_slot().own().commands,
         false => Vec::new(),
     };
     let by_command: Vec<String> =

@@ -1,0 +1,123 @@
+use std::{sync::Arc, time::Duration};
+
+use meridian_audit::Audit;
+use meridian_command::acl::User;
+use meridian_router::{Router, RouterOptions};
+use meridian_rt::net::Dialer;
+use meridian_topology::Limits;
+use tokio::sync::watch;
+
+use super::*;
+use crate::{
+    Entrance, Identity, ListenerKind, ProcessState, RouterView, Settings,
+    auth::users::Login,
+    config::{Config, Listens},
+};
+
+/// A process with an audit log in a cluster of the first format, and an unauthenticated client of a cluster listener.
+struct Fixture {
+    shared: Shared,
+    session: Session,
+    admission: Admission,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let (_, map) = watch::channel(Arc::default());
+        let deadline = Duration::from_secs(1);
+        let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline });
+        let config =
+            Config::new(Settings { password: "secret".into(), ..Settings::default() }, Listens::USUAL);
+        let audit = Audit::new(meridian_audit::Scope::Administration);
+        let process =
+            ProcessState::new(Identity::new("test", String::new()), config, Arc::clone(&router), audit);
+        let shared = Shared::first(process, Arc::new(RouterView::new(router)));
+        assert!(shared.users.add_own(b"bob", User::all_powerful("secret")));
+        let (address, accounts) = ("127.0.0.1:1".parse().expect("an address"), shared.users.load());
+        let client = shared.clients.register(address, address, -1, Arc::clone(accounts.default_account()));
+        let mut session = Session::new(client, &accounts);
+        session.set_entrance(Arc::new(Entrance { name: String::new(), kind: ListenerKind::Cluster }));
+        Fixture { shared, session, admission: Admission { resume: Ok(Stage::New), unconfirmed: None } }
+    }
+
+    fn log_in(&mut self) {
+        let proof = self.shared.users.load().verify(b"bob", b"secret", self.session.client().address.ip());
+        self.session.log_in(Login::Proven(proof.expect("the password is right")));
+    }
+
+    /// The decision about a call: an error, the name of a wait, or `admitted`.
+    #[track_caller]
+    fn assert_decides(&mut self, call: &str, expected: &str) {
+        let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+        let (attempt, table) =
+            (self.admission.next_attempt(&self.shared), self.shared.process.router.table());
+        let decided =
+            match attempt.decide(&mut self.session, &self.shared, &table, ReadLevel::Linearizable, &words) {
+                Decision::Admit(..) => "admitted".to_owned(),
+                Decision::Refuse(refusal) => refusal.error.text().into_owned(),
+                Decision::Wait(Wait::Revocation(_)) => "revocation".to_owned(),
+                Decision::Wait(Wait::Pause(_)) => "pause".to_owned(),
+                Decision::Wait(Wait::Audit(_)) => "audit".to_owned(),
+            };
+        assert!(decided.starts_with(expected), "{call}: {decided}");
+    }
+
+    fn pause(&self) {
+        self.shared.pause.begin(Instant::now() + Duration::from_secs(3600), true);
+    }
+}
+
+#[tokio::test]
+async fn each_check_decides_before_the_later_ones() {
+    let mut fixture = Fixture::new();
+    fixture.shared.limiter.set(&Limits { request_bytes: 1, ..Limits::default() }, None, 0);
+    fixture.admission.unconfirmed = Some(Instant::now());
+    fixture.pause();
+
+    fixture.assert_decides("ARSET a 0 x", "NOAUTH");
+    fixture.log_in();
+    fixture.assert_decides("ARSET a 0 x", "ERR not executed: 'arset'");
+    fixture.assert_decides("MGET a b", "ERR max request size");
+    fixture.shared.limiter.set(&Limits::default(), None, 0);
+    fixture.assert_decides("MGET a b", "CROSSSLOT");
+    fixture.assert_decides("ACL SETUSER eve", "revocation");
+    fixture.admission.confirm_users();
+    fixture.assert_decides("ACL SETUSER eve", "pause");
+    fixture.shared.pause.end();
+    fixture.admission.resume(Stage::Charged);
+    fixture.assert_decides("ACL SETUSER eve", "audit");
+    fixture.admission.resume(Stage::Audited);
+    fixture.assert_decides("ACL SETUSER eve", "admitted");
+}
+
+#[tokio::test]
+async fn a_command_that_has_waited_is_charged_once() {
+    let mut fixture = Fixture::new();
+    fixture.log_in();
+    fixture.shared.limiter.set(&Limits { commands_per_day: 1, ..Limits::default() }, None, 0);
+    fixture.assert_decides("PING", "admitted");
+    for stage in [Stage::Charged, Stage::PauseExempt, Stage::Audited, Stage::Settled] {
+        fixture.admission.resume(stage);
+        fixture.assert_decides("PING", "admitted");
+    }
+    fixture.assert_decides("PING", "ERR max daily request limit");
+}
+
+#[tokio::test]
+async fn an_exemption_from_a_pause_ends_with_its_command() {
+    let mut fixture = Fixture::new();
+    fixture.log_in();
+    fixture.admission.resume(Stage::PauseExempt);
+    fixture.assert_decides("PING", "admitted");
+    fixture.pause();
+    fixture.assert_decides("PING", "pause");
+}
+
+#[tokio::test]
+async fn a_failed_wait_refuses_only_its_command() {
+    let mut fixture = Fixture::new();
+    fixture.log_in();
+    fixture.admission.refuse(ReplyError::NOT_APPLIED_NO_LEADER);
+    fixture.assert_decides("PING", "CLUSTERDOWN");
+    fixture.assert_decides("PING", "admitted");
+}

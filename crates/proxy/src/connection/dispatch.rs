@@ -1,0 +1,286 @@
+//! Takes one command through admission, then queues it, executes it here, or adds it to the batch for the shards.
+
+use futures_util::future::BoxFuture;
+use meridian_command::{Args, Command, ProxyCommand, ReplyError, acl::Denial};
+use meridian_resp::Limits;
+use meridian_rt::clock::Instant;
+use smallvec::SmallVec;
+
+use super::{
+    Connection, Output, Step,
+    batch_builder::{Building, Terms},
+    exec,
+    for_shards::{self, ShardCommand},
+    requests::{Buffered, Requests},
+};
+use crate::{
+    Shared,
+    admission::{
+        Attempt, Decision,
+        gate::{Call, Refusal},
+    },
+    auth::acl_log::{Place, Reason, Subject},
+    clients::{Buffers, ClientFlags},
+    commands::{self, Outcome},
+    session::Session,
+    stats::diagnostics::Observed,
+    transaction::queues,
+};
+
+/// Words of a call with a late reply that are kept for the log of slow calls.
+pub(super) const SLOW_WORDS: usize = 64;
+
+impl Connection {
+    /// Takes over what has become of the user; whether the connection is to be closed for it.
+    fn is_revoked(&mut self) -> bool {
+        let gone = !self.session.follow_users(&self.shared.users);
+        if gone {
+            tracing::info!(client = self.session.id(), "closed: its user may not stay");
+            self.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
+        }
+        gone
+    }
+
+    /// How large the next command may be.
+    fn limits(&self) -> Limits {
+        Limits {
+            bulk: self.settings.bulk_limit(),
+            authenticated: self.session.authenticated(),
+            ..Limits::default()
+        }
+    }
+
+    /// What the session says about the next command.
+    fn terms(&self) -> Terms {
+        Terms {
+            client: self.session.id(),
+            database: self.shared.id,
+            numbered: self.session.numbered(),
+            protocol: self.session.protocol(),
+            manner: self.session.manner(),
+            remembers: self.session.remembers(),
+            monitored: self.shared.observed.monitors.any(),
+            reads: self.read_level(),
+            slot: None,
+        }
+    }
+
+    /// Reads the next command, unless `attempt` resumes the current one, and handles it as far as it can without waiting.
+    pub(super) fn step(&mut self, reader: &mut impl Requests, attempt: Attempt) -> Step {
+        if self.is_revoked() {
+            return Step::Close;
+        }
+        let (limits, mut terms) = (self.limits(), self.terms());
+        if attempt.may_be_put_back() {
+            reader.mark();
+        }
+        let Connection { session, shared, building, .. } = self;
+        match if attempt.reads_command() { reader.advance(&limits) } else { Ok(true) } {
+            Ok(true) => {}
+            Ok(false) => return Step::Starved,
+            Err(error) => {
+                refuse(shared, building, terms, &error);
+                session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
+                return Step::Close;
+            }
+        }
+        let words: SmallVec<[&[u8]; 8]> = reader.words().collect();
+        if reader.is_turned_away(&words, session, shared) {
+            return Step::Close;
+        }
+        if let Some(key) = reader.key() {
+            session.set_key(key);
+        }
+        let is_settled = attempt.is_settled();
+        let (command, step) = match attempt.decide(session, shared, building.table(), terms.reads, &words) {
+            Decision::Wait(wait) => return Step::Wait(wait),
+            Decision::Refuse(refusal) => {
+                (refusal.command, turn_down(session, shared, building, terms, refusal, &words))
+            }
+            Decision::Admit(call, slot) => {
+                if !is_settled && self.must_settle(&call) {
+                    return Step::Settle;
+                }
+                terms.slot = slot;
+                (Some(call.command), self.execute(reader, terms, &call, &words))
+            }
+        };
+        let Connection { session, building, .. } = self;
+        if command != Some(Command::Proxy(ProxyCommand::ClientIdempotency)) {
+            // It was for this command, whether or not that had a use for it.
+            drop(session.take_key());
+        }
+        let later = matches!(step, Step::Pending { .. } | Step::Watch(_) | Step::Exec(_) | Step::Block(_));
+        if !later && !session.finish_command() {
+            building.silence();
+        }
+        // What a transaction reads is looked at later.
+        if !matches!(step, Step::Exec(_)) {
+            session.end_caching(command);
+        }
+        add_own_messages(session, building, terms);
+        step
+    }
+
+    /// Whether a command about all keys has others before it that may yet be sent to another shard.
+    fn must_settle(&mut self, call: &Call<'_>) -> bool {
+        matches!(call.command, Command::Engine(command) if command.spec().route.is_about_all())
+            && self.session.transaction().is_none()
+            && self.building.commands() + self.output.unfinished() > 0
+    }
+
+    /// Executes an admitted call, or queues it in the open transaction.
+    fn execute(&mut self, reader: &impl Requests, terms: Terms, call: &Call<'_>, words: &[&[u8]]) -> Step {
+        let Connection { session, shared, building, output, .. } = self;
+        if session.transaction().is_some() && queues(call.command) {
+            exec::queue(session, shared, building, terms, call, words);
+            return Step::Taken;
+        }
+        let step = match call.command {
+            Command::Engine(command) => {
+                let call = ShardCommand { command, words, name: words.len() - call.args.len(), once: None };
+                for_shards::take(session, shared, building, terms, call)
+            }
+            Command::Proxy(ProxyCommand::Exec) => exec::begin(session, shared, building, terms),
+            Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, building, terms, call),
+            Command::Proxy(command) => {
+                note_buffers(session, reader.buffered(), output, words);
+                let context = commands::Context { session, shared, output, called: words[0], late: None };
+                let step = local(context, building, terms, command, &call.args, words);
+                match step {
+                    Step::Taken => session.take_move().map_or(step, Step::Move),
+                    // A reply that is held back comes first.
+                    _ => step,
+                }
+            }
+        };
+        // Behind it, as in Redis: SELECT is shown with the database that it has chosen.
+        if terms.monitored && call.command.spec().is_monitored() {
+            shared.observed.monitors.show(session.client(), session.numbered(), call.command, words);
+        }
+        step
+    }
+}
+
+/// Messages that the client has sent to itself follow the reply.
+fn add_own_messages(session: &Session, building: &mut Building, terms: Terms) {
+    let own = session.take_messages();
+    if !own.is_empty() {
+        building.answer(None, terms, |writer| writer.raw(&own));
+    }
+}
+
+/// Answers with an error; it is counted as such, but as a call of no command.
+pub(super) fn refuse(shared: &Shared, building: &mut Building, terms: Terms, error: &ReplyError) {
+    let mut reply = Vec::new();
+    error.write(&mut reply);
+    shared.stats.reply(&reply);
+    building.answer(None, terms, |writer| writer.raw(&reply));
+}
+
+/// Answers a call that was not let through.
+fn turn_down(
+    session: &mut Session,
+    shared: &Shared,
+    building: &mut Building,
+    terms: Terms,
+    mut refusal: Refusal,
+    words: &[&[u8]],
+) -> Step {
+    if let (Some(denial), Some(command)) = (refusal.denial, refusal.command) {
+        note_denial(session, shared, denial, command, words);
+    }
+    exec::refused(session, shared, &mut refusal);
+    shared.stats.rejected(refusal.command);
+    refuse(shared, building, terms, &refusal.error);
+    Step::Taken
+}
+
+/// Notes what a user may not do, for ACL LOG.
+pub(super) fn note_denial(
+    session: &mut Session,
+    shared: &Shared,
+    denial: Denial,
+    command: Command,
+    words: &[&[u8]],
+) {
+    let place = if session.transaction().is_some() { Place::Multi } else { Place::TopLevel };
+    let object = denial.object(command.spec(), words);
+    let user = session.account().name.clone();
+    let subject = Subject { reason: Reason::Denied(denial.reason), place, object, user };
+    shared.acl_log.add(&shared.process.config.load(), session.client(), subject, 1);
+}
+
+/// Executes a command of this process.
+fn local(
+    mut context: commands::Context<'_>,
+    building: &mut Building,
+    terms: Terms,
+    command: ProxyCommand,
+    args: &Args<'_>,
+    words: &[&[u8]],
+) -> Step {
+    let mut outcome = Outcome::Done;
+    let started = Instant::now();
+    let called = Command::Proxy(command);
+    building.answer(Some(called), terms, |reply| {
+        outcome = commands::execute(&mut context, command, args, reply);
+    });
+    let late = context.late.take();
+    let (reply, push) = match outcome {
+        Outcome::Async(reply) => (Some(reply), false),
+        Outcome::Push(reply) => (Some(reply), true),
+        Outcome::Done if late.is_some() => (None, false),
+        Outcome::Done | Outcome::Close => {
+            let (took, settings) = (started.elapsed(), context.shared.process.config.load());
+            if Observed::is_slow(&settings, took) {
+                let (observed, client) = (&context.shared.observed, context.session.client());
+                observed.note_slow(&settings, client, called, took, words.iter().copied());
+            }
+            if matches!(outcome, Outcome::Close) {
+                context.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
+                return Step::Close;
+            }
+            return Step::Taken;
+        }
+    };
+    let written = building.take_back();
+    let reply = match (reply, late) {
+        (Some(reply), None) => reply,
+        (reply, late) => behind(late, reply, written),
+    };
+    Step::Pending { command: called, reply, push, words: owned(words), reads: Vec::new() }
+}
+
+/// A reply that is held back: one that is still to be made, or one that is written.
+fn behind(
+    late: Option<BoxFuture<'static, ()>>,
+    reply: Option<BoxFuture<'static, Vec<u8>>>,
+    written: Vec<u8>,
+) -> BoxFuture<'static, Vec<u8>> {
+    Box::pin(async move {
+        if let Some(late) = late {
+            late.await;
+        }
+        match reply {
+            Some(reply) => reply.await,
+            None => written,
+        }
+    })
+}
+
+/// The first words of a call, for the log of slow calls.
+pub(super) fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
+    words.iter().take(SLOW_WORDS).map(|word| word.to_vec()).collect()
+}
+
+/// Notes what a connection keeps before a command that may tell it.
+fn note_buffers(session: &Session, buffered: Buffered, output: &Output, words: &[&[u8]]) {
+    session.client().set_buffers(Buffers {
+        query: buffered.bytes,
+        query_free: buffered.free,
+        argv: words.iter().map(|word| word.len()).sum(),
+        reply_capacity: output.waiting_bytes(),
+        unsent: output.waiting_bytes(),
+    });
+}

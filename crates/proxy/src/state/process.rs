@@ -1,0 +1,122 @@
+//! The state that all databases of a process share.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use meridian_audit::Audit;
+use meridian_router::Router;
+use meridian_topology::Epoch;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    databases::{AllCaches, Databases},
+    readiness::Readiness,
+};
+use crate::{Settings, auth::throttle::Logins, config::Config, saving::Saving};
+
+/// Who this process is, for `INFO` and `HELLO`.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    /// 40 hexadecimal digits, drawn when the process starts.
+    pub run_id: String,
+    /// Where clients connect to.
+    pub address: SocketAddr,
+    /// The version of the binary.
+    pub version: &'static str,
+    /// The file that the process was configured from; empty if none.
+    pub config_file: String,
+}
+
+impl Identity {
+    /// An identity with a fresh run id.
+    pub fn new(version: &'static str, config_file: String) -> Identity {
+        let words = [meridian_rt::random::next_u64(), meridian_rt::random::next_u64()];
+        let run_id =
+            format!("{:016x}{:016x}{:08x}", words[0], words[1], meridian_rt::random::next_u64() as u32);
+        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        Identity { run_id, address, version, config_file }
+    }
+}
+
+/// The settings, the router and the services that exist once per process.
+pub struct ProcessState {
+    pub(crate) identity: Identity,
+    pub(crate) config: Arc<Config>,
+    /// All that this process serves.
+    pub(crate) databases: Databases,
+    pub(crate) caches: Arc<AllCaches>,
+    /// Failed logins to any database.
+    pub(crate) logins: Logins,
+    pub(crate) audit: Audit,
+    pub(crate) router: Arc<Router>,
+    /// Cancelled when connections shall finish what is in flight and close.
+    pub(crate) drain: CancellationToken,
+    is_leaving: AtomicBool,
+    pub(crate) readiness: Readiness,
+    /// Writes snapshot files of the first database.
+    pub(crate) saving: Arc<Saving>,
+}
+
+impl ProcessState {
+    /// A process that serves no database yet.
+    pub(crate) fn new(
+        identity: Identity,
+        config: Config,
+        router: Arc<Router>,
+        audit: Audit,
+    ) -> Arc<ProcessState> {
+        Arc::new(ProcessState {
+            identity,
+            config: Arc::new(config),
+            databases: Databases::default(),
+            caches: AllCaches::new(Arc::clone(&router)),
+            logins: Logins::default(),
+            audit,
+            router,
+            drain: CancellationToken::new(),
+            is_leaving: AtomicBool::new(false),
+            readiness: Readiness::default(),
+            saving: Arc::default(),
+        })
+    }
+
+    /// Tells clients of cluster listeners from now on to use other nodes. For a node that has handed its leaders over, and stops.
+    pub fn send_clients_away(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`ProcessState::send_clients_away`] was called.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Relaxed)
+    }
+
+    /// The audit log of the process.
+    pub fn audit(&self) -> &Audit {
+        &self.audit
+    }
+
+    /// The settings in force.
+    pub fn settings(&self) -> Arc<Settings> {
+        self.config.load()
+    }
+
+    /// Whether clients of other machines are refused while the user `default` needs no password.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.config.load().protected_mode.unwrap_or_else(|| {
+            let map = self.router.map();
+            // Without a map the cluster is being made.
+            map.protected || map.epoch == Epoch(0)
+        })
+    }
+}
+
+impl std::fmt::Debug for ProcessState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ProcessState").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
