@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_command::{EngineCommand, Protocol, ReplyError, wire};
+use meridian_command::{EngineCommand, ReplyError};
 use meridian_resp::{Value, decode};
-use meridian_router::{Link, Router, Table};
+use meridian_router::{Link, Router, ShardCall, Table};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
@@ -133,13 +133,15 @@ pub(crate) async fn call_script(
     client: u64,
     by_sha: BySha<'_>,
     logged: bool,
-    record: Bytes,
+    record: Vec<u8>,
 ) -> Vec<u8> {
     let answered = async {
         by_sha.heal(router, known).await?;
         let link = by_sha.table.link(by_sha.link);
-        let way = (&**link, by_sha.table.version_on(by_sha.database, link.shard()));
-        unframed(router.call_for(client, way, by_sha.database, logged, 1, record).await?)
+        let version = by_sha.table.version_on(by_sha.database, link.shard());
+        let call =
+            ShardCall::encoded(by_sha.database, logged, 1, record).for_client(client).planned_at(version);
+        router.execute(link, call).await?.first().map(<[u8]>::to_vec)
     };
     answered.await.unwrap_or_else(|error| {
         let mut reply = Vec::new();
@@ -159,13 +161,5 @@ pub(crate) async fn call<'a>(
     command: EngineCommand,
     args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
 ) -> Result<Vec<u8>, ReplyError> {
-    let mut record = Vec::new();
-    wire::encode(&mut record, wire::Head { command, protocol: Protocol::Resp2, numbered: 0 }, args);
-    let logged = command.spec().is_write();
-    unframed(router.call(link, database, logged, 1, Bytes::from(record)).await?)
-}
-
-fn unframed(replies: Bytes) -> Result<Vec<u8>, ReplyError> {
-    let reply = replies.split_first_chunk::<4>().map(|(_, reply)| reply.to_vec());
-    reply.ok_or(ReplyError::INTERNAL_MALFORMED)
+    router.execute(link, ShardCall::of(database, command, args)).await?.first().map(<[u8]>::to_vec)
 }

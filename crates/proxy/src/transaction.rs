@@ -11,7 +11,7 @@ use meridian_command::{
     Command, EngineCommand, Protocol, ProxyCommand, ReplyError, acl::Denial, number::parse_i64, wire,
 };
 use meridian_router::{
-    Link, Part, Table, WaitFor, Waiter,
+    Link, Part, ShardCall, Table, WaitFor, Waiter,
     plan::{Plan, plan},
 };
 use meridian_topology::{DatabaseId, Format, ShardId, Slot};
@@ -506,17 +506,16 @@ pub(crate) async fn watch(
         lease.grow(4 * key.len() + WATCH_BYTES)?;
         let owner = table.owner(setting.database, meridian_topology::slot_of(&key));
         let link = Arc::clone(table.link(owner.ok_or(ReplyError::NO_MAP)?));
-        let mut commands = Vec::new();
         let head = wire::Head {
             command: EngineCommand::WatchKeys,
             protocol: Protocol::Resp2,
             numbered: setting.numbered,
         };
-        wire::encode(&mut commands, head, std::iter::once(key.as_slice()));
-        let way = (&*link, table.version_on(setting.database, link.shard()));
-        let commands = Bytes::from(commands);
-        let replies = shared.process.router.call_for(0, way, setting.database, true, 1, commands).await?;
-        let line = replies.get(4..).and_then(|reply| reply.strip_prefix(b":")?.strip_suffix(b"\r\n"));
+        let mut call =
+            ShardCall::new(setting.database).planned_at(table.version_on(setting.database, link.shard()));
+        call.push(head, std::iter::once(key.as_slice()));
+        let replies = shared.process.router.execute(&link, call.logged(true)).await?;
+        let line = replies.first()?.strip_prefix(b":").and_then(|line| line.strip_suffix(b"\r\n"));
         let moment = line.and_then(parse_i64).and_then(|moment| u64::try_from(moment).ok());
         let moment = moment.ok_or(ReplyError::INTERNAL_MALFORMED)?;
         watched.push(Watched { link, numbered: setting.numbered, key, moment, _lease: lease });

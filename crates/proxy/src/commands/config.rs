@@ -15,7 +15,7 @@ use meridian_command::{
     settings::{self, SETTINGS, Setting},
     wire,
 };
-use meridian_router::{ForAll, Link};
+use meridian_router::{ForAll, Link, ShardCall};
 
 use super::{Answer, Context, Outcome};
 use crate::{
@@ -169,9 +169,9 @@ async fn values_of_any_shard(shared: &Shared) -> Result<Values, ReplyError> {
 }
 
 async fn values_of_shard(shared: &Shared, link: &Link) -> Result<Values, ReplyError> {
-    let call = wire::record(EngineCommand::Settings, &[]);
-    let replies = shared.process.router.call(link, shared.id, false, 1, call).await?;
-    let text = std::str::from_utf8(replies.get(4..).unwrap_or_default()).unwrap_or_default();
+    let call = ShardCall::of(shared.id, EngineCommand::Settings, std::iter::empty()).logged(false);
+    let replies = shared.process.router.execute(link, call).await?;
+    let text = std::str::from_utf8(replies.first()?).unwrap_or_default();
     if let Some(error) = text.strip_prefix('-') {
         return Err(ReplyError::from_text(error));
     }
@@ -331,7 +331,11 @@ async fn bring_to(shared: &Arc<Shared>, link: &Link) -> Result<bool, ReplyError>
     for (name, value) in &missing {
         calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()]));
     }
-    shared.process.router.call(link, shared.id, true, missing.len() as u32, calls.into()).await?;
+    shared
+        .process
+        .router
+        .execute(link, ShardCall::encoded(shared.id, true, missing.len() as u32, calls))
+        .await?;
     Ok(false)
 }
 

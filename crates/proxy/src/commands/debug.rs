@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, wire};
 use meridian_resp::{Value, decode};
-use meridian_router::Router;
+use meridian_router::{Router, ShardCall};
 use meridian_topology::{DatabaseId, slot_of};
 
 use super::{Context, Outcome};
@@ -88,26 +88,17 @@ pub(super) fn debug(
 
 /// The line of DEBUG OBJECT. There is no address to tell: the value is in several processes.
 async fn describe(router: &Router, numbered: u8, key: &[u8]) -> Result<String, ReplyError> {
-    let mut records = Vec::new();
-    let asked = [EngineCommand::ObjectEncoding, EngineCommand::Dump, EngineCommand::ObjectIdletime];
-    for command in asked {
-        let head = wire::Head { command, protocol: Protocol::Resp2, numbered };
-        wire::encode(&mut records, head, std::iter::once(key));
-    }
     let table = router.table();
     let link = table.owner(DatabaseId::DEFAULT, slot_of(key)).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-    let count = asked.len() as u32;
     let link = table.link(link);
-    let way = (&**link, table.version_on(DatabaseId::DEFAULT, link.shard()));
-    let mut replies =
-        router.call_for(0, way, DatabaseId::DEFAULT, false, count, Bytes::from(records)).await?;
-    let mut next = || {
-        // Every reply stands behind its length.
-        let framed = (replies.len() >= 4).then(|| replies.split_off(4))?;
-        let (value, length) = decode(&framed).ok()??;
-        replies = framed.slice(length..);
-        Some(value)
-    };
+    let mut call =
+        ShardCall::new(DatabaseId::DEFAULT).planned_at(table.version_on(DatabaseId::DEFAULT, link.shard()));
+    for command in [EngineCommand::ObjectEncoding, EngineCommand::Dump, EngineCommand::ObjectIdletime] {
+        call.push(wire::Head { command, protocol: Protocol::Resp2, numbered }, std::iter::once(key));
+    }
+    let replies = router.execute(link, call.logged(false)).await?;
+    let mut replies = replies.iter();
+    let mut next = || Some(decode(&Bytes::copy_from_slice(replies.next()?)).ok()??.0);
     match (next(), next(), next()) {
         (Some(Value::Bulk(encoding)), Some(Value::Bulk(payload)), idle) => {
             let length = payload.len().saturating_sub(DUMP_FRAME);

@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, number::parse_i64, wire};
+use meridian_router::ShardCall;
 use meridian_topology::{SLOT_COUNT, ShardId, Slot};
 
 use super::{Context, Outcome};
@@ -138,17 +139,12 @@ async fn count(
     for (link, slots) in by_link {
         let link = &**table.link(link);
         for batch in slots.chunks(BATCH_SLOTS) {
-            let mut records = Vec::new();
+            let mut call = ShardCall::new(database).planned_at(table.version_on(database, link.shard()));
             for slot in batch {
-                wire::encode(&mut records, head, std::iter::once(slot.to_string().as_bytes()));
+                call.push(head, std::iter::once(slot.to_string().as_bytes()));
             }
-            let way = (link, table.version_on(database, link.shard()));
-            let replies = shared
-                .process
-                .router
-                .call_for(0, way, database, false, batch.len() as u32, records.into())
-                .await?;
-            let mut replies = wire::Replies::new(&replies);
+            let replies = shared.process.router.execute(link, call.logged(false)).await?;
+            let mut replies = replies.iter();
             for slot in batch {
                 let reply = replies.next().ok_or(ReplyError::INTERNAL_MALFORMED)?;
                 counts.push((*slot, integer(reply)?));

@@ -536,7 +536,7 @@ impl Batch {
             let PartOf { link, logged } = self.parts[missing.part];
             let by_sha =
                 BySha { table: &table, database: self.shared.id, link, sha: args.get(1).unwrap_or_default() };
-            let record = Bytes::copy_from_slice(call.bytes);
+            let record = call.bytes.to_vec();
             let (router, known) = (&self.shared.process.router, &self.shared.known_scripts);
             let reply = script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await;
             self.note_seen(link);

@@ -13,7 +13,7 @@ use meridian_command::{
     acl::Denial,
     wire::{self, Head},
 };
-use meridian_router::{Awaited, Late, Link};
+use meridian_router::{Awaited, Late, Link, ShardCall};
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
@@ -195,8 +195,8 @@ impl Connection {
         let mut record = blocking.record.clone();
         let mut deadline = None;
         loop {
-            let way = (&blocking.link, blocking.slot_version);
-            let attempt = call(&self.shared, self.session.id(), way, record);
+            let attempt =
+                call(&self.shared, self.session.id(), &blocking.link, blocking.slot_version, record);
             let reply = self.unless_gone(reader, attempt).await?.unwrap_or_else(written);
             let Some(parked) = Parked::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
@@ -211,7 +211,9 @@ impl Connection {
             waited.time += parked_at.elapsed();
             drop(held);
             let (reason, own) = match end {
-                End::Late(Late::Reply(reply)) => return Some(reply.get(4..).unwrap_or_default().to_vec()),
+                End::Late(Late::Reply(reply)) => {
+                    return Some(wire::Replies::new(&reply).next().unwrap_or_default().to_vec());
+                }
                 End::Late(Late::Lost) => {
                     record = parked.record;
                     continue;
@@ -232,7 +234,7 @@ impl Connection {
                 End::Denied(denial) => (&b"ERROR"[..], self.deny(blocking, denial)),
             };
             let cancel = cancel_record(&parked, reason);
-            let cancel = call(&self.shared, self.session.id(), (&link, 0), cancel);
+            let cancel = call(&self.shared, self.session.id(), &link, 0, cancel);
             let reply = match self.unless_gone(reader, cancel).await? {
                 Ok(reply) => reply,
                 // The shard is told as soon as it can be that nobody waits; it may have served the client before.
@@ -275,7 +277,7 @@ impl Connection {
         parked: &Parked,
     ) -> Result<Option<Vec<u8>>, ReplyError> {
         let cancel = cancel_record(parked, b"TIMEOUT");
-        let reply = call(&self.shared, self.session.id(), (link, 0), cancel).await?;
+        let reply = call(&self.shared, self.session.id(), link, 0, cancel).await?;
         let served = !matches!(reply.first(), Some(&UNKNOWN | b'-') | None);
         Ok(Some(reply).filter(|reply| served && *reply != in_vain(blocking.head.protocol)))
     }
@@ -339,15 +341,14 @@ fn cancel_record(parked: &Parked, reason: &[u8]) -> Vec<u8> {
 fn call(
     shared: &Arc<Shared>,
     client: u64,
-    (link, slot_version): (&Arc<Link>, u64),
+    link: &Arc<Link>,
+    slot_version: u64,
     record: Vec<u8>,
 ) -> BoxFuture<'static, Result<Vec<u8>, ReplyError>> {
     let (shared, link) = (Arc::clone(shared), Arc::clone(link));
     Box::pin(async move {
-        let record = Bytes::from(record);
-        let way = (&*link, slot_version);
-        let replies = shared.process.router.call_for(client, way, shared.id, true, 1, record).await?;
-        Ok(replies.get(4..).unwrap_or_default().to_vec())
+        let call = ShardCall::encoded(shared.id, true, 1, record).for_client(client).planned_at(slot_version);
+        shared.process.router.execute(&link, call).await?.first().map(<[u8]>::to_vec)
     })
 }
 

@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, EngineCommand, Flags, ProxyCommand, ReplyError, ReplyWriter, wire};
 use meridian_resp::elements;
-use meridian_router::Table;
+use meridian_router::{ShardCall, Table};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 
@@ -296,11 +295,17 @@ impl Connection {
                     tracing::debug!(error = %error.text(), "nobody said whether they know a script");
                 }
             }
-            let record = Bytes::from(record);
-            let way = (&*link, table.version_on(shared.id, link.shard()));
-            let called = shared.process.router.call_for(client, way, shared.id, logged, 1, record);
-            match called.await {
-                Ok(replies) => replies.get(4..).unwrap_or_default().to_vec(),
+            let version = table.version_on(shared.id, link.shard());
+            let call =
+                ShardCall::encoded(shared.id, logged, 1, record).for_client(client).planned_at(version);
+            match shared
+                .process
+                .router
+                .execute(&link, call)
+                .await
+                .and_then(|replies| replies.first().map(<[u8]>::to_vec))
+            {
+                Ok(reply) => reply,
                 Err(error) => {
                     let mut bytes = Vec::new();
                     error.write(&mut bytes);

@@ -111,7 +111,7 @@ fn script(
     let reply = Box::pin(async move {
         let by_sha = BySha { table: &table, database: terms.database, link, sha: &sha };
         let (router, known) = (&shared.process.router, &shared.known_scripts);
-        script_sync::call_script(router, known, client, by_sha, logged, Bytes::from(record)).await
+        script_sync::call_script(router, known, client, by_sha, logged, record).await
     });
     let (command, words) = (Command::Engine(command), owned(words));
     Step::Pending { command, reply, push: false, words, reads }

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, ReplyError, ReplyWriter, wire};
-use meridian_router::{Router, Table};
+use meridian_router::{Router, ShardCall, Table};
 use meridian_rt::random;
 use meridian_topology::DatabaseId;
 
@@ -58,13 +57,10 @@ async fn call(
     database: DatabaseId,
     head: wire::Head,
 ) -> Result<Vec<u8>, ReplyError> {
-    let mut record = Vec::new();
-    wire::encode(&mut record, head, std::iter::empty());
     let link = table.link(link);
-    let way = (&**link, table.version_on(database, link.shard()));
-    let replies = router.call_for(0, way, database, false, 1, Bytes::from(record)).await?;
-    let reply = replies.split_first_chunk::<4>().map(|(_, reply)| reply.to_vec());
-    reply.ok_or(ReplyError::INTERNAL_MALFORMED)
+    let mut call = ShardCall::new(database).planned_at(table.version_on(database, link.shard()));
+    call.push(head, std::iter::empty());
+    router.execute(link, call.logged(false)).await?.first().map(<[u8]>::to_vec)
 }
 
 fn integer(reply: &[u8]) -> Result<u64, ReplyError> {

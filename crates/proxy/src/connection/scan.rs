@@ -10,7 +10,7 @@ use meridian_command::{
 };
 use meridian_resp::elements;
 use meridian_router::{
-    Router, Table,
+    Router, ShardCall, Table,
     plan::{Plan, plan},
 };
 use meridian_rt::clock::Instant;
@@ -161,13 +161,13 @@ impl Scan {
         let Plan::Cursor { link, last_slot } = planned else { return Err(ReplyError::INTERNAL_MALFORMED) };
         let last = last_slot.number().to_string();
         let args: Vec<&[u8]> = std::iter::once(last.as_bytes()).chain(call[1..].iter().copied()).collect();
-        let mut record = Vec::new();
-        wire::encode(&mut record, self.head, args.into_iter());
+
         let link = self.table.link(link);
-        let way = (&**link, self.table.version_on(self.database, link.shard()));
-        let replies =
-            self.router.call_for(self.client, way, self.database, false, 1, Bytes::from(record)).await?;
-        let reply = replies.get(4..).unwrap_or_default();
+        let version = self.table.version_on(self.database, link.shard());
+        let mut page = ShardCall::new(self.database).for_client(self.client).planned_at(version);
+        page.push(self.head, args.into_iter());
+        let replies = self.router.execute(link, page.logged(false)).await?;
+        let reply = replies.first()?;
         if let Some(line) = reply.strip_prefix(b"-") {
             return Err(ReplyError::from_bytes(line.to_vec()));
         }

@@ -11,12 +11,11 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use meridian_command::{
     EngineCommand, Protocol,
     wire::{Head, encode, first_keys},
 };
-use meridian_router::{Link, Router};
+use meridian_router::{Link, Router, ShardCall};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
@@ -72,7 +71,7 @@ impl Uses {
             let router = Arc::clone(router);
             tokio::spawn(async move {
                 // Of a sample that is lost the next one makes up.
-                let _ = router.call(&link, database, false, count, Bytes::from(commands)).await;
+                let _ = router.execute(&link, ShardCall::encoded(database, false, count, commands)).await;
             });
         }
     }
