@@ -9,7 +9,8 @@
 //! 7. [`audit`]: waits for the record in the audit log. A command that the user's rules deny gets a record too.
 //!
 //! A command that `MULTI` queues skips 5 to 7: `EXEC` waits in its place. After a wait the checks start again at 1, because the
-//! user or the slot's leader may have changed. [`Stage`] ensures that the quota is charged, and the record written, only once.
+//! user or the slot's leader may have changed. [`AdmissionStage`] ensures that the quota is charged, and the record written,
+//! only once.
 
 pub(crate) mod audit;
 pub(crate) mod gate;
@@ -26,15 +27,15 @@ use meridian_router::Table;
 use meridian_rt::clock::Instant;
 use meridian_topology::{Format, ReadLevel, Slot};
 
-use crate::{Shared, session::Session, transaction::queues};
-use audit::Record;
-use gate::{Call, Refusal};
-use paused::Paused;
-use quota::Role;
+use crate::{DatabaseState, session::Session, transaction::queues};
+use audit::AuditRecord;
+use gate::{AdmittedCall, Refusal};
+use paused::PausedCall;
+use quota::QuotaRole;
 
 /// How far a command has come before it had to wait. Each stage includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub(crate) enum AdmissionStage {
     /// The command has not been checked yet.
     New,
     /// The command has been charged to the quota.
@@ -49,58 +50,58 @@ pub(crate) enum Stage {
 
 /// The outcome of one attempt to admit a command.
 #[derive(Debug)]
-pub(crate) enum Decision<'a> {
+pub(crate) enum AdmissionDecision<'a> {
     /// On a cluster listener the call comes with the slot of its keys.
-    Admit(Call<'a>, Option<Slot>),
+    Admit(AdmittedCall<'a>, Option<Slot>),
     Refuse(Refusal),
-    Wait(Wait),
+    Wait(AdmissionWait),
 }
 
 /// The event that a command waits for before the next attempt.
 #[derive(Debug)]
-pub(crate) enum Wait {
+pub(crate) enum AdmissionWait {
     /// The confirmation of the users, until this deadline.
     Revocation(Instant),
-    Pause(Paused),
-    Audit(Record),
+    Pause(PausedCall),
+    Audit(AuditRecord),
 }
 
 /// Admission of the commands that a connection has received at once.
 #[derive(Debug)]
 pub(crate) struct Admission {
     /// Where the next attempt starts, or the error of a wait that has failed.
-    resume: Result<Stage, ReplyError>,
+    resume: Result<AdmissionStage, ReplyError>,
     /// The deadline for the confirmation of the users; `None` if they are confirmed.
     unconfirmed: Option<Instant>,
 }
 
 impl Admission {
-    pub(crate) fn new(shared: &Shared) -> Admission {
-        let unconfirmed = (!revocation::is_confirmed(shared)).then(|| shared.process.router.deadline());
-        Admission { resume: Ok(Stage::New), unconfirmed }
+    pub(crate) fn new(db: &DatabaseState) -> Admission {
+        let unconfirmed = (!revocation::is_confirmed(db)).then(|| db.process.router.deadline());
+        Admission { resume: Ok(AdmissionStage::New), unconfirmed }
     }
 
     /// Begins an attempt: for the command that has waited, otherwise for the next one.
     #[inline]
-    pub(crate) fn next_attempt(&mut self, shared: &Shared) -> Attempt {
-        let resume = std::mem::replace(&mut self.resume, Ok(Stage::New));
+    pub(crate) fn next_attempt(&mut self, db: &DatabaseState) -> AdmissionAttempt {
+        let resume = std::mem::replace(&mut self.resume, Ok(AdmissionStage::New));
         let is_before = |later| resume.as_ref().is_ok_and(|stage| *stage < later);
-        Attempt {
-            is_paused: is_before(Stage::PauseExempt) && shared.pause.is_on(),
-            unconfirmed: self.unconfirmed.filter(|_| is_before(Stage::Audited)),
+        AdmissionAttempt {
+            is_paused: is_before(AdmissionStage::PauseExempt) && db.pause.is_on(),
+            unconfirmed: self.unconfirmed.filter(|_| is_before(AdmissionStage::Audited)),
             resume,
         }
     }
 
     /// Ends a wait: the next attempt is for the same command.
-    pub(crate) fn resume(&mut self, stage: Stage) {
+    pub(crate) fn resume(&mut self, stage: AdmissionStage) {
         self.resume = Ok(stage);
     }
 
-    /// Ends [`Wait::Revocation`], for the later commands too.
+    /// Ends [`AdmissionWait::Revocation`], for the later commands too.
     pub(crate) fn confirm_users(&mut self) {
         self.unconfirmed = None;
-        self.resume(Stage::Charged);
+        self.resume(AdmissionStage::Charged);
     }
 
     /// Ends a wait that has failed: the next attempt refuses the same command.
@@ -111,16 +112,16 @@ impl Admission {
 
 /// One pass of a command through the checks.
 #[derive(Debug)]
-pub(crate) struct Attempt {
-    resume: Result<Stage, ReplyError>,
+pub(crate) struct AdmissionAttempt {
+    resume: Result<AdmissionStage, ReplyError>,
     is_paused: bool,
     unconfirmed: Option<Instant>,
 }
 
-impl Attempt {
+impl AdmissionAttempt {
     /// Whether the connection has to read the command first: it is new, or was put back for a pause or a revocation check.
     pub(crate) fn reads_command(&self) -> bool {
-        self.resume.as_ref().is_ok_and(|stage| *stage < Stage::Audited)
+        self.resume.as_ref().is_ok_and(|stage| *stage < AdmissionStage::Audited)
     }
 
     /// Whether the attempt may end in a wait for which the command is put back.
@@ -129,7 +130,7 @@ impl Attempt {
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        matches!(self.resume, Ok(Stage::Settled))
+        matches!(self.resume, Ok(AdmissionStage::Settled))
     }
 
     /// Runs the checks. `words` is the whole call, and `reads` its read level.
@@ -137,43 +138,43 @@ impl Attempt {
     pub(crate) fn decide<'a>(
         self,
         session: &mut Session,
-        shared: &Shared,
+        db: &DatabaseState,
         table: &Table,
         reads: ReadLevel,
         words: &'a [&'a [u8]],
-    ) -> Decision<'a> {
+    ) -> AdmissionDecision<'a> {
         let may_wait = self.reads_command();
         let checked = match self.resume {
-            Ok(stage) => check(session, shared, table, stage, words),
+            Ok(stage) => check(session, db, table, stage, words),
             Err(error) => Err(Refusal::of(error, gate::meant(words))),
         };
         let (call, slot) = match checked {
             Ok(admitted) => admitted,
             Err(refusal) => {
                 refusal.command.iter().for_each(|command| session.client().set_command(*command));
-                let record =
-                    may_wait.then(|| audit::before_refusal(session, shared, &refusal, words)).flatten();
-                return record
-                    .map_or(Decision::Refuse(refusal), |record| Decision::Wait(Wait::Audit(record)));
+                let record = may_wait.then(|| audit::before_refusal(session, db, &refusal, words)).flatten();
+                return record.map_or(AdmissionDecision::Refuse(refusal), |record| {
+                    AdmissionDecision::Wait(AdmissionWait::Audit(record))
+                });
             }
         };
         session.client().set_command(call.command);
         if !may_wait || session.transaction().is_some() && queues(call.command) {
-            return Decision::Admit(call, slot);
+            return AdmissionDecision::Admit(call, slot);
         }
         if let Some(deadline) = self.unconfirmed
             && revocation::must_wait(session, call.command, reads)
         {
-            return Decision::Wait(Wait::Revocation(deadline));
+            return AdmissionDecision::Wait(AdmissionWait::Revocation(deadline));
         }
         if self.is_paused
-            && let Some(held) = Paused::of(session, &shared.pause, &call)
+            && let Some(held) = PausedCall::of(session, &db.pause, &call)
         {
-            return Decision::Wait(Wait::Pause(held));
+            return AdmissionDecision::Wait(AdmissionWait::Pause(held));
         }
-        match audit::before_call(session, shared, &call, words) {
-            Some(record) => Decision::Wait(Wait::Audit(record)),
-            None => Decision::Admit(call, slot),
+        match audit::before_call(session, db, &call, words) {
+            Some(record) => AdmissionDecision::Wait(AdmissionWait::Audit(record)),
+            None => AdmissionDecision::Admit(call, slot),
         }
     }
 }
@@ -181,22 +182,22 @@ impl Attempt {
 /// The checks that never wait: gate, format, quota and redirect.
 fn check<'a>(
     session: &mut Session,
-    shared: &Shared,
+    db: &DatabaseState,
     table: &Table,
-    stage: Stage,
+    stage: AdmissionStage,
     words: &'a [&'a [u8]],
-) -> Result<(Call<'a>, Option<Slot>), Refusal> {
+) -> Result<(AdmittedCall<'a>, Option<Slot>), Refusal> {
     let call = gate::admit(session, words)?;
     let refuse = |error| Refusal::of(error, Some(call.command));
     let spec = call.command.spec();
     // Most are as old as the first format.
-    if spec.format > 1 && shared.process.router.map().format < Format(spec.format.into()) {
+    if spec.format > 1 && db.process.router.map().format < Format(spec.format.into()) {
         return Err(refuse(ReplyError::command_too_early(spec)));
     }
-    if stage == Stage::New && shared.limiter.is_on() && session.authenticated() {
-        let role = Role::of(call.command, session.transaction().map(|transaction| &*transaction));
-        shared.limiter.admit(words, role).map_err(|error| Refusal { is_for_limit: true, ..refuse(error) })?;
+    if stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated() {
+        let role = QuotaRole::of(call.command, session.transaction().map(|transaction| &*transaction));
+        db.limiter.admit(words, role).map_err(|error| Refusal { is_for_limit: true, ..refuse(error) })?;
     }
-    let slot = redirect::check(session, shared, table, &call, words).map_err(refuse)?;
+    let slot = redirect::check(session, db, table, &call, words).map_err(refuse)?;
     Ok((call, slot))
 }

@@ -30,9 +30,9 @@ use tokio::sync::{Notify, oneshot};
 use crate::auth::users::Account;
 
 use crate::connection::Output;
-pub(crate) use filter::{Filter, Kind};
-pub(crate) use registry::{Registration, Registry};
-pub(crate) use remote::{Elsewhere, OF_DATABASE, words_of};
+pub(crate) use filter::{ClientFilter, ClientKind};
+pub(crate) use registry::{ClientRegistry, Registration};
+pub(crate) use remote::{OF_DATABASE, RemoteClients, words_of};
 
 bitflags! {
     /// What is true of a connection; the letters of `flags=` in `CLIENT LIST`.
@@ -61,7 +61,7 @@ bitflags! {
 
 /// Sizes of a connection's buffers, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Buffers {
+pub(crate) struct BufferSizes {
     /// Read and not yet executed.
     pub(crate) query: usize,
     /// Room left in the buffer for requests.
@@ -75,7 +75,7 @@ pub(crate) struct Buffers {
 }
 
 #[derive(Debug, Default)]
-struct AtomicBuffers {
+struct AtomicBufferSizes {
     query: AtomicUsize,
     query_free: AtomicUsize,
     argv: AtomicUsize,
@@ -86,7 +86,7 @@ struct AtomicBuffers {
 
 /// Texts that the client has given.
 #[derive(Clone, Debug, Default)]
-struct Labels {
+struct ClientLabels {
     name: Vec<u8>,
     library: Vec<u8>,
     library_version: Vec<u8>,
@@ -101,13 +101,13 @@ pub(crate) struct Client {
     /// The database of its user.
     database: AtomicU32,
     /// Its place in the count of that database.
-    place: Mutex<Option<registry::Place>>,
+    place: Mutex<Option<registry::ConnectionPermit>>,
     descriptor: i32,
     created: Instant,
     /// When the client last sent something, in milliseconds after `created`.
     touched_ms: AtomicU64,
     is_served: AtomicBool,
-    numbered: AtomicU8,
+    db_index: AtomicU8,
     protocol: AtomicU8,
     flags: AtomicU32,
     /// Queued commands since MULTI; -1 outside.
@@ -115,13 +115,13 @@ pub(crate) struct Client {
     queued_bytes: AtomicUsize,
     watched: AtomicUsize,
     command: AtomicU32,
-    buffers: AtomicBuffers,
+    buffers: AtomicBufferSizes,
     /// Channels, patterns, shard channels.
     subscriptions: [AtomicU32; 3],
-    labels: Mutex<Labels>,
+    labels: Mutex<ClientLabels>,
     account: Mutex<Arc<Account>>,
     wake: Notify,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<BlockState>,
     unblocked: Notify,
     /// Who is told which keys change instead of it: 0 for itself, -1 if nobody is told.
     redirect: AtomicI64,
@@ -131,17 +131,17 @@ pub(crate) struct Client {
 
 /// Whether a client waits for another one's command, so that CLIENT UNBLOCK and CLIENT KILL can end it.
 #[derive(Debug, Default)]
-struct Waiting {
+struct BlockState {
     /// It has sent a command that may have to wait.
     may_wait: bool,
     waits: bool,
     /// Who wants it to end.
-    wanted: VecDeque<Unblocking>,
+    wanted: VecDeque<UnblockRequest>,
     /// Its user may not be allowed any more what it waits for.
     users_changed: bool,
 }
 
-impl Waiting {
+impl BlockState {
     fn interruption(&mut self) -> Option<Interruption> {
         if let Some(unblocking) = self.wanted.pop_front() {
             return Some(Interruption::Unblock(unblocking));
@@ -153,22 +153,22 @@ impl Waiting {
 /// What may end the waiting of a client before its time.
 #[derive(Debug)]
 pub(crate) enum Interruption {
-    Unblock(Unblocking),
+    Unblock(UnblockRequest),
     /// Users have changed: its own is to be looked at again.
     UsersChanged,
 }
 
 /// A CLIENT UNBLOCK or a CLIENT KILL under way.
 #[derive(Debug)]
-pub(crate) struct Unblocking {
-    pub(crate) how: Unblock,
+pub(crate) struct UnblockRequest {
+    pub(crate) how: UnblockMode,
     /// Learns whether it has ended the command; does not if that ended otherwise.
     pub(crate) told: oneshot::Sender<bool>,
 }
 
 /// How a command that waits is ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unblock {
+pub(crate) enum UnblockMode {
     /// As if its time had run out.
     TimeOut,
     /// With an error.
@@ -216,9 +216,9 @@ impl Client {
     }
 
     /// A reply to it is being made, outside of the batches of its output: it is not idle until the result is dropped.
-    pub(crate) fn serve(self: &Arc<Client>) -> Serving {
+    pub(crate) fn serve(self: &Arc<Client>) -> ServingGuard {
         self.is_served.store(true, Ordering::Relaxed);
-        Serving(Arc::clone(self))
+        ServingGuard(Arc::clone(self))
     }
 
     pub(crate) fn set_command(&self, command: Command) {
@@ -239,8 +239,8 @@ impl Client {
         }
     }
 
-    pub(crate) fn set_numbered(&self, numbered: u8) {
-        self.numbered.store(numbered, Ordering::Relaxed);
+    pub(crate) fn set_db_index(&self, db_index: u8) {
+        self.db_index.store(db_index, Ordering::Relaxed);
     }
 
     pub(crate) fn set_protocol(&self, protocol: Protocol) {
@@ -289,7 +289,7 @@ impl Client {
         ClientFlags::from_bits_truncate(self.flags.load(Ordering::Acquire))
     }
 
-    pub(crate) fn set_buffers(&self, buffers: Buffers) {
+    pub(crate) fn set_buffers(&self, buffers: BufferSizes) {
         let own = &self.buffers;
         own.query.store(buffers.query, Ordering::Relaxed);
         own.query_free.store(buffers.query_free, Ordering::Relaxed);
@@ -346,15 +346,15 @@ impl Client {
     pub(crate) fn end_waiting(&self) {
         self.touch(Instant::now());
         self.set(ClientFlags::BLOCKED, false);
-        *self.waiting.lock() = Waiting::default();
+        *self.waiting.lock() = BlockState::default();
     }
 
     /// Ends its waiting: resolves once the command is over, to whether it was this that ended it.
-    pub(crate) fn unblock(&self, how: Unblock) -> impl Future<Output = bool> + use<> {
+    pub(crate) fn unblock(&self, how: UnblockMode) -> impl Future<Output = bool> + use<> {
         let (told, ended) = oneshot::channel();
         let mut waiting = self.waiting.lock();
-        if waiting.waits || how == Unblock::Kill && waiting.may_wait {
-            waiting.wanted.push_back(Unblocking { how, told });
+        if waiting.waits || how == UnblockMode::Kill && waiting.may_wait {
+            waiting.wanted.push_back(UnblockRequest { how, told });
             self.unblocked.notify_one();
         }
         async { ended.await.unwrap_or(false) }
@@ -430,9 +430,9 @@ impl Client {
 
 /// See [`Client::serve`].
 #[derive(Debug)]
-pub(crate) struct Serving(Arc<Client>);
+pub(crate) struct ServingGuard(Arc<Client>);
 
-impl Drop for Serving {
+impl Drop for ServingGuard {
     fn drop(&mut self) {
         // It is idle from here on, not since it has sent the command.
         self.0.touch(Instant::now());

@@ -35,16 +35,16 @@ use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter, introspect};
 
 use meridian_router::pubsub::Space;
 
-use crate::{Shared, connection::Output, session::Session};
-pub(crate) use info::Process;
-pub(crate) use saving::Wish;
+use crate::{DatabaseState, connection::Output, session::Session};
+pub(crate) use info::ProcessStats;
+pub(crate) use saving::SyncOptions;
 
 pub(crate) use pubsub::unsubscribe_moved;
 
 /// What a handler works with besides its arguments.
-pub(crate) struct Context<'a> {
+pub(crate) struct HandlerContext<'a> {
     pub(crate) session: &'a mut Session,
-    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) db: &'a Arc<DatabaseState>,
     /// The way out to the client.
     pub(crate) output: &'a Arc<Output>,
     /// The first word of the call, as it was sent.
@@ -54,7 +54,7 @@ pub(crate) struct Context<'a> {
 }
 
 /// What follows from a command.
-pub(crate) enum Outcome {
+pub(crate) enum HandlerOutcome {
     /// The reply is written.
     Done,
     /// The reply is written; the connection is to be closed once it is sent.
@@ -66,28 +66,28 @@ pub(crate) enum Outcome {
 }
 
 /// A handler that answers at once: it writes its reply, or the error is the reply.
-type Answer = Result<(), ReplyError>;
+type ImmediateHandler = Result<(), ReplyError>;
 
 /// Executes a command that was let through; `args` are the arguments after its name.
 pub(crate) fn execute(
-    context: &mut Context<'_>,
+    context: &mut HandlerContext<'_>,
     command: ProxyCommand,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Outcome {
+) -> HandlerOutcome {
     answer(context, command, args, reply).unwrap_or_else(|error| {
         reply.error(&error);
-        Outcome::Done
+        HandlerOutcome::Done
     })
 }
 
 #[expect(clippy::too_many_lines, reason = "one line per command")]
 fn answer(
-    context: &mut Context<'_>,
+    context: &mut HandlerContext<'_>,
     command: ProxyCommand,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     use ProxyCommand as C;
     match command {
         C::Ping => handshake::ping(context, args, reply)?,
@@ -121,7 +121,7 @@ fn answer(
         C::ConfigSet => return config::set(context, args, reply),
         C::ConfigResetstat => return Ok(config::reset_statistics(context)),
         C::ConfigRewrite => config::rewrite()?,
-        C::Debug if !context.shared.is_first() => return Err(administration::for_administrators()),
+        C::Debug if !context.db.is_first() => return Err(administration::for_administrators()),
         C::Debug => return debug::debug(context, args, reply),
         C::ClusterKeyslot => cluster::key_slot(args, reply)?,
         C::ClusterInfo => cluster::info(context, reply)?,
@@ -217,7 +217,7 @@ fn answer(
         | C::ClusterReplicate
         | C::ClusterReset
         | C::ClusterSetConfigEpoch
-        | C::ClusterSetslot => return Err(administration::elsewhere(command)),
+        | C::ClusterSetslot => return Err(administration::unsupported(command)),
         C::ModuleList => administration::modules(reply),
         // No bus whose links could be shown.
         C::ClusterLinks => {
@@ -256,7 +256,7 @@ fn answer(
             introspect::help(command.spec(), reply);
         }
     }
-    Ok(Outcome::Done)
+    Ok(HandlerOutcome::Done)
 }
 
 /// `ON` or `OFF`.

@@ -15,7 +15,7 @@ use meridian_command::{ReplyError, glob_match};
 use meridian_router::limits::PART_BYTES;
 use parking_lot::{Mutex, RwLock};
 
-use crate::ToldTopology;
+use crate::AdvertisedTopology;
 
 pub use document::page as settings_page;
 pub use stored::StoredSettings;
@@ -82,7 +82,7 @@ pub struct Settings {
     /// Keys of which it is known who has cached them; 0 is no limit.
     pub tracking_table_max_keys: u64,
     /// What clients of listeners that forward are told of the cluster. Set when the process starts.
-    pub told_topology: ToldTopology,
+    pub told_topology: AdvertisedTopology,
     /// Where SAVE writes its file. Set when the process starts.
     pub directory: PathBuf,
     /// Settings that change nothing.
@@ -132,7 +132,7 @@ impl Default for Settings {
             idempotency_seconds: 3600,
             shutdown_timeout_seconds: 10,
             tracking_table_max_keys: 1_000_000,
-            told_topology: ToldTopology::default(),
+            told_topology: AdvertisedTopology::default(),
             directory: PathBuf::from("."),
             stored: StoredSettings::default(),
         }
@@ -141,7 +141,7 @@ impl Default for Settings {
 
 /// Where and how clients are served.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Listens {
+pub(crate) struct ListenInfo {
     pub(crate) ip: IpAddr,
     /// 0 if there is no listener without TLS.
     pub(crate) port: u16,
@@ -151,9 +151,9 @@ pub(crate) struct Listens {
     pub(crate) asks_for_certificates: bool,
 }
 
-impl Listens {
+impl ListenInfo {
     /// As a process does that is told nothing.
-    pub(crate) const USUAL: Listens = Listens {
+    pub(crate) const USUAL: ListenInfo = ListenInfo {
         ip: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
         port: 6379,
         tls_port: 0,
@@ -168,46 +168,46 @@ pub(crate) struct Config {
     /// Held while settings are changed, so that two changes do not undo each other.
     changing: Mutex<()>,
     /// Where clients connect to.
-    listens: Listens,
+    listens: ListenInfo,
     /// What shards have last told of the settings that they have.
-    pub(crate) of_shards: LastTold,
+    pub(crate) of_shards: CachedShardSettings,
 }
 
 /// Names and values of the settings that shards have, as they were last told.
 #[derive(Debug, Default)]
-pub(crate) struct LastTold(Mutex<(u64, Option<Values>)>);
+pub(crate) struct CachedShardSettings(Mutex<(u64, Option<SettingValues>)>);
 
 /// Names and values.
-pub(crate) type Values = Vec<(String, String)>;
+pub(crate) type SettingValues = Vec<(String, String)>;
 
-impl LastTold {
+impl CachedShardSettings {
     /// What is known, and the mark under which a newer answer is to be kept.
-    pub(crate) fn load(&self) -> (u64, Option<Values>) {
+    pub(crate) fn load(&self) -> (u64, Option<SettingValues>) {
         self.0.lock().clone()
     }
 
     /// Keeps an answer to a question that was asked at `mark`.
-    pub(crate) fn keep(&self, mark: u64, values: &Values) {
-        let mut told = self.0.lock();
-        if told.0 == mark {
-            told.1 = Some(values.clone());
+    pub(crate) fn keep(&self, mark: u64, values: &SettingValues) {
+        let mut reported = self.0.lock();
+        if reported.0 == mark {
+            reported.1 = Some(values.clone());
         }
     }
 
     /// Settings are changed: what was told no longer counts, nor what is being told now.
     pub(crate) fn forget(&self) {
-        let mut told = self.0.lock();
-        *told = (told.0 + 1, None);
+        let mut reported = self.0.lock();
+        *reported = (reported.0 + 1, None);
     }
 }
 
 impl Config {
-    pub(crate) fn new(settings: Settings, listens: Listens) -> Config {
+    pub(crate) fn new(settings: Settings, listens: ListenInfo) -> Config {
         Config {
             current: RwLock::new(Arc::new(settings)),
             changing: Mutex::new(()),
             listens,
-            of_shards: LastTold::default(),
+            of_shards: CachedShardSettings::default(),
         }
     }
 
@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     fn config() -> Config {
-        Config::new(Settings::default(), Listens::USUAL)
+        Config::new(Settings::default(), ListenInfo::USUAL)
     }
 
     #[test]

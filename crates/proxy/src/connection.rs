@@ -2,7 +2,7 @@
 //!
 //! How the commands come is not known here ([`requests`]); clients that speak RESP are served by [`socket`], others by
 //! way of a [`Caller`].
-//! What has come at once travels together ([`building`]); the replies are put in order and written by whoever
+//! What has come at once travels together ([`batch_builder`]); the replies are put in order and written by whoever
 //! completes them ([`output`]). The task itself reads on meanwhile, up to a bound. A command whose answer needs more
 //! than one step (WAIT, INFO, FLUSHDB over shards) waits for all before it and holds up all behind it.
 
@@ -38,27 +38,27 @@ use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 
 use crate::{
-    Settings, Shared,
-    admission::{Admission, Stage, Wait, audit, paused::Paused, revocation},
-    clients::{Buffers, ClientFlags, Registration},
-    session::{Move, Session},
-    stats::diagnostics::Observed,
-    transaction::{Prepared, unwatch},
+    DatabaseState, Settings,
+    admission::{Admission, AdmissionStage, AdmissionWait, audit, paused::PausedCall, revocation},
+    clients::{BufferSizes, ClientFlags, Registration},
+    session::{DatabaseSwitch, Session},
+    stats::diagnostics::Diagnostics,
+    transaction::{PreparedTransaction, unwatch},
 };
-use backlog::{Backlog, Verdict};
-use batch_builder::Building;
-use blocking::Blocking;
-pub use caller::{Caller, Calls, Login, Unanswered};
+use backlog::{Backlog, BacklogVerdict};
+use batch_builder::BatchBuilder;
+use blocking::BlockingCall;
+pub use caller::{CallError, Caller, Calls, LoginOutcome};
 use dispatch::{SLOW_WORDS, note_denial, owned, refuse};
 pub(crate) use output::Output;
 use output_limit::OutputGuard;
-use requests::{Buffered, Requests};
+use requests::{InputFill, Requests};
 pub(crate) use socket::run;
 
 /// Bytes that a read asks for, unless a large command is known to be coming.
-const READ: usize = 16 << 10;
+const READ_BYTES: usize = 16 << 10;
 /// And at most.
-const READ_MAX: usize = 1 << 20;
+const READ_BYTES_MAX: usize = 1 << 20;
 /// Commands are sent when so many bytes of them have gathered, although more are there.
 const BATCH_BYTES: usize = 1 << 20;
 /// Or so many commands, fewer if the replies are expected to weigh more than this together.
@@ -68,10 +68,10 @@ const BATCH_REPLY_BYTES: usize = 4 << 20;
 /// What executes the commands of one client.
 struct Connection {
     session: Session,
-    shared: Arc<Shared>,
+    db: Arc<DatabaseState>,
     settings: Arc<Settings>,
-    building: Building,
-    /// The router's version that `building` was made with.
+    builder: BatchBuilder,
+    /// The router's version that `builder` was made with.
     version: u64,
     output: Arc<Output>,
     guard: OutputGuard,
@@ -114,13 +114,13 @@ enum Step {
     /// Keys are to be watched before anything else is executed.
     Watch(Vec<Vec<u8>>),
     /// A transaction in which commands of this process stand between those of a shard.
-    Exec(Box<Prepared>),
+    Exec(Box<PreparedTransaction>),
     /// A command that may have to wait for another client's.
-    Block(Box<Blocking>),
+    Block(Box<BlockingCall>),
     /// Admission needs the connection to wait, and then checks the same command again.
-    Wait(Wait),
+    Wait(AdmissionWait),
     /// The client has become a user of another database.
-    Move(Move),
+    Move(DatabaseSwitch),
     /// The command at hand has to wait for the replies to all before it; it will be looked at again.
     Settle,
     /// There is no complete command.
@@ -130,19 +130,19 @@ enum Step {
 }
 
 impl Connection {
-    fn new(registration: Registration, output: Arc<Output>, shared: Arc<Shared>) -> Connection {
-        let mut session = Session::new(registration, &shared.users.load());
+    fn new(registration: Registration, output: Arc<Output>, db: Arc<DatabaseState>) -> Connection {
+        let mut session = Session::new(registration, &db.users.load());
         session.client().set_output(&output);
-        if shared.read_level() != ReadLevel::Linearizable {
+        if db.read_level() != ReadLevel::Linearizable {
             session.reads_mut().begin();
         }
         Connection {
             session,
-            building: Building::new(shared.process.router.table()),
-            version: shared.process.router.version(),
+            builder: BatchBuilder::new(db.process.router.table()),
+            version: db.process.router.version(),
             output,
-            settings: shared.process.config.load(),
-            shared,
+            settings: db.process.config.load(),
+            db,
             guard: OutputGuard::default(),
             backlog: Backlog::new(),
         }
@@ -152,7 +152,7 @@ impl Connection {
     fn close(&mut self) {
         // Replies under way hold the output, but no longer the socket.
         self.output.give_up();
-        unwatch(self.session.take_watched(), &self.shared);
+        unwatch(self.session.take_watched(), &self.db);
     }
 
     /// Waits until nothing is under way.
@@ -173,26 +173,26 @@ impl Connection {
     }
 
     /// Goes on in another database. Nothing may be under way.
-    fn enter(&mut self, Move { to, login }: Move) {
-        unwatch(self.session.take_watched(), &self.shared);
+    fn enter(&mut self, DatabaseSwitch { to, login }: DatabaseSwitch) {
+        unwatch(self.session.take_watched(), &self.db);
         self.session.enter(&to.clients, login);
         if to.read_level() != ReadLevel::Linearizable {
             self.session.reads_mut().begin();
         }
         self.output.counts_for(&to.stats);
         self.version = to.process.router.version();
-        self.building = Building::new(to.process.router.table());
+        self.builder = BatchBuilder::new(to.process.router.table());
         self.settings = to.process.config.load();
-        self.shared = to;
+        self.db = to;
     }
 
     fn received(&mut self, length: usize) {
-        let totals = &self.shared.stats.totals;
+        let totals = &self.db.stats.totals;
         totals.reads.fetch_add(1, Ordering::Relaxed);
         totals.input_bytes.fetch_add(length as u64, Ordering::Relaxed);
         self.session.client().touch(Instant::now());
         self.session.note_use();
-        self.settings = self.shared.process.config.load();
+        self.settings = self.db.process.config.load();
     }
 
     fn exceeds_limit(&mut self) -> bool {
@@ -203,7 +203,7 @@ impl Connection {
         };
         let exceeded = self.guard.exceeded(limit, self.output.waiting_bytes(), Instant::now());
         if exceeded {
-            self.shared.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
+            self.db.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(client = self.session.id(), "closed: output buffer limit");
             self.output.give_up();
         }
@@ -212,12 +212,12 @@ impl Connection {
 
     /// Executes what has come; whether the connection stays open.
     async fn execute_all(&mut self, reader: &mut impl Requests) -> bool {
-        if self.version != self.shared.process.router.version() {
+        if self.version != self.db.process.router.version() {
             self.settle().await;
-            self.version = self.shared.process.router.version();
-            self.building = Building::new(self.shared.process.router.table());
+            self.version = self.db.process.router.version();
+            self.builder = BatchBuilder::new(self.db.process.router.table());
         }
-        let mut admission = Admission::new(&self.shared);
+        let mut admission = Admission::new(&self.db);
         let mut slice = TimeSlice::default();
         let open = loop {
             if slice.is_over() {
@@ -225,8 +225,8 @@ impl Connection {
                 tokio::task::yield_now().await;
                 slice = TimeSlice::default();
             }
-            match self.step(reader, admission.next_attempt(&self.shared)) {
-                Step::Taken if self.building.is_barrier => self.pass_barrier().await,
+            match self.step(reader, admission.next_attempt(&self.db)) {
+                Step::Taken if self.builder.is_barrier => self.pass_barrier().await,
                 Step::Taken if !self.is_batch_full() => {}
                 Step::Taken => {
                     self.send().await;
@@ -254,7 +254,7 @@ impl Connection {
                 }
                 Step::Settle => {
                     self.pass_barrier().await;
-                    admission.resume(Stage::Settled);
+                    admission.resume(AdmissionStage::Settled);
                 }
                 Step::Watch(keys) => self.watch(reader, keys).await,
                 Step::Block(blocking) => {
@@ -279,7 +279,7 @@ impl Connection {
 
     /// Waits for all replies. A command about all keys must overtake nothing, and nothing may overtake it.
     async fn pass_barrier(&mut self) {
-        self.building.is_barrier = false;
+        self.builder.is_barrier = false;
         self.send().await;
         self.settle().await;
         self.wait_for_reader().await;
@@ -290,24 +290,28 @@ impl Connection {
         &mut self,
         reader: &mut impl Requests,
         admission: &mut Admission,
-        wait: Wait,
+        wait: AdmissionWait,
     ) -> bool {
         self.send().await;
         match wait {
-            Wait::Revocation(deadline) => match revocation::wait(&self.shared, deadline).await {
+            AdmissionWait::Revocation(deadline) => match revocation::wait(&self.db, deadline).await {
                 Ok(()) => {
                     reader.back();
                     admission.confirm_users();
                 }
                 Err(error) => admission.refuse(error),
             },
-            Wait::Pause(held) => {
+            AdmissionWait::Pause(held) => {
                 reader.back();
                 let Some(is_exempt) = self.wait_for_pause(reader, held).await else { return false };
-                admission.resume(if is_exempt { Stage::PauseExempt } else { Stage::Charged });
+                admission.resume(if is_exempt {
+                    AdmissionStage::PauseExempt
+                } else {
+                    AdmissionStage::Charged
+                });
             }
-            Wait::Audit(record) => match audit::write(&self.shared, record).await {
-                Ok(()) => admission.resume(Stage::Audited),
+            AdmissionWait::Audit(record) => match audit::write(&self.db, record).await {
+                Ok(()) => admission.resume(AdmissionStage::Audited),
                 Err(error) => admission.refuse(error),
             },
         }
@@ -316,14 +320,14 @@ impl Connection {
 
     /// Holds a call for as long as it must wait; whether it need not, though there is a pause. `None` if the client has gone
     /// away meanwhile: nobody wants the call any more.
-    async fn wait_for_pause(&mut self, reader: &mut impl Requests, held: Paused) -> Option<bool> {
-        if held.only_reads(&self.shared).await {
+    async fn wait_for_pause(&mut self, reader: &mut impl Requests, held: PausedCall) -> Option<bool> {
+        if held.only_reads(&self.db).await {
             return Some(true);
         }
         let client = Arc::clone(self.session.client());
         client.set(ClientFlags::BLOCKED, true);
-        let shared = Arc::clone(&self.shared);
-        let over = async move { shared.pause.over(held.command).await };
+        let db = Arc::clone(&self.db);
+        let over = async move { db.pause.over(held.command).await };
         let waited = self.unless_gone(reader, Box::pin(over)).await;
         client.set(ClientFlags::BLOCKED, false);
         waited.map(|()| false)
@@ -331,7 +335,7 @@ impl Connection {
 
     fn is_batch_full(&self) -> bool {
         let light = (BATCH_REPLY_BYTES / self.output.reply_bytes().max(1)).clamp(1, BATCH_COMMANDS);
-        self.building.bytes() >= BATCH_BYTES || self.building.commands() >= light
+        self.builder.bytes() >= BATCH_BYTES || self.builder.commands() >= light
     }
 
     /// Waits until the batches before the newest are answered and the client takes its replies: a long pipeline of small
@@ -348,7 +352,7 @@ impl Connection {
                 return;
             }
             let output = &self.output;
-            let Verdict::WaitUntil(then) = self.backlog.look(output, &self.shared) else { return };
+            let BacklogVerdict::WaitUntil(then) = self.backlog.check(output, &self.db) else { return };
             tokio::select! {
                 biased;
                 _ = output.flush() => {}
@@ -359,15 +363,15 @@ impl Connection {
 
     /// Sends what has gathered; waits for room first where a shard is behind.
     async fn send(&mut self) {
-        if let Some(link) = self.building.full_link() {
+        if let Some(link) = self.builder.full_link() {
             // When there is none in time, the commands are answered by the link as out of time.
-            let waited = tokio::time::timeout_at(self.shared.process.router.deadline(), link.room()).await;
+            let waited = tokio::time::timeout_at(self.db.process.router.deadline(), link.room()).await;
             if waited.is_err() {
                 tracing::debug!(shard = %link.shard(), "no room in time");
             }
         }
-        self.read_near().await;
-        self.building.send(&mut self.session, &self.output, &self.shared);
+        self.read_from_followers().await;
+        self.builder.send(&mut self.session, &self.output, &self.db);
     }
 
     /// Sends what has gathered, waits until all of it is answered, then for this reply. False if the client has gone away.
@@ -386,14 +390,14 @@ impl Connection {
         let started = Instant::now();
         let flight = self.session.begin_flight(reads, false);
         let Some(mut reply) = self.unless_gone(reader, reply).await else { return false };
-        script_report::hear(&mut reply, 0, &self.shared, self.session.client());
-        self.shared.observed.monitors.show_scripts();
-        let failed = self.shared.stats.reply(&reply);
-        audit::outcome(&self.shared, self.session.client(), command, &reply);
+        script_report::extract(&mut reply, 0, &self.db, self.session.client());
+        self.db.diagnostics.monitors.show_scripts();
+        let failed = self.db.stats.reply(&reply);
+        audit::outcome(&self.db, self.session.client(), command, &reply);
         // The client has asked to wait for replicas: as with BLPOP, that time is no latency.
         let waits = matches!(command, Command::Proxy(ProxyCommand::Wait | ProxyCommand::Waitaof));
         let took = if waits { Duration::ZERO } else { started.elapsed() };
-        self.shared.stats.executed(command, 1, took, u64::from(failed));
+        self.db.stats.executed(command, 1, took, u64::from(failed));
         self.note_slow(command, took, words.iter().map(Vec::as_slice));
         if !self.output.is_broken() {
             let own = self.session.take_messages();
@@ -415,9 +419,9 @@ impl Connection {
         took: Duration,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) {
-        let settings = self.shared.process.config.load();
-        if Observed::is_slow(&settings, took) {
-            self.shared.observed.note_slow(&settings, self.session.client(), command, took, words);
+        let settings = self.db.process.config.load();
+        if Diagnostics::is_slow(&settings, took) {
+            self.db.diagnostics.note_slow(&settings, self.session.client(), command, took, words);
         }
     }
 
@@ -431,7 +435,7 @@ impl Connection {
         let mut ended = false;
         let _serving = self.session.client().serve();
         loop {
-            let reads = !ended && reader.buffered().bytes < READ_MAX;
+            let reads = !ended && reader.buffered().bytes < READ_BYTES_MAX;
             tokio::select! {
                 biased;
                 reply = &mut reply => return Some(reply),
@@ -449,8 +453,8 @@ impl Connection {
     }
 
     fn report_buffers(&self, reader: &impl Requests) {
-        let Buffered { bytes: query, free: query_free } = reader.buffered();
-        self.session.client().set_buffers(Buffers {
+        let InputFill { bytes: query, free: query_free } = reader.buffered();
+        self.session.client().set_buffers(BufferSizes {
             query,
             query_free,
             argv: 0,

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use meridian_command::{EngineCommand, ReplyError, wire};
 use meridian_topology::Format;
 
-use crate::{Shared, session::Session};
+use crate::{DatabaseState, session::Session};
 
 /// Bytes that a key may have.
 const LENGTH: RangeInclusive<usize> = 1..=255;
@@ -18,13 +18,13 @@ const LENGTH: RangeInclusive<usize> = 1..=255;
 const KNOWN: Format = Format(EngineCommand::ExecuteOnce.spec().format as u32);
 
 /// A key as the shards have it: its place in the request first, as every command of a pipeline has one of its own.
-pub(crate) type Key = Box<[u8]>;
+pub(crate) type IdempotencyKey = Box<[u8]>;
 
 /// The key of the command in that place of a request.
 ///
 /// # Errors
 /// If it is too long or empty.
-pub(crate) fn key(text: &[u8], place: u32) -> Result<Key, ReplyError> {
+pub(crate) fn key(text: &[u8], place: u32) -> Result<IdempotencyKey, ReplyError> {
     if !LENGTH.contains(&text.len()) {
         return Err(ReplyError::KEY_LENGTH);
     }
@@ -33,25 +33,25 @@ pub(crate) fn key(text: &[u8], place: u32) -> Result<Key, ReplyError> {
 
 /// What is put around a record.
 #[derive(Clone, Debug)]
-pub(crate) struct Once {
-    key: Key,
+pub(crate) struct IdempotencyEnvelope {
+    key: IdempotencyKey,
     keep_ms: u64,
     /// See [`wire::Once::whole`].
     pub(crate) whole: Option<u128>,
 }
 
-impl Once {
+impl IdempotencyEnvelope {
     /// For a command that writes.
     ///
     /// # Errors
     /// If there may be replicas that would not understand it.
-    pub(crate) fn new(key: Key, shared: &Shared) -> Result<Once, ReplyError> {
-        if shared.process.router.map().format < KNOWN {
+    pub(crate) fn new(key: IdempotencyKey, db: &DatabaseState) -> Result<IdempotencyEnvelope, ReplyError> {
+        if db.process.router.map().format < KNOWN {
             return Err(ReplyError::KEY_TOO_EARLY);
         }
-        Ok(Once {
+        Ok(IdempotencyEnvelope {
             key,
-            keep_ms: shared.process.config.load().idempotency_seconds.saturating_mul(1000),
+            keep_ms: db.process.config.load().idempotency_seconds.saturating_mul(1000),
             whole: None,
         })
     }
@@ -68,11 +68,11 @@ impl Once {
 /// If the command cannot have one.
 pub(crate) fn take(
     session: &mut Session,
-    shared: &Shared,
+    db: &DatabaseState,
     command: EngineCommand,
     words: &[&[u8]],
     reads: impl FnOnce() -> bool,
-) -> Result<Option<Once>, ReplyError> {
+) -> Result<Option<IdempotencyEnvelope>, ReplyError> {
     let Some(key) = session.take_key() else { return Ok(None) };
     let spec = command.spec();
     if !spec.is_write() || reads() {
@@ -81,5 +81,5 @@ pub(crate) fn take(
     if spec.may_block(words) {
         return Err(ReplyError::KEY_WITH_BLOCKING);
     }
-    Once::new(key, shared).map(Some)
+    IdempotencyEnvelope::new(key, db).map(Some)
 }

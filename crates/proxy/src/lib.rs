@@ -2,7 +2,7 @@
 //!
 //! A connection is one task ([`connection`]): it reads, parses all complete commands, lets each through the gates
 //! ([`admission`]), and either answers it here ([`commands`]) or hands it to the shards. What all connections share is in
-//! [`ProcessState`] (settings, the router) and in one [`Shared`] per database (users, clients, channels, counters).
+//! [`ProcessState`] (settings, the router) and in one [`DatabaseState`] per database (users, clients, channels, counters).
 
 mod admission;
 mod auth;
@@ -24,21 +24,28 @@ mod stats;
 mod tracking;
 mod transaction;
 
-pub use admission::quota::Allowance;
-pub use cluster::router_view::{GONE_AFTER, RouterView};
+pub use admission::quota::QuotaAllowance;
+pub use cluster::router_view::{REPLICA_TIMEOUT, RouterView};
 pub use cluster::view::{
-    ClusterView, Contents, Counted, FollowerState, FollowerView, KeyspaceStats, KnownScripts, Member,
-    MemoryUse, Replication, ShardView, Summary, Topology,
+    AdvertisedNode, ClusterSummary, ClusterView, FollowerState, FollowerView, KeyspaceContents,
+    KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView, Topology,
 };
 pub use config::{OutputLimit, OutputLimits, Settings, StoredSettings, settings_page};
-pub use connection::{Caller, Calls, Login, Unanswered};
-pub use follower_read::counters::NearReads;
+pub use connection::{CallError, Caller, Calls, LoginOutcome};
+pub use follower_read::counters::FollowerReadStats;
 pub use follower_read::session_token::{SessionToken, TOKEN_BYTES};
-pub use listener::{Entrance, ListenerKind, ToldTopology};
+pub use listener::{AdvertisedTopology, Listener, ListenerKind};
 pub use meridian_router::ManageError;
 pub use saving::Snapshot;
 pub use server::{BindError, Server, ServerOptions, accept_any, listen, prepare};
-pub use state::buffer_pool::Lease;
-pub use state::database::Shared;
+pub use state::buffer_pool::BufferLease;
+pub use state::database::DatabaseState;
 pub use state::process::{Identity, ProcessState};
 pub use stats::metrics::{CommandMetrics, DatabaseMetrics, LATENCY_LIMITS, ProcessMetrics};
+
+// COMPAT
+pub use {
+    AdvertisedTopology as ToldTopology, BufferLease as Lease, CallError as Unanswered,
+    DatabaseState as Shared, Listener as Entrance, LoginOutcome as Login, QuotaAllowance as Allowance,
+    REPLICA_TIMEOUT as GONE_AFTER,
+};

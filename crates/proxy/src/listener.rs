@@ -15,14 +15,14 @@ pub enum ListenerKind {
 
 /// A listener as its clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entrance {
+pub struct Listener {
     /// Its clients are told the addresses of the listeners of this name at the other nodes. Empty: the usual ones.
     pub name: String,
     /// What it is to them.
     pub kind: ListenerKind,
 }
 
-impl Entrance {
+impl Listener {
     /// Whether its clients know the cluster.
     pub(crate) fn is_cluster(&self) -> bool {
         self.kind != ListenerKind::Proxy
@@ -41,7 +41,7 @@ pub(crate) fn replica_listener(name: &str) -> String {
 
 /// What clients of listeners that forward are answered when they ask for the nodes of a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ToldTopology {
+pub enum AdvertisedTopology {
     /// One node has all slots, and the others are its replicas. So whoever asks every master counts each key once.
     #[default]
     Single,

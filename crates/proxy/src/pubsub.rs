@@ -31,7 +31,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{clients::Client, config::Config, connection::Output, stats::counters::Stats};
 
-pub(crate) use own::Own;
+pub(crate) use own::ClientSubscriptions;
 
 /// The channels as this process sees them.
 #[derive(Debug)]
@@ -113,19 +113,19 @@ type Subscribers = BTreeMap<u64, Arc<Subscriber>>;
 /// Who subscribes to what.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
-    names: RwLock<Names>,
+    names: RwLock<SubscribedNames>,
     config: Arc<Config>,
     stats: Arc<Stats>,
 }
 
 #[derive(Debug, Default)]
-struct Names {
+struct SubscribedNames {
     channels: HashMap<Bytes, Subscribers>,
     patterns: HashMap<Bytes, Subscribers>,
     shard_channels: HashMap<Bytes, Subscribers>,
 }
 
-impl Names {
+impl SubscribedNames {
     fn of(&self, space: Space) -> &HashMap<Bytes, Subscribers> {
         match space {
             Space::Channels => &self.channels,
@@ -183,16 +183,16 @@ impl Subscriptions {
 }
 
 /// A message in both protocols, made when first needed.
-struct Encoded<'a> {
+struct EncodedMessage<'a> {
     message: &'a Message,
     pattern: Option<&'a [u8]>,
     resp2: Vec<u8>,
     resp3: Vec<u8>,
 }
 
-impl<'a> Encoded<'a> {
-    fn new(message: &'a Message, pattern: Option<&'a [u8]>) -> Encoded<'a> {
-        Encoded { message, pattern, resp2: Vec::new(), resp3: Vec::new() }
+impl<'a> EncodedMessage<'a> {
+    fn new(message: &'a Message, pattern: Option<&'a [u8]>) -> EncodedMessage<'a> {
+        EncodedMessage { message, pattern, resp2: Vec::new(), resp3: Vec::new() }
     }
 
     fn bytes(&mut self, protocol: Protocol) -> &[u8] {
@@ -226,7 +226,7 @@ impl<'a> Encoded<'a> {
 }
 
 impl Subscriptions {
-    fn hand(&self, subscribers: &Subscribers, mut message: Encoded<'_>, publisher: u64) -> u64 {
+    fn hand(&self, subscribers: &Subscribers, mut message: EncodedMessage<'_>, publisher: u64) -> u64 {
         let limit = self.config.load().output_limits.pubsub;
         for (id, subscriber) in subscribers {
             if subscriber.client.is_killed() {
@@ -255,13 +255,13 @@ impl Subscriptions {
         let names = self.names.read();
         let mut count = 0;
         if let Some(subscribers) = names.of(message.space).get(&message.channel) {
-            count += self.hand(subscribers, Encoded::new(message, None), publisher);
+            count += self.hand(subscribers, EncodedMessage::new(message, None), publisher);
         }
         if message.space == Space::Channels {
             let mut steps = Steps::for_patterns(names.patterns.len());
             for (pattern, subscribers) in &names.patterns {
                 if steps.glob(pattern, &message.channel, false) {
-                    count += self.hand(subscribers, Encoded::new(message, Some(pattern)), publisher);
+                    count += self.hand(subscribers, EncodedMessage::new(message, Some(pattern)), publisher);
                 } else if steps.is_exhausted() {
                     // They may have missed the message. A closed connection tells them so.
                     tracing::info!("closed: the patterns of subscribers take too long to match");

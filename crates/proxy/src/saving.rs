@@ -19,7 +19,7 @@ pub(crate) const FILE: &str = "dump.rdb";
 
 /// What INFO tells of snapshot files.
 #[derive(Clone, Debug)]
-pub(crate) struct Saved {
+pub(crate) struct SaveStatus {
     /// Since when one is being written.
     pub(crate) since: Option<Instant>,
     /// When the last one was finished, or the process has started, in seconds since 1970.
@@ -32,37 +32,37 @@ pub(crate) struct Saved {
 
 /// Writes snapshot files, one at a time.
 #[derive(Debug)]
-pub(crate) struct Saving(Mutex<Saved>);
+pub(crate) struct SnapshotSaver(Mutex<SaveStatus>);
 
-impl Default for Saving {
-    fn default() -> Saving {
+impl Default for SnapshotSaver {
+    fn default() -> SnapshotSaver {
         let at_s = now_s();
-        Saving(Mutex::new(Saved { since: None, at_s, took_s: None, failed: false, count: 0 }))
+        SnapshotSaver(Mutex::new(SaveStatus { since: None, at_s, took_s: None, failed: false, count: 0 }))
     }
 }
 
-impl Saving {
+impl SnapshotSaver {
     /// What there is to tell.
-    pub(crate) fn saved(&self) -> Saved {
+    pub(crate) fn saved(&self) -> SaveStatus {
         self.0.lock().clone()
     }
 
     /// Begins a file, unless one is being written.
-    pub(crate) fn begin(self: &Arc<Self>) -> Option<UnderWay> {
+    pub(crate) fn begin(self: &Arc<Self>) -> Option<SaveInProgress> {
         let mut saved = self.0.lock();
         if saved.since.is_some() {
             return None;
         }
         saved.since = Some(Instant::now());
-        Some(UnderWay(Arc::clone(self)))
+        Some(SaveInProgress(Arc::clone(self)))
     }
 }
 
 /// A file that is being written. It has failed if this is dropped.
 #[derive(Debug)]
-pub(crate) struct UnderWay(Arc<Saving>);
+pub(crate) struct SaveInProgress(Arc<SnapshotSaver>);
 
-impl UnderWay {
+impl SaveInProgress {
     /// Writes the first database into [`FILE`] in this directory, in place of the one that is there.
     pub(crate) async fn write(self, router: &Router, directory: &Path) -> Result<(), String> {
         let path = directory.join(FILE);
@@ -81,7 +81,7 @@ impl UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for SaveInProgress {
     fn drop(&mut self) {
         let mut saved = self.0.0.lock();
         if saved.since.take().is_some() {

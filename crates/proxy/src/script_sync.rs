@@ -20,22 +20,22 @@ use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
 /// So many are known at most; then all are forgotten, and asked for anew.
-const KNOWN_MAX: usize = 100_000;
+const PRESENCE_ENTRIES_MAX: usize = 100_000;
 
 /// Which shards were found to know which scripts.
 #[derive(Debug, Default)]
-pub(crate) struct KnownScripts {
+pub(crate) struct ScriptPresence {
     known: Mutex<BTreeSet<(ShardId, Vec<u8>)>>,
 }
 
-impl KnownScripts {
+impl ScriptPresence {
     fn has(&self, shard: ShardId, sha: &[u8]) -> bool {
         self.known.lock().contains(&(shard, sha.to_ascii_lowercase()))
     }
 
     fn note(&self, shard: ShardId, sha: &[u8]) {
         let mut known = self.known.lock();
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= PRESENCE_ENTRIES_MAX {
             known.clear();
         }
         known.insert((shard, sha.to_ascii_lowercase()));
@@ -44,7 +44,7 @@ impl KnownScripts {
 
 /// A call of a script by its SHA-1.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BySha<'a> {
+pub(crate) struct ScriptCall<'a> {
     pub(crate) table: &'a Table,
     pub(crate) database: DatabaseId,
     /// The link that it goes to.
@@ -52,9 +52,9 @@ pub(crate) struct BySha<'a> {
     pub(crate) sha: &'a [u8],
 }
 
-impl BySha<'_> {
+impl ScriptCall<'_> {
     /// Whether the shard may have to be told the script first.
-    pub(crate) fn is_in_doubt(&self, known: &KnownScripts) -> bool {
+    pub(crate) fn is_in_doubt(&self, known: &ScriptPresence) -> bool {
         self.has_others() && !known.has(self.table.link(self.link).shard(), self.sha)
     }
 
@@ -67,7 +67,11 @@ impl BySha<'_> {
     ///
     /// # Errors
     /// If one of the shards that had to be asked does not answer.
-    pub(crate) async fn heal(&self, router: &Router, known: &KnownScripts) -> Result<(), ReplyError> {
+    pub(crate) async fn sync_script(
+        &self,
+        router: &Router,
+        known: &ScriptPresence,
+    ) -> Result<(), ReplyError> {
         let here = self.table.link(self.link);
         if text_at(router, here, self.database, self.sha).await?.is_none() {
             let others = self.table.owners(self.database).filter(|link| *link != self.link);
@@ -129,14 +133,14 @@ pub(crate) fn may_be_missing(replies: &[u8]) -> bool {
 /// executes it.
 pub(crate) async fn call_script(
     router: &Router,
-    known: &KnownScripts,
+    known: &ScriptPresence,
     client: u64,
-    by_sha: BySha<'_>,
+    by_sha: ScriptCall<'_>,
     logged: bool,
     record: Vec<u8>,
 ) -> Vec<u8> {
     let answered = async {
-        by_sha.heal(router, known).await?;
+        by_sha.sync_script(router, known).await?;
         let link = by_sha.table.link(by_sha.link);
         let version = by_sha.table.version_on(by_sha.database, link.shard());
         let call =

@@ -12,7 +12,7 @@ use meridian_rt::{
     clock::Instant,
     net::{
         TcpStream,
-        tls::{Accepted, Credentials, Listener, Place, Protocol},
+        tls::{Accepted, Credentials, Listener as SocketListener, Place, Protocol},
     },
 };
 use thiserror::Error;
@@ -20,28 +20,28 @@ use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ClusterView, Entrance, Identity, ProcessState, Settings, Shared,
+    ClusterView, DatabaseState, Identity, Listener, ProcessState, Settings,
     auth::users::follow,
     clients::ClientFlags,
-    config::{Config, Listens},
+    config::{Config, ListenInfo},
     connection,
     pubsub::leaders::leader_changes,
-    state::databases::Counted,
+    state::databases::UsageMeter,
 };
 use meridian_router::Router;
 use meridian_topology::DatabaseId;
 
 /// How often idle clients are looked for, rates are measured, and others are told which clients are here.
-const TICK: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed accept: out of file descriptors, accepting at once would only spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long connections that were told to close at once may take to do so.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a refused connection may take to receive the reason.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a node that has handed its leaders over goes on serving while clients of a cluster listener are connected.
-const LINGER: Duration = Duration::from_secs(2);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Nobody can listen on the address.
 #[derive(Debug, Error)]
@@ -65,20 +65,20 @@ pub struct ServerOptions {
 /// Listeners for Redis clients, and what their connections share.
 #[derive(Debug)]
 pub struct Server {
-    listeners: Vec<Listener>,
+    listeners: Vec<SocketListener>,
     /// What each of them is to its clients.
-    entrances: Vec<Arc<Entrance>>,
-    shared: Arc<Shared>,
+    client_listeners: Vec<Arc<Listener>>,
+    db: Arc<DatabaseState>,
 }
 
 impl Server {
     /// Serves the clients of these listeners, of which there is one at least. Must be called in a runtime.
-    pub fn new(listeners: Vec<Listener>, options: ServerOptions) -> Server {
-        let (tls, plain): (Vec<&Listener>, Vec<&Listener>) =
+    pub fn new(listeners: Vec<SocketListener>, options: ServerOptions) -> Server {
+        let (tls, plain): (Vec<&SocketListener>, Vec<&SocketListener>) =
             listeners.iter().partition(|listener| listener.tls().is_some());
-        let port = |of: &[&Listener]| of.first().map_or(0, |first| first.address().port());
+        let port = |of: &[&SocketListener]| of.first().map_or(0, |first| first.address().port());
         let address = plain.first().or(tls.first()).map_or(options.identity.address, |first| first.address());
-        let listens = Listens {
+        let listens = ListenInfo {
             ip: address.ip(),
             port: port(&plain),
             tls_port: port(&tls),
@@ -90,54 +90,54 @@ impl Server {
         let ServerOptions { settings, cluster, router, audit, .. } = options;
         let served = Arc::clone(router.served());
         let process = ProcessState::new(identity, Config::new(settings, listens), router, audit);
-        let shared = Arc::new(Shared::first(process, cluster));
-        shared.process.databases.begin(&shared);
-        served.add(DatabaseId::DEFAULT, Arc::new(Counted::new(&shared)));
-        shared.pubsub.follower.attach(Arc::downgrade(&shared) as _);
-        tokio::spawn(follow::run(Arc::downgrade(&shared)));
-        let entrances = vec![Arc::default(); listeners.len()];
-        Server { listeners, entrances, shared }
+        let db = Arc::new(DatabaseState::first(process, cluster));
+        db.process.databases.begin(&db);
+        served.add(DatabaseId::DEFAULT, Arc::new(UsageMeter::new(&db)));
+        db.pubsub.follower.attach(Arc::downgrade(&db) as _);
+        tokio::spawn(follow::run(Arc::downgrade(&db)));
+        let client_listeners = vec![Arc::default(); listeners.len()];
+        Server { listeners, client_listeners, db }
     }
 
     /// Serves the clients of one more listener.
-    pub fn listen_too(&mut self, listener: Listener, entrance: &Arc<Entrance>) {
+    pub fn listen_too(&mut self, listener: SocketListener, listener: &Arc<Listener>) {
         self.listeners.push(listener);
-        self.entrances.push(Arc::clone(entrance));
+        self.client_listeners.push(Arc::clone(listener));
     }
 
     /// What its clients share, for listeners of other protocols.
-    pub fn default_database(&self) -> &Arc<Shared> {
-        &self.shared
+    pub fn default_database(&self) -> &Arc<DatabaseState> {
+        &self.db
     }
 
     // COMPAT
     /// See [`Server::default_database`].
-    pub fn shared(&self) -> &Arc<Shared> {
-        &self.shared
+    pub fn db(&self) -> &Arc<DatabaseState> {
+        &self.db
     }
 
     /// Serves until `drain` is cancelled, and a moment longer after [`ProcessState::send_clients_away`]. Then nobody new is accepted, commands under way are finished and answered,
     /// and whoever is not done after `shutdown-timeout` is cut off.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
-            let Server { listeners, entrances, shared } = self;
+            let Server { listeners, client_listeners, db } = self;
             let connections = TaskTracker::new();
             let is_reachable = listeners.iter().any(is_beyond_loopback);
             let cluster_clients = ClusterClients {
                 connections: TaskTracker::new(),
-                leaders: entrances
+                leaders: client_listeners
                     .iter()
                     .any(|one| one.is_cluster())
-                    .then(|| leader_changes(Arc::clone(&shared.process.router))),
+                    .then(|| leader_changes(Arc::clone(&db.process.router))),
             };
             let mut stop = std::pin::pin!(async {
                 drain.cancelled().await;
-                cluster_clients.linger(&shared).await;
+                cluster_clients.linger(&db).await;
             });
-            let mut tick = tokio::time::interval(TICK);
+            let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            for (listener, Entrance { name, kind }) in
-                listeners.iter().zip(entrances.iter().map(|one| &**one))
+            for (listener, Listener { name, kind }) in
+                listeners.iter().zip(client_listeners.iter().map(|one| &**one))
             {
                 let (address, tls) = (listener.address(), listener.tls().is_some());
                 match name.as_str() {
@@ -150,23 +150,23 @@ impl Server {
                     biased;
                     () = &mut stop => break,
                     _ = tick.tick() => {
-                        look_after(&shared, Instant::now());
-                        shared.tell_whether_open(is_reachable);
+                        run_maintenance(&db, Instant::now());
+                        db.warn_if_open(is_reachable);
                     }
                     (accepted, at) = accept_next(&listeners) => match accepted {
                         Ok((accepted, peer)) => {
-                            accept(&shared, &connections, &cluster_clients, accepted, peer, &entrances[at]);
+                            accept(&db, &connections, &cluster_clients, accepted, peer, &client_listeners[at]);
                         }
                         Err(error) => {
                             tracing::info!(%error, "accept failed");
-                            tokio::time::sleep(ACCEPT_PAUSE).await;
+                            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         }
                     },
                 }
             }
             drop(listeners);
-            finish(&shared, &connections).await;
-            shared.process.databases.end();
+            finish(&db, &connections).await;
+            db.process.databases.end();
             tracing::info!("no clients left");
         }
         .boxed()
@@ -183,12 +183,11 @@ struct ClusterClients {
 impl ClusterClients {
     /// Gives them time to get `MOVED` for the slots that were handed over, and to leave. Some libraries fail a command whose
     /// connection closes instead of retrying it at another node.
-    async fn linger(&self, shared: &Shared) {
+    async fn linger(&self, db: &DatabaseState) {
         self.connections.close();
-        let longest = LINGER.min(Duration::from_secs(shared.process.config.load().shutdown_timeout_seconds));
-        if shared.process.is_leaving()
-            && tokio::time::timeout(longest, self.connections.wait()).await.is_err()
-        {
+        let longest =
+            LINGER_TIMEOUT.min(Duration::from_secs(db.process.config.load().shutdown_timeout_seconds));
+        if db.process.is_leaving() && tokio::time::timeout(longest, self.connections.wait()).await.is_err() {
             tracing::debug!(
                 connections = self.connections.len(),
                 "cluster clients have not left by themselves"
@@ -201,10 +200,10 @@ impl ClusterClients {
 ///
 /// # Errors
 /// If that is not possible.
-pub async fn listen(place: impl Into<Place>) -> Result<Listener, BindError> {
+pub async fn listen(place: impl Into<Place>) -> Result<SocketListener, BindError> {
     let place = place.into();
     let address = place.address;
-    Listener::bind(place).await.map_err(|source| BindError { address, source })
+    SocketListener::bind(place).await.map_err(|source| BindError { address, source })
 }
 
 /// The next connection of any of the listeners, of which there is one at least. Nothing is lost if it is dropped before it
@@ -212,47 +211,47 @@ pub async fn listen(place: impl Into<Place>) -> Result<Listener, BindError> {
 ///
 /// # Errors
 /// If the system has no connection to give, as without free descriptors.
-pub async fn accept_any(listeners: &[Listener]) -> io::Result<(Accepted, SocketAddr)> {
+pub async fn accept_any(listeners: &[SocketListener]) -> io::Result<(Accepted, SocketAddr)> {
     accept_next(listeners).await.0
 }
 
 /// The same, with the place of the listener.
-async fn accept_next(listeners: &[Listener]) -> (io::Result<(Accepted, SocketAddr)>, usize) {
+async fn accept_next(listeners: &[SocketListener]) -> (io::Result<(Accepted, SocketAddr)>, usize) {
     let (accepted, at, _) = select_all(listeners.iter().map(|listener| Box::pin(listener.accept()))).await;
     (accepted, at)
 }
 
 /// Whether other machines can connect to it.
-fn is_beyond_loopback(listener: &Listener) -> bool {
+fn is_beyond_loopback(listener: &SocketListener) -> bool {
     !listener.address().ip().to_canonical().is_loopback()
 }
 
-fn look_after(shared: &Shared, now: Instant) {
-    let router = &shared.process.router;
+fn run_maintenance(db: &DatabaseState, now: Instant) {
+    let router = &db.process.router;
     let map = router.map();
-    for database in shared.process.databases.all() {
+    for database in db.process.databases.all() {
         database.stats.sample(now);
         database.follow_limits(&map);
-        database.users.load().tell_uses(router, database.id);
-        database.uses.tell(router, database.id);
+        database.users.load().report_uses(router, database.id);
+        database.access_samples.report(router, database.id);
     }
-    shared.elsewhere.announce();
-    let timeout = shared.process.config.load().timeout_seconds;
+    db.remote_clients.announce();
+    let timeout = db.process.config.load().timeout_seconds;
     if timeout > 0 {
-        shared.clients.kill_idle(Duration::from_secs(timeout), now);
+        db.clients.kill_idle(Duration::from_secs(timeout), now);
     }
 }
 
 fn accept(
-    shared: &Arc<Shared>,
+    db: &Arc<DatabaseState>,
     connections: &TaskTracker,
     cluster_clients: &ClusterClients,
     accepted: Accepted,
     peer: SocketAddr,
-    entrance: &Arc<Entrance>,
+    listener: &Arc<Listener>,
 ) {
-    let settings = shared.process.config.load();
-    if shared.turns_away(0) {
+    let settings = db.process.config.load();
+    if db.turns_away(0) {
         connections.spawn(refuse(accepted));
         return;
     }
@@ -265,33 +264,32 @@ fn accept(
             return;
         }
     };
-    if shared.keeps_out(peer.ip(), local.ip()) {
+    if db.keeps_out(peer.ip(), local.ip()) {
         connections.spawn(deny(accepted));
         return;
     }
-    shared.stats.totals.connections.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-    let account = Arc::clone(shared.users.load().default_account());
-    let registration = shared.clients.register(peer, local, descriptor(socket), account);
+    db.stats.totals.connections.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    let account = Arc::clone(db.users.load().default_account());
+    let registration = db.clients.register(peer, local, descriptor(socket), account);
     registration.client().set(ClientFlags::TLS, accepted.is_tls());
-    let (entrance, shared) = (Arc::clone(entrance), Arc::clone(shared));
-    if entrance.is_cluster() {
-        let served =
-            connection::run(accepted, registration, entrance, cluster_clients.leaders.clone(), shared);
+    let (listener, db) = (Arc::clone(listener), Arc::clone(db));
+    if listener.is_cluster() {
+        let served = connection::run(accepted, registration, listener, cluster_clients.leaders.clone(), db);
         connections.spawn(cluster_clients.connections.track_future(served));
     } else {
-        connections.spawn(connection::run(accepted, registration, entrance, None, shared));
+        connections.spawn(connection::run(accepted, registration, listener, None, db));
     }
 }
 
 async fn refuse(accepted: Accepted) {
     let mut reply = Vec::new();
     ReplyError::MAX_CLIENTS.write(&mut reply);
-    let told = async {
+    let refusal = async {
         let mut stream = accepted.open(Protocol::Redis, &reply).await?;
         stream.write_all(&reply).await.ok()?;
         stream.shutdown().await.ok()
     };
-    if !matches!(tokio::time::timeout(REFUSE_TIMEOUT, told).await, Ok(Some(()))) {
+    if !matches!(tokio::time::timeout(REFUSE_TIMEOUT, refusal).await, Ok(Some(()))) {
         tracing::debug!("a refused connection did not take the reason");
     }
 }
@@ -300,27 +298,27 @@ async fn refuse(accepted: Accepted) {
 async fn deny(accepted: Accepted) {
     let mut reply = Vec::new();
     ReplyError::PROTECTED.write(&mut reply);
-    let told = async {
+    let refusal = async {
         let mut stream = accepted.open(Protocol::Redis, &reply).await?;
         stream.write_all(&reply).await.ok()?;
         stream.shutdown().await.ok()?;
         // With a command unread the system would reset the connection, and the client might not see the reason.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok()
     };
-    if !matches!(tokio::time::timeout(REFUSE_TIMEOUT, told).await, Ok(Some(_))) {
+    if !matches!(tokio::time::timeout(REFUSE_TIMEOUT, refusal).await, Ok(Some(_))) {
         tracing::debug!("a client of another machine did not take the reason why it is refused");
     }
 }
 
 /// Lets connections finish, for a bounded time.
-async fn finish(shared: &Shared, connections: &TaskTracker) {
-    shared.process.drain.cancel();
+async fn finish(db: &DatabaseState, connections: &TaskTracker) {
+    db.process.drain.cancel();
     connections.close();
-    let patience = Duration::from_secs(shared.process.config.load().shutdown_timeout_seconds);
-    if tokio::time::timeout(patience, connections.wait()).await.is_ok() {
+    let timeout = Duration::from_secs(db.process.config.load().shutdown_timeout_seconds);
+    if tokio::time::timeout(timeout, connections.wait()).await.is_ok() {
         return;
     }
-    let left = shared.clients.everybody();
+    let left = db.clients.everybody();
     tracing::info!(connections = left.len(), "cut off: not done in time");
     for client in left {
         client.kill();

@@ -10,17 +10,17 @@ use meridian_command::{Command, Protocol, wire::Manner};
 use meridian_topology::{ReadLevel, ShardId};
 
 use crate::{
-    Shared,
-    auth::users::{Account, Accounts, Login, Proof, Users},
-    clients::{Client, ClientFlags, Registration, Registry},
-    commands::Wish,
-    follower_read::level::Reads,
-    idempotency::Key,
-    listener::Entrance,
-    pubsub::Own,
-    stats::{held_keys::Held, monitor::Monitoring},
-    tracking::{self, Flying, Tracked},
-    transaction::{Transaction, Watched},
+    DatabaseState,
+    auth::users::{Account, Accounts, Login, LoginProof, Users},
+    clients::{Client, ClientFlags, ClientRegistry, Registration},
+    commands::SyncOptions,
+    follower_read::level::SessionReads,
+    idempotency::IdempotencyKey,
+    listener::Listener,
+    pubsub::ClientSubscriptions,
+    stats::{held_keys::HeldKeysGuard, monitor::MonitorGuard},
+    tracking::{self, InFlightGuard, TrackedClient},
+    transaction::{Transaction, WatchedKey},
 };
 
 /// How many numbered databases `SELECT` knows.
@@ -34,51 +34,51 @@ pub(crate) struct Session {
     /// The version of the users that `login` is from.
     users: u64,
     /// There while `default` needs no password: as in Redis, a guest has its rights for that time.
-    open: Option<Proof>,
+    open: Option<LoginProof>,
     /// It was reset in another database. It has to log in even if `default` needs no password.
     must_log_in: bool,
     protocol: Protocol,
-    numbered: u8,
+    db_index: u8,
     manner: Manner,
-    silence: Silence,
+    silence: ReplyMode,
     /// The shards that the connection has sent writes to, in order.
     written: Vec<ShardId>,
     /// There since the first subscription.
-    subscriptions: Option<Box<Own>>,
+    subscriptions: Option<Box<ClientSubscriptions>>,
     /// There between MULTI and EXEC.
     transaction: Option<Box<Transaction>>,
-    watched: Vec<Watched>,
+    watched: Vec<WatchedKey>,
     /// There while something is watched.
-    held: Option<Held>,
+    held: Option<HeldKeysGuard>,
     /// A WATCH was refused or has failed: the next transaction must not run without it.
     has_missed_watch: bool,
     /// The commands of a transaction are being executed: none of them may wait.
     executes: bool,
-    monitoring: Option<Monitoring>,
+    monitoring: Option<MonitorGuard>,
     /// There since the first CLIENT TRACKING ON.
-    tracking: Option<Box<tracking::Own>>,
+    tracking: Option<Box<tracking::ClientSubscriptions>>,
     /// It has become a user of another database, and goes there next.
-    moves: Option<Move>,
+    moves: Option<DatabaseSwitch>,
     /// The idempotency key of the next command.
-    key: Option<Key>,
+    key: Option<IdempotencyKey>,
     /// How it reads, and what it has seen.
-    reads: Reads,
+    reads: SessionReads,
     /// What it has said with REPLCONF.
-    wish: Wish,
+    wish: SyncOptions,
     /// The listener that it has come in by.
-    entrance: Arc<Entrance>,
+    listener: Arc<Listener>,
 }
 
 /// The way to another database.
 #[derive(Clone, Debug)]
-pub(crate) struct Move {
-    pub(crate) to: Arc<Shared>,
+pub(crate) struct DatabaseSwitch {
+    pub(crate) to: Arc<DatabaseState>,
     pub(crate) login: Login,
 }
 
 /// What `CLIENT REPLY` asked for.
 #[derive(Clone, Copy, Debug, Default)]
-struct Silence {
+struct ReplyMode {
     off: bool,
     /// This command's reply is not sent.
     skip: bool,
@@ -98,9 +98,9 @@ impl Session {
             open: None,
             must_log_in: false,
             protocol: Protocol::Resp2,
-            numbered: 0,
+            db_index: 0,
             manner: Manner::default(),
-            silence: Silence::default(),
+            silence: ReplyMode::default(),
             written: Vec::new(),
             subscriptions: None,
             transaction: None,
@@ -112,39 +112,39 @@ impl Session {
             tracking: None,
             moves: None,
             key: None,
-            reads: Reads::default(),
-            wish: Wish::default(),
-            entrance: Arc::default(),
+            reads: SessionReads::default(),
+            wish: SyncOptions::default(),
+            listener: Arc::default(),
         }
     }
 
     /// It has come in by another listener than the usual one.
-    pub(crate) fn set_entrance(&mut self, entrance: Arc<Entrance>) {
-        self.entrance = entrance;
+    pub(crate) fn set_listener(&mut self, listener: Arc<Listener>) {
+        self.listener = listener;
     }
 
     /// The listener that it has come in by.
-    pub(crate) fn entrance(&self) -> &Arc<Entrance> {
-        &self.entrance
+    pub(crate) fn listener(&self) -> &Arc<Listener> {
+        &self.listener
     }
 
     /// The next command is executed under this idempotency key.
-    pub(crate) fn set_key(&mut self, key: Key) {
+    pub(crate) fn set_key(&mut self, key: IdempotencyKey) {
         self.key = Some(key);
     }
 
     /// Takes the idempotency key of the next command.
-    pub(crate) fn take_key(&mut self) -> Option<Key> {
+    pub(crate) fn take_key(&mut self) -> Option<IdempotencyKey> {
         self.key.take()
     }
 
     /// What the client has said with REPLCONF.
-    pub(crate) fn wish(&mut self) -> &mut Wish {
+    pub(crate) fn wish(&mut self) -> &mut SyncOptions {
         &mut self.wish
     }
 
     /// How the client reads, and what it has seen.
-    pub(crate) fn reads(&self) -> &Reads {
+    pub(crate) fn reads(&self) -> &SessionReads {
         &self.reads
     }
 
@@ -154,7 +154,7 @@ impl Session {
     }
 
     /// The same, to be changed.
-    pub(crate) fn reads_mut(&mut self) -> &mut Reads {
+    pub(crate) fn reads_mut(&mut self) -> &mut SessionReads {
         &mut self.reads
     }
 
@@ -193,17 +193,17 @@ impl Session {
     }
 
     /// Goes to another database once the command is over. Until then it stays who it is.
-    pub(crate) fn move_to(&mut self, to: Arc<Shared>, login: Login) {
-        self.moves = Some(Move { to, login });
+    pub(crate) fn move_to(&mut self, to: Arc<DatabaseState>, login: Login) {
+        self.moves = Some(DatabaseSwitch { to, login });
     }
 
     /// Where it goes, if it does.
-    pub(crate) fn take_move(&mut self) -> Option<Move> {
+    pub(crate) fn take_move(&mut self) -> Option<DatabaseSwitch> {
         self.moves.take()
     }
 
     /// Leaves everything behind that belongs to its database, and becomes a user of another.
-    pub(crate) fn enter(&mut self, clients: &Registry, login: Login) {
+    pub(crate) fn enter(&mut self, clients: &ClientRegistry, login: Login) {
         self.subscriptions = None;
         self.tracking = None;
         self.monitoring = None;
@@ -245,29 +245,32 @@ impl Session {
     }
 
     /// The numbered database that commands go to.
-    pub(crate) fn numbered(&self) -> u8 {
-        self.numbered
+    pub(crate) fn db_index(&self) -> u8 {
+        self.db_index
     }
 
-    pub(crate) fn select(&mut self, numbered: u8) {
-        debug_assert!(numbered < NUMBERED_DATABASES);
-        self.numbered = numbered;
-        self.client().set_numbered(numbered);
+    pub(crate) fn select(&mut self, db_index: u8) {
+        debug_assert!(db_index < NUMBERED_DATABASES);
+        self.db_index = db_index;
+        self.client().set_db_index(db_index);
     }
 
     /// What the connection subscribes to; made by `make` the first time.
-    pub(crate) fn subscriptions(&mut self, make: impl FnOnce(Arc<Client>) -> Own) -> &mut Own {
+    pub(crate) fn subscriptions(
+        &mut self,
+        make: impl FnOnce(Arc<Client>) -> ClientSubscriptions,
+    ) -> &mut ClientSubscriptions {
         let client = Arc::clone(self.client());
         self.subscriptions.get_or_insert_with(|| Box::new(make(client)))
     }
 
     /// Its subscriptions, if a change of leaders may end one of them.
-    pub(crate) fn subscriptions_by_leader(&mut self) -> Option<&mut Own> {
+    pub(crate) fn subscriptions_by_leader(&mut self) -> Option<&mut ClientSubscriptions> {
         self.subscriptions.as_deref_mut().filter(|own| own.follows_leaders())
     }
 
     /// The connection sees every command from now on.
-    pub(crate) fn monitor(&mut self, monitoring: Monitoring) {
+    pub(crate) fn monitor(&mut self, monitoring: MonitorGuard) {
         self.monitoring = Some(monitoring);
         self.client().set(ClientFlags::MONITOR, true);
     }
@@ -275,14 +278,14 @@ impl Session {
     /// How the connection is told of changed keys; made by `make` the first time.
     pub(crate) fn begin_tracking(
         &mut self,
-        make: impl FnOnce(Arc<Client>) -> tracking::Own,
-    ) -> &Arc<Tracked> {
+        make: impl FnOnce(Arc<Client>) -> tracking::ClientSubscriptions,
+    ) -> &Arc<TrackedClient> {
         let client = Arc::clone(self.client());
         self.tracking.get_or_insert_with(|| Box::new(make(client))).tracked()
     }
 
     /// How the connection is told of changed keys, if it is.
-    pub(crate) fn tracked(&self) -> Option<&Arc<Tracked>> {
+    pub(crate) fn tracked(&self) -> Option<&Arc<TrackedClient>> {
         self.tracking.as_ref().map(|own| own.tracked()).filter(|tracked| tracked.is_on())
     }
 
@@ -292,7 +295,7 @@ impl Session {
     }
 
     /// Commands are about to be sent: they read these keys, and those that their scripts do.
-    pub(crate) fn begin_flight(&self, reads: Vec<Bytes>, scripts: bool) -> Option<Flying> {
+    pub(crate) fn begin_flight(&self, reads: Vec<Bytes>, scripts: bool) -> Option<InFlightGuard> {
         self.tracking.as_ref()?.begin(reads, scripts)
     }
 
@@ -308,7 +311,7 @@ impl Session {
     }
 
     /// Whether messages may come that answer no command.
-    pub(crate) fn hears(&self) -> bool {
+    pub(crate) fn receives_pushes(&self) -> bool {
         self.subscriptions.is_some() || self.tracking.is_some()
     }
 
@@ -364,18 +367,18 @@ impl Session {
     }
 
     /// The keys that EXEC depends on.
-    pub(crate) fn watched(&self) -> &[Watched] {
+    pub(crate) fn watched(&self) -> &[WatchedKey] {
         &self.watched
     }
 
     /// Takes over what is watched from now on.
-    pub(crate) fn set_watched(&mut self, watched: Vec<Watched>, held: Held) {
+    pub(crate) fn set_watched(&mut self, watched: Vec<WatchedKey>, held: HeldKeysGuard) {
         self.held = Some(held);
         self.watched = watched;
     }
 
     /// Nothing is watched any more.
-    pub(crate) fn take_watched(&mut self) -> Vec<Watched> {
+    pub(crate) fn take_watched(&mut self) -> Vec<WatchedKey> {
         self.client().set_watched(0);
         (self.held, self.has_missed_watch) = (None, false);
         std::mem::take(&mut self.watched)
@@ -449,7 +452,7 @@ impl Session {
         self.set_no_touch(false);
         self.set_no_evict(false);
         // That of the command at hand is still left out.
-        self.silence = Silence { skip: self.silence.skip, ..Silence::default() };
+        self.silence = ReplyMode { skip: self.silence.skip, ..ReplyMode::default() };
         self.subscriptions = None;
         self.tracking = None;
         self.key = None;
@@ -476,7 +479,7 @@ mod tests {
 
     #[test]
     fn skip_silences_the_next_reply_only_and_off_all_until_on() {
-        let registry = Registry::new();
+        let registry = ClientRegistry::new();
         let address = "127.0.0.1:1".parse().expect("an address");
         let accounts = Users::new("").load();
         let account = Arc::clone(accounts.default_account());

@@ -29,17 +29,17 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     ProcessState,
-    clients::{Client, ClientFlags, Elsewhere, Registry},
+    clients::{Client, ClientFlags, ClientRegistry, RemoteClients},
     config::Config,
     connection::Output,
-    state::databases::AllCaches,
+    state::databases::InvalidationFanout,
     stats::counters::Stats,
 };
 
-pub(crate) use flight::Flying;
-use flight::Invalid;
-use keys::Keys;
-pub(crate) use tracked::{Mode, Own, Tracked};
+pub(crate) use flight::InFlightGuard;
+use flight::Invalidation;
+use keys::TrackedKeys;
+pub(crate) use tracked::{TrackedClient, TrackingGuard, TrackingMode};
 
 /// The channel on which clients that speak RESP2 hear of it.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -70,16 +70,16 @@ pub(crate) fn keys_named(command: EngineCommand, words: &[&[u8]]) -> Vec<Bytes> 
 pub(crate) struct Tracking {
     this: Weak<Tracking>,
     database: DatabaseId,
-    caches: Arc<AllCaches>,
+    caches: Arc<InvalidationFanout>,
     router: Arc<Router>,
-    registry: Registry,
-    elsewhere: Arc<Elsewhere>,
+    registry: ClientRegistry,
+    remote_clients: Arc<RemoteClients>,
     config: Arc<Config>,
     stats: Arc<Stats>,
     /// Held while a client begins or ends.
     switching: Mutex<()>,
-    clients: RwLock<BTreeMap<u64, Arc<Tracked>>>,
-    keys: Mutex<Keys>,
+    clients: RwLock<BTreeMap<u64, Arc<TrackedClient>>>,
+    keys: Mutex<TrackedKeys>,
     prefixes: RwLock<BTreeMap<Bytes, BTreeSet<u64>>>,
     /// The shards of which a flush was told since the last one that was told to all: several of them are one FLUSHALL.
     flushed: Mutex<BTreeSet<ShardId>>,
@@ -87,7 +87,7 @@ pub(crate) struct Tracking {
 
 /// For `INFO`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct TrackingCounts {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
     /// Pairs of a key and a client.
@@ -100,8 +100,8 @@ impl Tracking {
     pub(crate) fn new(
         process: &ProcessState,
         database: DatabaseId,
-        registry: Registry,
-        elsewhere: Arc<Elsewhere>,
+        registry: ClientRegistry,
+        remote_clients: Arc<RemoteClients>,
         stats: Arc<Stats>,
     ) -> Arc<Tracking> {
         let (caches, router) = (Arc::clone(&process.caches), Arc::clone(&process.router));
@@ -112,7 +112,7 @@ impl Tracking {
             caches,
             router,
             registry,
-            elsewhere,
+            remote_clients,
             config,
             stats,
             switching: Mutex::new(()),
@@ -128,21 +128,32 @@ impl Tracking {
         &self.router
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> TrackingCounts {
         let (keys, items) = {
             let keys = self.keys.lock();
             (keys.len(), keys.items())
         };
-        Counts { clients: self.clients.read().len(), keys, items, prefixes: self.prefixes.read().len() }
+        TrackingCounts {
+            clients: self.clients.read().len(),
+            keys,
+            items,
+            prefixes: self.prefixes.read().len(),
+        }
     }
 
     /// The client is told from now on, as `mode` says; with BCAST of keys that begin like one of `prefixes` (which join
     /// those it has). It misses nothing once the router says that it tracks.
-    pub(crate) fn enable(&self, tracked: &Arc<Tracked>, mode: Mode, redirect: u64, prefixes: &[Bytes]) {
+    pub(crate) fn enable(
+        &self,
+        tracked: &Arc<TrackedClient>,
+        mode: TrackingMode,
+        redirect: u64,
+        prefixes: &[Bytes],
+    ) {
         let _switching = self.switching.lock();
         let id = tracked.client().id;
         tracked.set(mode, redirect);
-        if mode.contains(Mode::BCAST) {
+        if mode.contains(TrackingMode::BCAST) {
             let mut all = self.prefixes.write();
             for prefix in prefixes {
                 all.entry(prefix.clone()).or_default().insert(id);
@@ -160,7 +171,7 @@ impl Tracking {
     }
 
     /// The client is told no more.
-    pub(crate) fn disable(&self, tracked: &Tracked) {
+    pub(crate) fn disable(&self, tracked: &TrackedClient) {
         if !tracked.is_on() {
             return;
         }
@@ -191,10 +202,10 @@ impl Tracking {
     /// Commands of the client are about to be sent: they read these keys, and those that their scripts do.
     pub(crate) fn begin(
         self: &Arc<Tracking>,
-        tracked: &Arc<Tracked>,
+        tracked: &Arc<TrackedClient>,
         reads: Vec<Bytes>,
         scripts: bool,
-    ) -> Option<Flying> {
+    ) -> Option<InFlightGuard> {
         if !tracked.is_on() {
             return None;
         }
@@ -204,10 +215,10 @@ impl Tracking {
         if keeps {
             tracked.set_clean(false);
         }
-        if !tracked.mode().contains(Mode::BCAST) {
+        if !tracked.mode().contains(TrackingMode::BCAST) {
             self.remember(tracked.client().id, &reads);
         }
-        Some(Flying::new(Arc::clone(self), Arc::clone(tracked), number))
+        Some(InFlightGuard::new(Arc::clone(self), Arc::clone(tracked), number))
     }
 
     fn remember(&self, client: u64, keys: &[Bytes]) {
@@ -237,24 +248,25 @@ impl Tracking {
     }
 
     /// Has a client forget all that it may have cached.
-    pub(crate) fn invalidate_all(&self, tracked: &Arc<Tracked>) {
-        self.send(tracked, &Invalid::All, false);
+    pub(crate) fn invalidate_all(&self, tracked: &Arc<TrackedClient>) {
+        self.send(tracked, &Invalidation::All, false);
     }
 
-    fn client(&self, id: u64) -> Option<Arc<Tracked>> {
+    fn client(&self, id: u64) -> Option<Arc<TrackedClient>> {
         self.clients.read().get(&id).cloned()
     }
 
     /// Tells the clients that have read a key that it has changed; `by` is the client that has changed it.
     fn invalidate(&self, key: &Bytes, clients: &[u64], by: u64) {
         for id in clients {
-            let Some(tracked) = self.client(*id).filter(|tracked| !tracked.mode().contains(Mode::BCAST))
+            let Some(tracked) =
+                self.client(*id).filter(|tracked| !tracked.mode().contains(TrackingMode::BCAST))
             else {
                 continue;
             };
             let own = *id == by;
-            if !own || !tracked.mode().contains(Mode::NOLOOP) {
-                self.send(&tracked, &Invalid::Keys(vec![key.clone()]), own);
+            if !own || !tracked.mode().contains(TrackingMode::NOLOOP) {
+                self.send(&tracked, &Invalidation::Keys(vec![key.clone()]), own);
             } else if tracked.is_reading(key) {
                 // It knows its own change, but the reply under way may be newer.
                 self.keys.lock().add(key, *id);
@@ -276,46 +288,46 @@ impl Tracking {
         for tracked in self.all() {
             let clean = tracked.set_clean(true);
             if is_new || !clean {
-                self.send(&tracked, &Invalid::All, tracked.client().id == by);
+                self.send(&tracked, &Invalidation::All, tracked.client().id == by);
             }
         }
     }
 
-    fn all(&self) -> Vec<Arc<Tracked>> {
+    fn all(&self) -> Vec<Arc<TrackedClient>> {
         self.clients.read().values().cloned().collect()
     }
 
     /// The keys of a script that a client has called.
     fn read_by_script(&self, client: u64, keys: &[Bytes]) {
         let Some(tracked) = self.client(client) else { return };
-        if tracked.add_reads(keys) && !tracked.mode().contains(Mode::BCAST) {
+        if tracked.add_reads(keys) && !tracked.mode().contains(TrackingMode::BCAST) {
             self.remember(client, keys);
         }
     }
 
     /// Tells a client, at once and behind those replies under way that may be older; what it has changed itself only
     /// behind them.
-    fn send(&self, tracked: &Arc<Tracked>, invalid: &Invalid, own: bool) {
-        if own && tracked.tell_later(invalid) {
+    fn send(&self, tracked: &Arc<TrackedClient>, invalid: &Invalidation, own: bool) {
+        if own && tracked.defer_invalidation(invalid) {
             return;
         }
-        tracked.tell_again(invalid);
+        tracked.repeat_invalidation(invalid);
         self.deliver(tracked, invalid);
     }
 
     /// Puts a message out, to the client or where it has it redirected.
-    fn deliver(&self, tracked: &Arc<Tracked>, invalid: &Invalid) {
+    fn deliver(&self, tracked: &Arc<TrackedClient>, invalid: &Invalidation) {
         let client = tracked.client();
         let redirect = client.redirect();
         let redirected = redirect > 0;
         let (target, output) = if redirected {
             if !self.registry.has_given_out(redirect.unsigned_abs()) {
-                return self.deliver_elsewhere(tracked, invalid);
+                return self.deliver_remote(tracked, invalid);
             }
             let target = self.registry.get(redirect.unsigned_abs()).filter(|target| !target.is_leaving());
             match target.and_then(|target| target.output().map(|output| (target, output))) {
                 Some(found) => found,
-                None => return self.tell_broken(tracked, redirect),
+                None => return self.report_broken_redirect(tracked, redirect),
             }
         } else {
             (Arc::clone(client), Arc::clone(tracked.output()))
@@ -328,7 +340,7 @@ impl Tracking {
     }
 
     /// Nobody is left where the messages go.
-    fn tell_broken(&self, tracked: &Tracked, redirect: i64) {
+    fn report_broken_redirect(&self, tracked: &TrackedClient, redirect: i64) {
         let client = tracked.client();
         client.set(ClientFlags::BROKEN_REDIRECT, true);
         if client.protocol() == Protocol::Resp3 {
@@ -368,12 +380,12 @@ impl Tracking {
         for (ids, keys) in matching {
             for tracked in ids.into_iter().filter_map(|id| self.client(id)) {
                 let id = tracked.client().id;
-                let quiet = tracked.mode().contains(Mode::NOLOOP);
+                let quiet = tracked.mode().contains(TrackingMode::NOLOOP);
                 let told = keys.iter().filter(|(_, by)| !quiet || **by != id).map(|(key, _)| key.clone());
                 let told: Vec<Bytes> = told.collect();
                 if !told.is_empty() {
                     let own = !quiet && keys.values().any(|by| *by == id);
-                    self.send(&tracked, &Invalid::Keys(told), own);
+                    self.send(&tracked, &Invalidation::Keys(told), own);
                 }
             }
         }
@@ -381,7 +393,7 @@ impl Tracking {
 }
 
 /// Appends the message that a client gets; nothing if it cannot get any.
-fn message(target: &Client, redirected: bool, invalid: &Invalid, buffer: &mut Vec<u8>) {
+fn message(target: &Client, redirected: bool, invalid: &Invalidation, buffer: &mut Vec<u8>) {
     let protocol = target.protocol();
     let mut message = ReplyWriter::new(buffer, protocol);
     if protocol == Protocol::Resp3 {
@@ -421,7 +433,7 @@ impl Caches for Tracking {
         self.keys.lock().clear();
         for tracked in self.all() {
             if !tracked.set_clean(true) {
-                self.send(&tracked, &Invalid::All, false);
+                self.send(&tracked, &Invalidation::All, false);
             }
         }
     }

@@ -17,14 +17,14 @@ use meridian_router::{
 use meridian_topology::{DatabaseId, Format, ShardId, Slot};
 
 use crate::{
-    Shared,
+    DatabaseState,
     auth::users::Account,
     clients::Client,
-    idempotency::{Key, Once},
+    idempotency::{IdempotencyEnvelope, IdempotencyKey},
     session::NUMBERED_DATABASES,
-    state::buffer_pool::Lease,
-    stats::held_keys::{Held, HeldKeys},
-    tracking::{Mode, Tracked, is_script, keys_read},
+    state::buffer_pool::BufferLease,
+    stats::held_keys::{HeldKeys, HeldKeysGuard},
+    tracking::{TrackedClient, TrackingMode, is_script, keys_read},
 };
 
 /// A queue larger than this is refused, as is a request that large.
@@ -45,7 +45,7 @@ pub(crate) fn queues(command: Command) -> bool {
 
 /// A command between MULTI and EXEC.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedCommand {
     pub(crate) command: Command,
     /// The whole call, name first.
     pub(crate) words: Vec<Vec<u8>>,
@@ -55,7 +55,7 @@ pub(crate) struct Queued {
     pub(crate) denied: Option<Denial>,
 }
 
-impl Queued {
+impl QueuedCommand {
     /// The call as handlers want it.
     pub(crate) fn words(&self) -> Vec<&[u8]> {
         self.words.iter().map(Vec::as_slice).collect()
@@ -65,19 +65,19 @@ impl Queued {
 /// What has come since MULTI.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
-    queued: Vec<Queued>,
+    queued: Vec<QueuedCommand>,
     bytes: usize,
     /// The shard of the commands so far.
     shard: Option<ShardId>,
     /// The first command that was refused has this answered to EXEC.
     refusal: Option<ReplyError>,
     /// Its idempotency key.
-    key: Option<Key>,
+    key: Option<IdempotencyKey>,
     /// For clients that know the cluster: the slot of the keys so far, and whether there were others.
     slot: Option<Slot>,
     crosses_slots: bool,
     /// Counts `bytes` for the database, from the first command on.
-    lease: Option<Lease>,
+    lease: Option<BufferLease>,
 }
 
 /// What EXEC answers if it is refused because of this error, in Redis' words.
@@ -89,18 +89,18 @@ pub(crate) fn aborted_by(error: &ReplyError) -> ReplyError {
 
 /// A watched key.
 #[derive(Debug)]
-pub(crate) struct Watched {
+pub(crate) struct WatchedKey {
     pub(crate) link: Arc<Link>,
-    pub(crate) numbered: u8,
+    pub(crate) db_index: u8,
     pub(crate) key: Vec<u8>,
     /// Since when the shard notes its changes.
     pub(crate) moment: u64,
-    _lease: Lease,
+    _lease: BufferLease,
 }
 
 /// A transaction ready to be sent.
 #[derive(Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedTransaction {
     /// The link it goes to; none if no shard has anything to do with it.
     pub(crate) link: Option<usize>,
     /// What the shard checks first.
@@ -110,26 +110,25 @@ pub(crate) struct Prepared {
     /// The scripts that are called by their SHA-1.
     pub(crate) scripts: Vec<Vec<u8>>,
     /// The commands, in order.
-    pub(crate) queued: Vec<Queued>,
+    pub(crate) queued: Vec<QueuedCommand>,
     /// There if all of it is executed under an idempotency key.
-    pub(crate) once: Option<Once>,
+    pub(crate) once: Option<IdempotencyEnvelope>,
     /// It neither writes nor watches, so it stays out of the log.
     pub(crate) only_reads: bool,
-    _lease: Option<Lease>,
+    _lease: Option<BufferLease>,
 }
 
-impl Prepared {
+impl PreparedTransaction {
     /// Whether this process answers some of them.
     pub(crate) fn has_local(&self) -> bool {
         let is_local =
-            |queued: &Queued| queued.denied.is_some() || matches!(queued.command, Command::Proxy(_));
+            |queued: &QueuedCommand| queued.denied.is_some() || matches!(queued.command, Command::Proxy(_));
         self.queued.iter().any(is_local)
     }
 
     /// Whether commands that write are among them.
     fn writes(&self) -> bool {
-        let writes =
-            |queued: &Queued| matches!(queued.command, Command::Engine(command) if command.spec().is_write());
+        let writes = |queued: &QueuedCommand| matches!(queued.command, Command::Engine(command) if command.spec().is_write());
         self.queued.iter().any(writes)
     }
 
@@ -140,17 +139,17 @@ impl Prepared {
 
     /// The keys that the client may cache, and whether scripts may read more. What CLIENT CACHING says in the
     /// transaction holds from there on; `tracked` is the client if it may be there.
-    pub(crate) fn reads(&self, tracked: Option<&Tracked>) -> (Vec<Bytes>, bool) {
-        let mode = tracked.map_or(Mode::ON, |tracked| tracked.mode());
-        let mut remembers = tracked.is_none_or(Tracked::remembers);
+    pub(crate) fn reads(&self, tracked: Option<&TrackedClient>) -> (Vec<Bytes>, bool) {
+        let mode = tracked.map_or(TrackingMode::ON, |tracked| tracked.mode());
+        let mut remembers = tracked.is_none_or(TrackedClient::remembers);
         let (mut reads, mut scripts) = (Vec::new(), false);
         for queued in &self.queued {
             match queued.command {
                 Command::Proxy(ProxyCommand::ClientCaching) => {
                     let yes = queued.words.last().is_some_and(|word| word.eq_ignore_ascii_case(b"yes"));
                     remembers = match yes {
-                        true => remembers || mode.contains(Mode::OPTIN),
-                        false => remembers && !mode.contains(Mode::OPTOUT),
+                        true => remembers || mode.contains(TrackingMode::OPTIN),
+                        false => remembers && !mode.contains(TrackingMode::OPTOUT),
                     };
                 }
                 Command::Engine(command) if remembers => {
@@ -166,9 +165,9 @@ impl Prepared {
 
 /// What the session says about the commands.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Setting {
+pub(crate) struct TransactionContext {
     pub(crate) database: DatabaseId,
-    pub(crate) numbered: u8,
+    pub(crate) db_index: u8,
     pub(crate) protocol: Protocol,
     pub(crate) manner: wire::Manner,
     /// Somebody monitors this process.
@@ -177,7 +176,7 @@ pub(crate) struct Setting {
 
 impl Transaction {
     /// Nothing yet, under an idempotency key if there is one.
-    pub(crate) fn under(key: Option<Key>) -> Transaction {
+    pub(crate) fn under(key: Option<IdempotencyKey>) -> Transaction {
         Transaction { key, ..Transaction::default() }
     }
 
@@ -187,21 +186,21 @@ impl Transaction {
     /// As [`Transaction::prepare`], and if there may be replicas that know no such keys.
     pub(crate) fn prepare_once(
         mut self,
-        watched: &[Watched],
+        watched: &[WatchedKey],
         table: &Table,
-        setting: Setting,
+        setting: TransactionContext,
         account: &Account,
-        shared: &Shared,
-    ) -> Result<Prepared, ReplyError> {
+        db: &DatabaseState,
+    ) -> Result<PreparedTransaction, ReplyError> {
         let key = self.key.take();
         let mut prepared = self.prepare(watched, table, setting, account)?;
         if let Some(key) = key.filter(|_| prepared.writes()) {
-            prepared.once = Some(Once::new(key, shared)?);
+            prepared.once = Some(IdempotencyEnvelope::new(key, db)?);
         }
         let reads = |command: EngineCommand| !command.spec().is_write();
         prepared.only_reads = prepared.conditions.is_empty()
             && wire::commands(&prepared.records).all(reads)
-            && shared.process.router.map().format >= Format::BUDGETS;
+            && db.process.router.map().format >= Format::BUDGETS;
         Ok(prepared)
     }
 
@@ -220,7 +219,7 @@ impl Transaction {
     }
 
     /// What is queued.
-    pub(crate) fn queued(&self) -> &[Queued] {
+    pub(crate) fn queued(&self) -> &[QueuedCommand] {
         &self.queued
     }
 
@@ -249,8 +248,13 @@ impl Transaction {
     ///
     /// # Errors
     /// If one shard cannot execute all of it, or there is too much; EXEC will be refused then.
-    pub(crate) fn queue(&mut self, queued: Queued, table: &Table, shared: &Shared) -> Result<(), ReplyError> {
-        let taken = self.try_queue(queued, table, shared);
+    pub(crate) fn queue(
+        &mut self,
+        queued: QueuedCommand,
+        table: &Table,
+        db: &DatabaseState,
+    ) -> Result<(), ReplyError> {
+        let taken = self.try_queue(queued, table, db);
         match &taken {
             Ok(()) => {}
             Err(error) if *error == ReplyError::OUT_OF_MEMORY => self.fail(),
@@ -261,8 +265,13 @@ impl Transaction {
         taken
     }
 
-    fn try_queue(&mut self, queued: Queued, table: &Table, shared: &Shared) -> Result<(), ReplyError> {
-        let database = shared.id;
+    fn try_queue(
+        &mut self,
+        queued: QueuedCommand,
+        table: &Table,
+        db: &DatabaseState,
+    ) -> Result<(), ReplyError> {
+        let database = db.id;
         if let Command::Engine(command) = queued.command
             && let Some((link, _)) = link_of(command, &queued, table, database)?
         {
@@ -282,15 +291,15 @@ impl Transaction {
                 "ERR the transaction is too large: the limit of queued commands is {QUEUE_BYTES_MAX} bytes"
             )));
         }
-        let lease = self.lease.get_or_insert_with(|| shared.stats.pools.requests.lease());
-        lease.grow(bytes + size_of::<Queued>())?;
+        let lease = self.lease.get_or_insert_with(|| db.stats.pools.requests.lease());
+        lease.grow(bytes + size_of::<QueuedCommand>())?;
         self.queued.push(queued);
         Ok(())
     }
 
     /// Whether all that is queued goes to this shard by now: its database may have moved since the first was queued.
     fn has_moved_to(&mut self, shard: ShardId, table: &Table, database: DatabaseId) -> bool {
-        let goes_there = |queued: &Queued| match queued.command {
+        let goes_there = |queued: &QueuedCommand| match queued.command {
             Command::Engine(command) => link_of(command, queued, table, database)
                 .is_ok_and(|planned| planned.is_none_or(|(link, _)| table.link(link).shard() == shard)),
             Command::Proxy(_) => true,
@@ -318,11 +327,11 @@ impl Transaction {
     /// `EXECABORT` if a command was refused; otherwise if no shard can execute all of it.
     fn prepare(
         mut self,
-        watched: &[Watched],
+        watched: &[WatchedKey],
         table: &Table,
-        setting: Setting,
+        setting: TransactionContext,
         account: &Account,
-    ) -> Result<Prepared, ReplyError> {
+    ) -> Result<PreparedTransaction, ReplyError> {
         if let Some(refusal) = self.refusal {
             return Err(refusal);
         }
@@ -343,7 +352,7 @@ impl Transaction {
             if stays {
                 unite(index)?;
             }
-            conditions.push(watched.numbered);
+            conditions.push(watched.db_index);
             put_varint(&mut conditions, if stays { watched.moment } else { 0 });
             put_varint(&mut conditions, watched.key.len() as u64);
             conditions.extend_from_slice(&watched.key);
@@ -378,7 +387,7 @@ impl Transaction {
                 }
                 None => anywhere = true,
             }
-            let head = wire::Head { command, protocol: setting.protocol, numbered: setting.numbered };
+            let head = wire::Head { command, protocol: setting.protocol, numbered: setting.db_index };
             let start = records.len();
             wire::encode(&mut records, head, args.into_iter());
             setting.manner.note(&mut records[start..]);
@@ -389,18 +398,27 @@ impl Transaction {
         scripts.sort_unstable();
         scripts.dedup();
         let (queued, _lease) = (self.queued, self.lease);
-        Ok(Prepared { link, conditions, records, scripts, queued, once: None, only_reads: false, _lease })
+        Ok(PreparedTransaction {
+            link,
+            conditions,
+            records,
+            scripts,
+            queued,
+            once: None,
+            only_reads: false,
+            _lease,
+        })
     }
 }
 
-impl Setting {
+impl TransactionContext {
     /// What a command of this process will change for those behind it, once it is executed.
     pub(crate) fn foresee(&mut self, command: ProxyCommand, words: &[&[u8]]) {
         let first = words.get(1).copied().and_then(parse_i64);
         match (command, first) {
             (ProxyCommand::Select, Some(number)) => {
-                let numbered = u8::try_from(number).ok().filter(|numbered| *numbered < NUMBERED_DATABASES);
-                self.numbered = numbered.unwrap_or(self.numbered);
+                let db_index = u8::try_from(number).ok().filter(|db_index| *db_index < NUMBERED_DATABASES);
+                self.db_index = db_index.unwrap_or(self.db_index);
             }
             (ProxyCommand::Hello, Some(2)) => self.protocol = Protocol::Resp2,
             (ProxyCommand::Hello, Some(3)) => self.protocol = Protocol::Resp3,
@@ -413,7 +431,7 @@ impl Setting {
 /// shard's slots for a script. None: it has no keys, any shard does.
 fn link_of(
     command: EngineCommand,
-    queued: &Queued,
+    queued: &QueuedCommand,
     table: &Table,
     database: DatabaseId,
 ) -> Result<Option<(usize, Option<String>)>, ReplyError> {
@@ -441,9 +459,9 @@ fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
 
 /// Nobody waits for the answer.
 #[derive(Debug)]
-pub(crate) struct Nobody;
+pub(crate) struct DiscardReply;
 
-impl WaitFor for Nobody {
+impl WaitFor for DiscardReply {
     fn part_advanced(&self, _: usize, _: Bytes) {}
 
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
@@ -455,33 +473,34 @@ impl WaitFor for Nobody {
 
 /// Tells the shards that these keys are watched no more. Nothing waits for that: a watch that is forgotten late harms
 /// nobody.
-pub(crate) fn unwatch(watched: Vec<Watched>, shared: &Shared) {
+pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
     let mut rest = watched;
     while let Some(first) = rest.first() {
-        let (shard, numbered) = (first.link.shard(), first.numbered);
-        let same = |one: &Watched| one.link.shard() == shard && one.numbered == numbered;
+        let (shard, db_index) = (first.link.shard(), first.db_index);
+        let same = |one: &WatchedKey| one.link.shard() == shard && one.db_index == db_index;
         let (group, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(same);
         rest = others;
         let mut commands = Vec::new();
-        let head = wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, numbered };
+        let head =
+            wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, numbered: db_index };
         wire::encode(&mut commands, head, group.iter().map(|watched| watched.key.as_slice()));
         group[0].link.submit(Part {
-            database: shared.id,
+            database: db.id,
             logged: true,
             placed: false,
             count: 1,
             commands: Bytes::from(commands),
-            slot_version: shared.process.router.table().version_on(shared.id, shard),
-            deadline: shared.process.router.deadline(),
+            slot_version: db.process.router.table().version_on(db.id, shard),
+            deadline: db.process.router.deadline(),
             client: 0,
-            waiter: Waiter { target: Arc::new(Nobody), part: 0 },
+            waiter: Waiter { target: Arc::new(DiscardReply), part: 0 },
         });
     }
 }
 
 /// Counts what a client watches, for as long as the result lives or until it is taken back.
-pub(crate) fn hold_watched(watched: &[Watched], keys: &Arc<HeldKeys>, client: &Client) -> Held {
-    let held = keys.hold(watched.iter().map(|watched| (watched.numbered, watched.key.clone())).collect());
+pub(crate) fn hold_watched(watched: &[WatchedKey], keys: &Arc<HeldKeys>, client: &Client) -> HeldKeysGuard {
+    let held = keys.hold(watched.iter().map(|watched| (watched.db_index, watched.key.clone())).collect());
     client.set_watched(held.len());
     held
 }
@@ -492,33 +511,33 @@ pub(crate) fn hold_watched(watched: &[Watched], keys: &Arc<HeldKeys>, client: &C
 /// If a shard does not answer.
 pub(crate) async fn watch(
     keys: Vec<Vec<u8>>,
-    setting: Setting,
-    shared: &Shared,
+    setting: TransactionContext,
+    db: &DatabaseState,
     table: &Table,
-    watched: &mut Vec<Watched>,
+    watched: &mut Vec<WatchedKey>,
 ) -> Result<(), ReplyError> {
     for key in keys {
-        if watched.iter().any(|known| known.numbered == setting.numbered && known.key == key) {
+        if watched.iter().any(|known| known.db_index == setting.db_index && known.key == key) {
             continue;
         }
         // The key is held here twice, and by every replica.
-        let mut lease = shared.stats.pools.requests.lease();
+        let mut lease = db.stats.pools.requests.lease();
         lease.grow(4 * key.len() + WATCH_BYTES)?;
         let owner = table.owner(setting.database, meridian_topology::slot_of(&key));
         let link = Arc::clone(table.link(owner.ok_or(ReplyError::NO_MAP)?));
         let head = wire::Head {
             command: EngineCommand::WatchKeys,
             protocol: Protocol::Resp2,
-            numbered: setting.numbered,
+            numbered: setting.db_index,
         };
         let mut call =
             ShardCall::new(setting.database).planned_at(table.version_on(setting.database, link.shard()));
         call.push(head, std::iter::once(key.as_slice()));
-        let replies = shared.process.router.execute(&link, call.logged(true)).await?;
+        let replies = db.process.router.execute(&link, call.logged(true)).await?;
         let line = replies.first()?.strip_prefix(b":").and_then(|line| line.strip_suffix(b"\r\n"));
         let moment = line.and_then(parse_i64).and_then(|moment| u64::try_from(moment).ok());
         let moment = moment.ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        watched.push(Watched { link, numbered: setting.numbered, key, moment, _lease: lease });
+        watched.push(WatchedKey { link, db_index: setting.db_index, key, moment, _lease: lease });
     }
     Ok(())
 }

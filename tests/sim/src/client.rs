@@ -2,8 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, ReplyError, wire};
+use meridian_proxy::DatabaseState;
 use meridian_resp::{Value, decode};
 use meridian_router::{
     ForAll, Router,
@@ -36,6 +37,8 @@ pub(crate) struct Client {
     pub(crate) draw: Draw,
     host: String,
     router: Arc<Router>,
+    /// Set if the client hands its commands to a caller of this proxy, and not to a socket.
+    caller_of: Option<Arc<DatabaseState>>,
     /// Opened by the first command.
     connection: Mutex<Option<Connection>>,
     _at_work: AtWork,
@@ -43,18 +46,23 @@ pub(crate) struct Client {
 
 /// Starts the proxy and the clients of a host.
 pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) {
-    proxy::start(router).await;
+    let database = proxy::start(router).await;
     let client = || Client::new(world, host, router);
     tokio::spawn(workload::registers(client()));
     tokio::spawn(workload::registers(client()));
     tokio::spawn(workload::journal(client()));
     tokio::spawn(workload::pairs(client()));
     tokio::spawn(workload::expiring(client()));
-    tokio::spawn(workload::near(client()));
+    tokio::spawn(workload::follower_reads(client()));
     if world.scenario.defers() {
         tokio::spawn(client().tighten_budget());
     }
-    tokio::spawn(workload::pipelines::run(client()));
+
+    // A host has numbered databases for one model only, so the seed chooses its transport.
+    let mut modelled = client();
+    modelled.caller_of = modelled.draw.percent(50).then(|| Arc::clone(&database));
+    tokio::spawn(workload::pipelines::run(modelled));
+    tokio::spawn(workload::transactions::run(Client { caller_of: Some(database), ..client() }));
     tokio::spawn(workload::queues::idempotent(client()));
     tokio::spawn(workload::queues::blocking(client()));
     tokio::spawn(workload::queues::groups(client()));
@@ -72,6 +80,7 @@ impl Client {
             draw: Draw::new(world.scenario.seed, 1000 + number),
             host: host.to_owned(),
             router: Arc::clone(router),
+            caller_of: None,
             connection: Mutex::default(),
             _at_work: world.at_work(),
         }
@@ -119,7 +128,7 @@ impl Client {
         let exchange = async {
             let connection = match &mut *connection {
                 Some(connection) => connection,
-                closed => closed.insert(Connection::open(&self.world).await?),
+                closed => closed.insert(Connection::open(&self.world, self.caller_of.as_ref()).await?),
             };
             connection.send(calls).await?;
             let mut outcomes = Vec::new();
@@ -163,7 +172,7 @@ impl Client {
             let value = self.call(EngineCommand::Get, &[key]).await?;
             return Ok((number(&value), Shown { index: link.index(), age: Duration::ZERO }));
         };
-        let value = single(replies).ok_or(NoReply::Unknown)?;
+        let value = single(&replies).ok_or(NoReply::Unknown)?;
         let (host, id) = (&self.host, self.number);
         self.world.note(format!(
             "{host} client {id} near {} {wanted:?} -> {value:?} {shown:?}",
@@ -203,11 +212,9 @@ fn number(value: &Value) -> i64 {
 }
 
 /// The only reply in a part's replies.
-fn single(mut replies: Bytes) -> Option<Value> {
-    let length = replies.try_get_u32_le().ok()? as usize;
-    if length != replies.len() {
-        return None;
-    }
-    let (value, read) = decode(&replies).ok()??;
-    (read == length).then_some(value)
+fn single(replies: &[u8]) -> Option<Value> {
+    let mut replies = wire::Replies::new(replies);
+    let reply = replies.next().filter(|_| replies.rest().is_empty())?;
+    let (value, read) = decode(&Bytes::copy_from_slice(reply)).ok()??;
+    (read == reply.len()).then_some(value)
 }

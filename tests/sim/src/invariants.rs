@@ -9,7 +9,7 @@ pub(crate) mod desired_state;
 pub(crate) mod equal_states;
 pub(crate) mod expiry;
 pub(crate) mod linearizable;
-pub(crate) mod near_reads;
+pub(crate) mod follower_reads;
 pub(crate) mod no_divergence;
 pub(crate) mod one_home;
 pub(crate) mod one_leader;

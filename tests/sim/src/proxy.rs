@@ -8,7 +8,9 @@ use std::{
 };
 
 use bytes::{Buf, Bytes, BytesMut};
-use meridian_proxy::{Identity, RouterView, Server, ServerOptions, Settings, listen};
+use meridian_proxy::{
+    Caller, Calls, DatabaseState, Identity, RouterView, Server, ServerOptions, Settings, listen,
+};
 use meridian_resp::{Value, decode, write_command};
 use meridian_router::Router;
 use meridian_rt::net::TcpStream;
@@ -36,8 +38,8 @@ pub(crate) fn call<'w>(words: impl IntoIterator<Item = &'w str>) -> Call {
     words.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-/// Serves until the host ends.
-pub(crate) async fn start(router: &Arc<Router>) {
+/// Serves until the host ends. Returns the default database, where callers begin.
+pub(crate) async fn start(router: &Arc<Router>) -> Arc<DatabaseState> {
     let listener = listen(ADDRESS).await.expect("a host has one proxy");
     let options = ServerOptions {
         identity: Identity::new("simulated", String::new()),
@@ -46,7 +48,10 @@ pub(crate) async fn start(router: &Arc<Router>) {
         router: Arc::clone(router),
         audit: Default::default(),
     };
-    tokio::spawn(Server::new(vec![listener], options).run(CancellationToken::new()));
+    let server = Server::new(vec![listener], options);
+    let database = Arc::clone(server.default_database());
+    tokio::spawn(server.run(CancellationToken::new()));
+    database
 }
 
 /// Passes maps on, but at times misses all of them for a while.
@@ -68,18 +73,34 @@ pub(crate) fn missing_some(
 
 /// A connection to the proxy of this host, in RESP3.
 pub(crate) struct Connection {
-    stream: TcpStream,
+    transport: Transport,
     received: BytesMut,
+}
+
+enum Transport {
+    Socket(TcpStream),
+    /// The way of the HTTP listener: whole pipelines in, all their replies out.
+    Caller(Box<Caller>),
 }
 
 impl Connection {
     /// Connects, and logs in to the database of the run.
-    pub(crate) async fn open(world: &World) -> io::Result<Connection> {
+    /// With `caller_of` the connection is a [`Caller`] of that proxy, and has no socket.
+    pub(crate) async fn open(
+        world: &World,
+        caller_of: Option<&Arc<DatabaseState>>,
+    ) -> io::Result<Connection> {
         let login = ["HELLO", "3", "AUTH", TENANT, "any"];
         let login = call(login.into_iter().take(if world.scenario.moves { 5 } else { 2 }));
         loop {
-            let mut connection =
-                Connection { stream: TcpStream::connect(ADDRESS).await?, received: BytesMut::new() };
+            let transport = match caller_of {
+                Some(database) => {
+                    let caller = Caller::new(database, ADDRESS, ADDRESS);
+                    Transport::Caller(Box::new(caller.map_err(|error| io::Error::other(error.text()))?))
+                }
+                None => Transport::Socket(TcpStream::connect(ADDRESS).await?),
+            };
+            let mut connection = Connection { transport, received: BytesMut::new() };
             connection.send(std::slice::from_ref(&login)).await?;
             match connection.receive().await? {
                 Value::Error(text) => world.note(format!("login refused: {text}")),
@@ -91,9 +112,23 @@ impl Connection {
 
     /// Sends a pipeline.
     pub(crate) async fn send(&mut self, calls: &[Call]) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        calls.iter().for_each(|call| write_command(&mut bytes, call.iter().map(|word| &word[..])));
-        self.stream.write_all(&bytes).await
+        match &mut self.transport {
+            Transport::Socket(stream) => {
+                let mut bytes = Vec::new();
+                calls.iter().for_each(|call| write_command(&mut bytes, call.iter().map(|word| &word[..])));
+                stream.write_all(&bytes).await
+            }
+            Transport::Caller(caller) => {
+                let mut pipeline = Calls::default();
+                for call in calls {
+                    call.iter().for_each(|word| pipeline.word(word));
+                    pipeline.end();
+                }
+                let replies = Box::pin(caller.call(&mut pipeline)).await.map_err(io::Error::other)?;
+                self.received.extend_from_slice(&replies);
+                Ok(())
+            }
+        }
     }
 
     /// The next reply.
@@ -106,7 +141,11 @@ impl Connection {
                 self.received.advance(length);
                 return Ok(value);
             }
-            if self.stream.read_buf(&mut self.received).await? == 0 {
+            let more = match &mut self.transport {
+                Transport::Socket(stream) => stream.read_buf(&mut self.received).await?,
+                Transport::Caller(_) => 0,
+            };
+            if more == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }

@@ -34,10 +34,10 @@ const TORN_REMAINDER: Duration = Duration::from_millis(20);
 /// How long clients work after everybody has made progress again.
 const CALM_WORK: Duration = Duration::from_millis(500);
 /// How long clients may take to finish, beyond their deadline.
-const FINISH: Duration = Duration::from_secs(20);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long replicas may take to become equal once nobody writes. A process that died during a command for all shards keeps slots
 /// where they are for a while.
-const CONVERGE: Duration = Duration::from_secs(30);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The last check is asked for again after this time.
 const CHECK_RETRY: Duration = Duration::from_secs(2);
 
@@ -107,8 +107,8 @@ fn unsettled(nodes: &BTreeMap<NodeId, Running>, scenario: &Scenario) -> Option<S
     for running in nodes.values() {
         let map = running.member.as_ref()?.map().borrow().clone();
         let database = map.databases.get(&id)?;
-        if let Some(under_way) = &database.moving {
-            return Some(format!("node {}: {under_way:?}", running.id));
+        if let Some(migration) = &database.moving {
+            return Some(format!("node {}: {migration:?}", running.id));
         }
         for shard in running.shards.all() {
             if let Some(step) = shard.move_step(id) {
@@ -197,7 +197,7 @@ impl Driver {
         self.make_progress()?;
         self.world.set_phase(Phase::Finish);
         self.note("finish");
-        let deadline = self.sim.elapsed() + self.world.scenario.deadline + FINISH;
+        let deadline = self.sim.elapsed() + self.world.scenario.deadline + FINISH_TIMEOUT;
         while !self.step()? {
             if self.sim.elapsed() > deadline {
                 return Err(Violation::new("progress without faults", "clients do not finish"));
@@ -209,7 +209,7 @@ impl Driver {
 
     /// Has the leaders compare their replicas, as `meridian check` does.
     fn check(&mut self) -> Result<(), Violation> {
-        let (world, deadline) = (Arc::clone(&self.world), self.sim.elapsed() + CONVERGE);
+        let (world, deadline) = (Arc::clone(&self.world), self.sim.elapsed() + CONVERGENCE_TIMEOUT);
         for shard in world.scenario.groups() {
             let mut retry_at = Duration::ZERO;
             while !world.checked.lock().contains(&shard) {
@@ -451,7 +451,7 @@ impl Driver {
 
     /// Waits until all members of all shards have the same state.
     fn converge(&mut self) -> Result<(), Violation> {
-        let deadline = self.sim.elapsed() + CONVERGE;
+        let deadline = self.sim.elapsed() + CONVERGENCE_TIMEOUT;
         while let Some(what) = self.unequal() {
             if self.sim.elapsed() > deadline {
                 return Err(Violation::new("replicas become equal", what));

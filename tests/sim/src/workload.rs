@@ -2,6 +2,7 @@
 
 pub(crate) mod pipelines;
 pub(crate) mod queues;
+pub(crate) mod transactions;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ use crate::{
     client::{self, Client, NoReply},
     draw::Draw,
     history::{Fate, Ticket},
-    invariants::{atomic_pairs, expiry::Expiring, near_reads::Session},
+    invariants::{atomic_pairs, expiry::Expiring, follower_reads::Session},
     proxy::missing_some,
     scenario::client_name,
     world::{World, address, now},
@@ -142,32 +143,50 @@ fn number_operation(client: &mut Client) -> Operation {
 /// Returns the value that the register had at the end, where that is known.
 async fn perform(client: &Client, key: &Bytes, operation: Operation) -> Option<Bytes> {
     let ticket = client.world.history.begin(client.number, key, operation.clone(), now());
-    let result = match &operation {
-        Operation::Get => client.call(EngineCommand::Get, &[key]).await,
-        Operation::Set(value) => client.call(EngineCommand::Set, &[key, value]).await,
-        Operation::Append(value) => client.call(EngineCommand::Append, &[key, value]).await,
-        Operation::Increment(by) => {
-            client.call(EngineCommand::Incrby, &[key, by.to_string().as_bytes()]).await
-        }
-        Operation::Swap(Some(value)) => client.call(EngineCommand::Getset, &[key, value]).await,
-        Operation::Swap(None) => client.call(EngineCommand::Getdel, &[key]).await,
+    let (command, args) = command_of(key, &operation);
+    let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+    conclude(client, &ticket, &operation, client.call(command, &args).await)
+}
+
+/// The command that performs an operation on a register, and its arguments.
+fn command_of(key: &Bytes, operation: &Operation) -> (EngineCommand, Vec<Bytes>) {
+    let (command, args) = match operation.clone() {
+        Operation::Get => (EngineCommand::Get, vec![]),
+        Operation::Set(value) => (EngineCommand::Set, vec![value]),
+        Operation::Append(value) => (EngineCommand::Append, vec![value]),
+        Operation::Increment(by) => (EngineCommand::Incrby, vec![by.to_string().into()]),
+        Operation::Swap(Some(value)) => (EngineCommand::Getset, vec![value]),
+        Operation::Swap(None) => (EngineCommand::Getdel, vec![]),
         Operation::CompareAndSet { expected, new } => {
-            let value = new.as_ref().expect("only written with a value");
-            let reply = match expected {
-                Some(expected) => client.call(EngineCommand::Set, &[key, value, b"IFEQ", expected]).await,
-                None => client.call(EngineCommand::Set, &[key, value, b"NX"]).await,
-            };
-            reply.map(|reply| Value::Boolean(reply != Value::Null))
+            let value = new.expect("only written with a value");
+            match expected {
+                Some(expected) => (EngineCommand::Set, vec![value, "IFEQ".into(), expected]),
+                None => (EngineCommand::Set, vec![value, "NX".into()]),
+            }
         }
+    };
+    (command, [vec![key.clone()], args].concat())
+}
+
+/// Enters the outcome of an operation in the history. Returns the register's value afterwards, where that is known.
+fn conclude(
+    client: &Client,
+    ticket: &Ticket,
+    operation: &Operation,
+    result: Result<Value, NoReply>,
+) -> Option<Bytes> {
+    let result = match operation {
+        Operation::CompareAndSet { .. } => result.map(|reply| Value::Boolean(reply != Value::Null)),
+        _ => result,
     };
     match result {
         Ok(value) => {
-            let known = known_value(&operation, &value);
-            finish(client, &ticket, value);
+            let known = known_value(operation, &value);
+            finish(client, ticket, value);
             known
         }
         Err(NoReply::NotApplied) => {
-            client.world.history.withdraw(&ticket);
+            client.world.history.withdraw(ticket);
             None
         }
         Err(NoReply::Unknown) => None,
@@ -259,7 +278,7 @@ pub(crate) async fn expiring(mut client: Client) {
 }
 
 /// Counts, and reads the counters near by, as new as each level promises. Now and then two clients exchange their sessions.
-pub(crate) async fn near(mut client: Client) {
+pub(crate) async fn follower_reads(mut client: Client) {
     let mut session = Session::default();
     while !client.world.finishing() {
         client.think().await;

@@ -29,7 +29,7 @@ use crate::{
     invariants::{
         Violation,
         equal_states::EqualStates,
-        near_reads::{Acknowledged, Session},
+        follower_reads::{Acknowledged, Session},
         one_home::OneHome,
         one_leader::OneLeader,
         one_map::OneMap,

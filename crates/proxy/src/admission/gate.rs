@@ -10,7 +10,7 @@ use crate::{clients::ClientFlags, session::Session};
 
 /// A call that was let through.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call<'a> {
+pub(crate) struct AdmittedCall<'a> {
     pub(crate) command: Command,
     /// The arguments after the name (and subcommand).
     pub(crate) args: Args<'a>,
@@ -38,21 +38,21 @@ impl Refusal {
 }
 
 /// Why a check refuses a call.
-struct Objection {
+struct GateError {
     error: ReplyError,
     denial: Option<Denial>,
 }
 
-impl From<ReplyError> for Objection {
-    fn from(error: ReplyError) -> Objection {
-        Objection { error, denial: None }
+impl From<ReplyError> for GateError {
+    fn from(error: ReplyError) -> GateError {
+        GateError { error, denial: None }
     }
 }
 
-type Check = fn(&Session, &Call<'_>) -> Result<(), Objection>;
+type GateCheck = fn(&Session, &AdmittedCall<'_>) -> Result<(), GateError>;
 
 /// Runs in this order; the first that refuses decides.
-const CHECKS: &[(&str, Check)] = &[
+const CHECKS: &[(&str, GateCheck)] = &[
     ("authenticated", authenticated),
     ("permitted", permitted),
     ("bounded", bounded),
@@ -61,12 +61,12 @@ const CHECKS: &[(&str, Check)] = &[
 ];
 
 /// Lets a call through, or says why not. `words` is the whole call, name first.
-pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<Call<'a>, Refusal> {
+pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<AdmittedCall<'a>, Refusal> {
     let (command, name) = resolve(words).map_err(|error| Refusal::of(error, meant(words)))?;
-    let call = Call { command, args: Args::new(words.get(name..).unwrap_or_default()), words };
+    let call = AdmittedCall { command, args: Args::new(words.get(name..).unwrap_or_default()), words };
     for (_, check) in CHECKS {
         check(session, &call)
-            .map_err(|Objection { error, denial }| Refusal { denial, ..Refusal::of(error, Some(command)) })?;
+            .map_err(|GateError { error, denial }| Refusal { denial, ..Refusal::of(error, Some(command)) })?;
     }
     Ok(call)
 }
@@ -79,7 +79,7 @@ pub(crate) fn is_http(words: &[&[u8]]) -> bool {
         .is_some_and(|name| name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:"))
 }
 
-fn authenticated(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
+fn authenticated(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     if session.authenticated() || call.command.spec().flags.contains(Flags::NO_AUTH) {
         Ok(())
     } else {
@@ -88,14 +88,14 @@ fn authenticated(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
 }
 
 /// The user may do this with these keys and channels.
-fn permitted(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
+fn permitted(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     let account = session.account();
     if account.is_unrestricted() {
         return Ok(());
     }
     let (command, words) = (call.command, call.words);
     let name = words.len() - call.args.len();
-    account.rules.check(command, words, name).map_err(|denial| Objection {
+    account.rules.check(command, words, name).map_err(|denial| GateError {
         error: denial.error(&account.name, command.spec()),
         denial: Some(denial),
     })?;
@@ -108,7 +108,7 @@ fn permitted(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
 }
 
 /// Commands that keep their arguments, or match each of them against a whole table, have few and short ones.
-fn bounded(_: &Session, call: &Call<'_>) -> Result<(), Objection> {
+fn bounded(_: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     use ProxyCommand as C;
     let limit = match call.command {
         Command::Proxy(
@@ -135,7 +135,7 @@ fn bounded(_: &Session, call: &Call<'_>) -> Result<(), Objection> {
 }
 
 /// A connection that subscribes and speaks RESP2 may do little else.
-fn subscribed(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
+fn subscribed(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     use ProxyCommand as C;
     let permitted = matches!(
         call.command,
@@ -158,7 +158,7 @@ fn subscribed(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
 }
 
 /// A connection that watches all others may not use the data itself, as if it were a replica.
-fn monitoring(session: &Session, call: &Call<'_>) -> Result<(), Objection> {
+fn monitoring(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     let spec = call.command.spec();
     let uses_data = spec.access != Access::Neither
         || spec.route == Route::Script
@@ -179,13 +179,13 @@ pub(crate) fn meant(words: &[&[u8]]) -> Option<Command> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{auth::users::Users, clients::Registry};
+    use crate::{auth::users::Users, clients::ClientRegistry};
 
     fn session(authenticated: bool) -> Session {
         let address = "127.0.0.1:1".parse().expect("an address");
         let accounts = Users::new(if authenticated { "" } else { "secret" }).load();
         let account = std::sync::Arc::clone(accounts.default_account());
-        Session::new(Registry::new().register(address, address, -1, account), &accounts)
+        Session::new(ClientRegistry::new().register(address, address, -1, account), &accounts)
     }
 
     #[test]

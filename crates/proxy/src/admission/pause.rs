@@ -9,33 +9,33 @@ use tokio::sync::Notify;
 
 /// The pause in force, if one is.
 #[derive(Debug, Default)]
-pub(crate) struct Pause {
+pub(crate) struct ClientPause {
     on: AtomicBool,
-    terms: Mutex<Option<Terms>>,
+    window: Mutex<Option<PauseWindow>>,
     ended: Notify,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Terms {
+struct PauseWindow {
     until: Instant,
     /// Reads wait too.
     all: bool,
 }
 
-impl Pause {
+impl ClientPause {
     /// Begins a pause. One under way is only ever made longer and stricter.
     pub(crate) fn begin(&self, until: Instant, all: bool) {
-        let mut terms = self.terms.lock();
-        let before = terms.filter(|terms| terms.until > Instant::now());
-        *terms = Some(match before {
-            Some(before) => Terms { until: before.until.max(until), all: before.all || all },
-            None => Terms { until, all },
+        let mut window = self.window.lock();
+        let before = window.filter(|window| window.until > Instant::now());
+        *window = Some(match before {
+            Some(before) => PauseWindow { until: before.until.max(until), all: before.all || all },
+            None => PauseWindow { until, all },
         });
         self.on.store(true, Ordering::Release);
     }
 
     pub(crate) fn end(&self) {
-        *self.terms.lock() = None;
+        *self.window.lock() = None;
         self.on.store(false, Ordering::Release);
         self.ended.notify_waiters();
     }
@@ -45,13 +45,13 @@ impl Pause {
         self.on.load(Ordering::Acquire)
     }
 
-    fn terms(&self) -> Option<Terms> {
-        let mut terms = self.terms.lock();
-        if terms.is_some_and(|terms| terms.until <= Instant::now()) {
-            *terms = None;
+    fn window(&self) -> Option<PauseWindow> {
+        let mut window = self.window.lock();
+        if window.is_some_and(|window| window.until <= Instant::now()) {
+            *window = None;
             self.on.store(false, Ordering::Release);
         }
-        *terms
+        *window
     }
 
     /// Whether a command has to wait.
@@ -62,12 +62,12 @@ impl Pause {
         let spec = command.spec();
         // Redis would tell its replicas of PUBLISH and PFCOUNT too.
         let writes = spec.is_write() && !learns || spec.flags.contains(Flags::MAY_REPLICATE);
-        self.terms().is_some_and(|terms| terms.all || writes)
+        self.window().is_some_and(|window| window.all || writes)
     }
 
     /// Whether reads have to wait too.
     pub(crate) fn holds_all(&self) -> bool {
-        self.terms().is_some_and(|terms| terms.all)
+        self.window().is_some_and(|window| window.all)
     }
 
     /// Returns when a command of that kind need no longer wait.
@@ -76,10 +76,10 @@ impl Pause {
             let ended = self.ended.notified();
             tokio::pin!(ended);
             ended.as_mut().enable();
-            let Some(terms) = self.terms().filter(|_| self.holds(command)) else { return };
+            let Some(window) = self.window().filter(|_| self.holds(command)) else { return };
             tokio::select! {
                 () = ended => {}
-                () = tokio::time::sleep_until(terms.until) => {}
+                () = tokio::time::sleep_until(window.until) => {}
             }
         }
     }

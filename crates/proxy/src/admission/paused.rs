@@ -11,15 +11,15 @@ use meridian_command::{
 use meridian_resp::{Value, decode};
 
 use crate::{
-    Shared,
-    admission::{gate::Call, pause::Pause},
+    DatabaseState,
+    admission::{gate::AdmittedCall, pause::ClientPause},
     script_sync,
     session::Session,
 };
 
 /// A call that has to wait for the end of a pause.
 #[derive(Debug)]
-pub(crate) struct Paused {
+pub(crate) struct PausedCall {
     /// What is held: the command of the call, or one that EXEC would execute.
     pub(crate) command: Command,
     /// The call passes if none of these writes; never if there are none.
@@ -37,21 +37,21 @@ enum Callee {
 
 /// What is known of a call that a pause of writes holds by its kind.
 #[derive(Debug, PartialEq, Eq)]
-enum Known {
+enum CallAccess {
     Writes,
     Reads,
     Depends(Callee),
 }
 
-impl Known {
+impl CallAccess {
     /// `args` are those after the name.
-    fn of(command: Command, args: &[&[u8]]) -> Known {
-        let Some(first) = args.first() else { return Known::Writes };
+    fn of(command: Command, args: &[&[u8]]) -> CallAccess {
+        let Some(first) = args.first() else { return CallAccess::Writes };
         match command {
-            Command::Engine(EngineCommand::Eval) if says_it_reads(first) => Known::Reads,
-            Command::Engine(EngineCommand::Evalsha) => Known::Depends(Callee::Script(first.to_vec())),
-            Command::Engine(EngineCommand::Fcall) => Known::Depends(Callee::Function(first.to_vec())),
-            _ => Known::Writes,
+            Command::Engine(EngineCommand::Eval) if says_it_reads(first) => CallAccess::Reads,
+            Command::Engine(EngineCommand::Evalsha) => CallAccess::Depends(Callee::Script(first.to_vec())),
+            Command::Engine(EngineCommand::Fcall) => CallAccess::Depends(Callee::Function(first.to_vec())),
+            _ => CallAccess::Writes,
         }
     }
 }
@@ -65,10 +65,14 @@ fn reads(flags: ScriptFlags) -> bool {
     flags.contains(ScriptFlags::NO_WRITES)
 }
 
-impl Paused {
+impl PausedCall {
     /// Whether and for what a call has to wait.
-    pub(crate) fn of(session: &mut Session, pause: &Pause, call: &Call<'_>) -> Option<Paused> {
-        let mut held = Paused { command: call.command, unless: Vec::new() };
+    pub(crate) fn of(
+        session: &mut Session,
+        pause: &ClientPause,
+        call: &AdmittedCall<'_>,
+    ) -> Option<PausedCall> {
+        let mut held = PausedCall { command: call.command, unless: Vec::new() };
         if pause.holds_all() {
             return Some(held).filter(|held| pause.holds(held.command));
         }
@@ -76,10 +80,10 @@ impl Paused {
             if !pause.holds(command) {
                 return false;
             }
-            match Known::of(command, args) {
-                Known::Reads => return false,
-                Known::Depends(callee) => held.unless.push(callee),
-                Known::Writes => {
+            match CallAccess::of(command, args) {
+                CallAccess::Reads => return false,
+                CallAccess::Depends(callee) => held.unless.push(callee),
+                CallAccess::Writes => {
                     held.unless.clear();
                     held.command = command;
                     return true;
@@ -99,13 +103,13 @@ impl Paused {
     }
 }
 
-impl Paused {
+impl PausedCall {
     /// Whether the shards confirm that none of the scripts and functions that the call runs can write.
-    pub(crate) async fn only_reads(&self, shared: &Shared) -> bool {
+    pub(crate) async fn only_reads(&self, db: &DatabaseState) -> bool {
         for callee in &self.unless {
             let flags = match callee {
-                Callee::Script(sha) => flags_of_script(shared, sha).await,
-                Callee::Function(name) => flags_of_function(shared, name).await,
+                Callee::Script(sha) => flags_of_script(db, sha).await,
+                Callee::Function(name) => flags_of_function(db, name).await,
             };
             if !flags.is_some_and(reads) {
                 return false;
@@ -116,10 +120,10 @@ impl Paused {
 }
 
 /// What a script that any shard knows says of itself.
-async fn flags_of_script(shared: &Shared, sha: &[u8]) -> Option<ScriptFlags> {
-    let table = shared.process.router.table();
-    for link in table.owners(shared.id) {
-        match script_sync::text_at(&shared.process.router, table.link(link), shared.id, sha).await {
+async fn flags_of_script(db: &DatabaseState, sha: &[u8]) -> Option<ScriptFlags> {
+    let table = db.process.router.table();
+    for link in table.owners(db.id) {
+        match script_sync::text_at(&db.process.router, table.link(link), db.id, sha).await {
             Ok(Some((_, text))) => return script_head(&text).ok().map(|head| head.flags),
             Ok(None) => {}
             Err(error) => tracing::debug!(error = %error.text(), "a shard did not tell a script"),
@@ -129,8 +133,8 @@ async fn flags_of_script(shared: &Shared, sha: &[u8]) -> Option<ScriptFlags> {
 }
 
 /// What a function says of itself. All shards know the same functions.
-async fn flags_of_function(shared: &Shared, name: &[u8]) -> Option<ScriptFlags> {
-    match libraries(shared).await {
+async fn flags_of_function(db: &DatabaseState, name: &[u8]) -> Option<ScriptFlags> {
+    match libraries(db).await {
         Ok(libraries) => found(&libraries, name),
         Err(error) => {
             tracing::debug!(error = %error.text(), "no shard told its functions");
@@ -140,12 +144,12 @@ async fn flags_of_function(shared: &Shared, name: &[u8]) -> Option<ScriptFlags> 
 }
 
 /// The reply to FUNCTION LIST.
-async fn libraries(shared: &Shared) -> Result<Value, ReplyError> {
-    let table = shared.process.router.table();
-    let link = table.owners(shared.id).next().ok_or(ReplyError::NO_MAP)?;
+async fn libraries(db: &DatabaseState) -> Result<Value, ReplyError> {
+    let table = db.process.router.table();
+    let link = table.owners(db.id).next().ok_or(ReplyError::NO_MAP)?;
     let list = EngineCommand::FunctionList;
     let args = std::iter::empty::<&[u8]>();
-    let reply = script_sync::call(&shared.process.router, table.link(link), shared.id, list, args).await?;
+    let reply = script_sync::call(&db.process.router, table.link(link), db.id, list, args).await?;
     let decoded = decode(&Bytes::from(reply)).ok().flatten();
     decoded.map(|(value, _)| value).ok_or(ReplyError::INTERNAL_MALFORMED)
 }
@@ -178,19 +182,25 @@ fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
 mod tests {
     use super::*;
 
-    fn known(command: EngineCommand, first: &str) -> Known {
-        Known::of(Command::Engine(command), &[first.as_bytes(), b"0"])
+    fn known(command: EngineCommand, first: &str) -> CallAccess {
+        CallAccess::of(Command::Engine(command), &[first.as_bytes(), b"0"])
     }
 
     #[test]
     fn a_script_reads_only_if_it_says_so() {
-        assert_eq!(known(EngineCommand::Eval, "return 1"), Known::Writes);
-        assert_eq!(known(EngineCommand::Eval, "#!lua\nreturn 1"), Known::Writes);
-        assert_eq!(known(EngineCommand::Eval, "#!lua flags=allow-oom,no-writes\nreturn 1"), Known::Reads);
-        assert_eq!(known(EngineCommand::Eval, "#!lua flags=no-such\nreturn 1"), Known::Writes);
-        assert_eq!(known(EngineCommand::Set, "#!lua flags=no-writes\nreturn 1"), Known::Writes);
-        assert_eq!(known(EngineCommand::Evalsha, "abc"), Known::Depends(Callee::Script(b"abc".to_vec())));
-        assert_eq!(known(EngineCommand::Fcall, "f"), Known::Depends(Callee::Function(b"f".to_vec())));
+        assert_eq!(known(EngineCommand::Eval, "return 1"), CallAccess::Writes);
+        assert_eq!(known(EngineCommand::Eval, "#!lua\nreturn 1"), CallAccess::Writes);
+        assert_eq!(
+            known(EngineCommand::Eval, "#!lua flags=allow-oom,no-writes\nreturn 1"),
+            CallAccess::Reads
+        );
+        assert_eq!(known(EngineCommand::Eval, "#!lua flags=no-such\nreturn 1"), CallAccess::Writes);
+        assert_eq!(known(EngineCommand::Set, "#!lua flags=no-writes\nreturn 1"), CallAccess::Writes);
+        assert_eq!(
+            known(EngineCommand::Evalsha, "abc"),
+            CallAccess::Depends(Callee::Script(b"abc".to_vec()))
+        );
+        assert_eq!(known(EngineCommand::Fcall, "f"), CallAccess::Depends(Callee::Function(b"f".to_vec())));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::transaction::Transaction;
 
 /// How a command counts for the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum QuotaRole {
     /// It can be refused by itself.
     Alone,
     /// It changes how the next commands are executed. If it were refused, those of a pipeline would run in the wrong way.
@@ -29,15 +29,15 @@ pub(crate) enum Role {
     Exec,
 }
 
-impl Role {
-    pub(crate) fn of(command: Command, transaction: Option<&Transaction>) -> Role {
+impl QuotaRole {
+    pub(crate) fn of(command: Command, transaction: Option<&Transaction>) -> QuotaRole {
         use ProxyCommand as C;
         let goes_on =
             transaction.is_some_and(|transaction| transaction.len() > 0 && !transaction.has_failed());
         match command {
-            Command::Proxy(C::Exec) if goes_on => Role::Exec,
-            Command::Proxy(C::Multi | C::Exec | C::Discard | C::Reset | C::Quit) => Role::Setup,
-            _ if goes_on => Role::Queued,
+            Command::Proxy(C::Exec) if goes_on => QuotaRole::Exec,
+            Command::Proxy(C::Multi | C::Exec | C::Discard | C::Reset | C::Quit) => QuotaRole::Setup,
+            _ if goes_on => QuotaRole::Queued,
             Command::Proxy(
                 C::Select
                 | C::Auth
@@ -52,15 +52,15 @@ impl Role {
                 | C::ClientTracking
                 | C::ClientCaching
                 | C::ClientNoTouch,
-            ) if transaction.is_none() => Role::Setup,
-            _ => Role::Alone,
+            ) if transaction.is_none() => QuotaRole::Setup,
+            _ => QuotaRole::Alone,
         }
     }
 }
 
 /// The limit of commands that is nearest to being used up, as this process sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Allowance {
+pub struct QuotaAllowance {
     /// Commands per second, or per day.
     pub limit: u64,
     /// Commands that would be let through now.
@@ -71,7 +71,7 @@ pub struct Allowance {
 
 /// A token bucket.
 #[derive(Debug, Default)]
-struct Bucket {
+struct TokenBucket {
     /// Commands per second, and at once, of the whole database; no rate is no limit.
     limit: u64,
     limit_burst: u64,
@@ -85,7 +85,7 @@ struct Bucket {
     asked: u64,
 }
 
-impl Bucket {
+impl TokenBucket {
     fn pay_off(&mut self, now: Duration) {
         self.debt = (self.debt - now.saturating_sub(self.at).as_secs_f64() * self.rate).max(0.0);
         self.at = self.at.max(now);
@@ -103,11 +103,11 @@ impl Bucket {
 
 /// Lets so many commands through that limits allow.
 #[derive(Debug)]
-pub(crate) struct Limiter {
+pub(crate) struct QuotaLimiter {
     /// There is a limit: nothing else is looked at otherwise.
     is_on: AtomicBool,
     began: Instant,
-    bucket: Mutex<Bucket>,
+    bucket: Mutex<TokenBucket>,
     per_day: AtomicU64,
     /// What all processes have used today, as was last heard.
     used_today: AtomicU64,
@@ -117,10 +117,10 @@ pub(crate) struct Limiter {
     connections_elsewhere: AtomicU64,
 }
 
-impl Default for Limiter {
-    fn default() -> Limiter {
+impl Default for QuotaLimiter {
+    fn default() -> QuotaLimiter {
         let zero = || AtomicU64::new(0);
-        Limiter {
+        QuotaLimiter {
             is_on: AtomicBool::new(false),
             began: Instant::now(),
             bucket: Mutex::default(),
@@ -134,7 +134,7 @@ impl Default for Limiter {
     }
 }
 
-impl Limiter {
+impl QuotaLimiter {
     /// Puts limits into force. `load` is what all processes use, as far as is known; `connections` are those of this one.
     pub(crate) fn set(&self, limits: &Limits, load: Option<&DatabaseLoad>, connections: u64) {
         let set = |what: &AtomicU64, value| what.store(value, Ordering::Relaxed);
@@ -191,7 +191,7 @@ impl Limiter {
     ///
     /// # Errors
     /// If a limit is used up.
-    pub(crate) fn admit(&self, words: &[&[u8]], role: Role) -> Result<(), ReplyError> {
+    pub(crate) fn admit(&self, words: &[&[u8]], role: QuotaRole) -> Result<(), ReplyError> {
         let limit = self.request_bytes.load(Ordering::Relaxed);
         let bytes: usize = words.iter().map(|word| word.len()).sum();
         if limit > 0 && bytes as u64 > limit {
@@ -202,7 +202,7 @@ impl Limiter {
         let limit = self.per_day.load(Ordering::Relaxed);
         if limit > 0
             && self.left_today.fetch_sub(1, Ordering::Relaxed) <= 0
-            && matches!(role, Role::Alone | Role::Queued)
+            && matches!(role, QuotaRole::Alone | QuotaRole::Queued)
         {
             let text = format!("ERR max daily request limit exceeded. Limit: {limit}, Usage: {limit}.");
             return Err(ReplyError::from_text(text));
@@ -210,14 +210,14 @@ impl Limiter {
         Ok(())
     }
 
-    fn take_turn(&self, now: Duration, role: Role) -> Result<(), ReplyError> {
+    fn take_turn(&self, now: Duration, role: QuotaRole) -> Result<(), ReplyError> {
         let mut bucket = self.bucket.lock();
         let (cost, most) = match role {
             _ if bucket.limit == 0 => return Ok(()),
-            Role::Setup => return Ok(()),
-            Role::Alone => (1_u8, bucket.burst),
-            Role::Queued => (1, bucket.burst + bucket.limit_burst as f64),
-            Role::Exec => (2, f64::INFINITY),
+            QuotaRole::Setup => return Ok(()),
+            QuotaRole::Alone => (1_u8, bucket.burst),
+            QuotaRole::Queued => (1, bucket.burst + bucket.limit_burst as f64),
+            QuotaRole::Exec => (2, f64::INFINITY),
         };
         bucket.asked += u64::from(cost);
         bucket.pay_off(now);
@@ -232,29 +232,29 @@ impl Limiter {
         Ok(())
     }
 
-    /// See [`Allowance`]. `None` without a limit of commands.
-    pub(crate) fn allowance(&self) -> Option<Allowance> {
-        const DAY: u64 = 24 * 60 * 60;
+    /// See [`QuotaAllowance`]. `None` without a limit of commands.
+    pub(crate) fn allowance(&self) -> Option<QuotaAllowance> {
+        const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
         if !self.is_on() {
             return None;
         }
         let mut bucket = self.bucket.lock();
         bucket.pay_off(self.began.elapsed());
-        let per_second = Allowance {
+        let per_second = QuotaAllowance {
             limit: bucket.limit,
             remaining: (bucket.burst - bucket.debt) as u64,
             reset_seconds: (bucket.debt / bucket.rate).ceil() as u64,
         };
-        let per_day = Allowance {
+        let per_day = QuotaAllowance {
             limit: self.per_day.load(Ordering::Relaxed),
             remaining: self.left_today.load(Ordering::Relaxed).try_into().unwrap_or(0),
-            reset_seconds: DAY - wall_ms() / 1000 % DAY,
+            reset_seconds: SECONDS_PER_DAY - wall_ms() / 1000 % SECONDS_PER_DAY,
         };
         [per_day, per_second].into_iter().filter(|one| one.limit > 0).min_by_key(|one| one.remaining)
     }
 }
 
-impl Limited for Limiter {
+impl Limited for QuotaLimiter {
     fn take_asked(&self) -> Option<(u64, u64)> {
         let mut bucket = self.bucket.lock();
         (bucket.limit > 0).then(|| (std::mem::take(&mut bucket.asked), bucket.limit))
@@ -273,14 +273,16 @@ mod tests {
 
     use super::*;
 
-    fn limiter(limits: Limits, load: Option<&DatabaseLoad>) -> Limiter {
-        let limiter = Limiter::default();
+    fn limiter(limits: Limits, load: Option<&DatabaseLoad>) -> QuotaLimiter {
+        let limiter = QuotaLimiter::default();
         limiter.set(&limits, load, 0);
         limiter
     }
 
-    fn admitted(limiter: &Limiter, now_ms: u64, tries: usize) -> usize {
-        (0..tries).filter(|_| limiter.take_turn(Duration::from_millis(now_ms), Role::Alone).is_ok()).count()
+    fn admitted(limiter: &QuotaLimiter, now_ms: u64, tries: usize) -> usize {
+        (0..tries)
+            .filter(|_| limiter.take_turn(Duration::from_millis(now_ms), QuotaRole::Alone).is_ok())
+            .count()
     }
 
     #[test]
@@ -306,7 +308,9 @@ mod tests {
     fn a_transaction_that_has_begun_is_finished_and_paid_for() {
         let limiter = limiter(Limits { commands_per_second: 10, ..Limits::default() }, None);
         assert_eq!(admitted(&limiter, 1000, 10), 10);
-        for role in [Role::Setup, Role::Queued, Role::Queued, Role::Queued, Role::Exec] {
+        for role in
+            [QuotaRole::Setup, QuotaRole::Queued, QuotaRole::Queued, QuotaRole::Queued, QuotaRole::Exec]
+        {
             assert_eq!(limiter.take_turn(Duration::from_secs(1), role), Ok(()), "{role:?}");
         }
         assert_eq!([1500, 1600].map(|now_ms| admitted(&limiter, now_ms, 10)), [0, 1]);
@@ -318,8 +322,9 @@ mod tests {
         let load = DatabaseLoad { today: Some(today), connections: 2, ..DatabaseLoad::default() };
         let limits = Limits { commands_per_day: 10, request_bytes: 5, connections: 3, ..Limits::default() };
         let limiter = limiter(limits, Some(&load));
-        let text =
-            |words: &[&[u8]]| limiter.admit(words, Role::Alone).err().map(|error| error.text().into_owned());
+        let text = |words: &[&[u8]]| {
+            limiter.admit(words, QuotaRole::Alone).err().map(|error| error.text().into_owned())
+        };
         assert_eq!(
             text(&[b"GET", b"abc"]).as_deref(),
             Some("ERR max request size exceeded. Limit: 5 bytes, Actual: 6 bytes")
@@ -336,7 +341,7 @@ mod tests {
     fn a_day_gives_nothing_back_before_the_next_one() {
         let limits = Limits { commands_per_day: 10, ..Limits::default() };
         let limiter = limiter(limits.clone(), None);
-        let admitted = || (0..20).filter(|_| limiter.admit(&[b"PING"], Role::Alone).is_ok()).count();
+        let admitted = || (0..20).filter(|_| limiter.admit(&[b"PING"], QuotaRole::Alone).is_ok()).count();
         assert_eq!(admitted(), 10);
         for (heard, left) in [(4, 0), (10, 0), (3, 7)] {
             let today = DatabaseUsage { commands: heard, ..DatabaseUsage::default() };

@@ -15,15 +15,15 @@ use meridian_router::Table;
 use meridian_topology::{Slot, hash_tag, have_slot, slot_of};
 
 use crate::{
-    Shared,
-    admission::gate::Call,
+    DatabaseState,
+    admission::gate::AdmittedCall,
     clients::ClientFlags,
     cluster::{
-        nodes::Told,
+        nodes::ClusterNodes,
         view::{host_and_port, resolved},
     },
-    follower_read::level::is_for_replicas,
-    listener::ToldTopology,
+    follower_read::level::is_follower_readable,
+    listener::AdvertisedTopology,
     session::Session,
     transaction::queues,
 };
@@ -41,16 +41,16 @@ const NO_COPY: ReplyError = ReplyError::new("ERR Copying to another database is 
 /// `MOVED`, `CROSSSLOT`, and what a Redis answers that has no such command with or without a cluster.
 pub(crate) fn check(
     session: &mut Session,
-    shared: &Shared,
+    db: &DatabaseState,
     table: &Table,
-    call: &Call<'_>,
+    call: &AdmittedCall<'_>,
     words: &[&[u8]],
 ) -> Result<Option<Slot>, ReplyError> {
     let spec = call.command.spec();
-    if !session.entrance().is_cluster() {
+    if !session.listener().is_cluster() {
         let is_disabled = spec.group == Group::Cluster
             && spec.parent() == Some("CLUSTER")
-            && shared.process.config.load().told_topology == ToldTopology::None;
+            && db.process.config.load().told_topology == AdvertisedTopology::None;
         return if is_disabled { Err(DISABLED) } else { Ok(None) };
     }
     let slot = match call.command {
@@ -63,9 +63,9 @@ pub(crate) fn check(
         _ => slot_of_call(spec, words)?,
     };
     if let Some(slot) = slot {
-        send_to_leader(session, shared, table, call.command, slot)?;
+        send_to_leader(session, db, table, call.command, slot)?;
     }
-    refuse_numbered(call.command, words)?;
+    refuse_db_index(call.command, words)?;
     if let Some(transaction) = session.transaction()
         && queues(call.command)
     {
@@ -105,33 +105,33 @@ fn slot_of_call(spec: &CommandSpec, words: &[&[u8]]) -> Result<Option<Slot>, Rep
 /// Sends the client to the leader of a slot, unless this process takes the command.
 fn send_to_leader(
     session: &Session,
-    shared: &Shared,
+    db: &DatabaseState,
     table: &Table,
     command: Command,
     slot: Slot,
 ) -> Result<(), ReplyError> {
-    let link = table.link(table.owner(shared.id, slot).ok_or(ReplyError::NO_MAP)?);
-    let Some(leader) = shared.process.router.leads_elsewhere(link) else { return Ok(()) };
+    let link = table.link(table.owner(db.id, slot).ok_or(ReplyError::NO_MAP)?);
+    let Some(leader) = db.process.router.leads_elsewhere(link) else { return Ok(()) };
     let client = session.client();
     let may_follow = match command {
         Command::Engine(command) => {
-            client.flags().contains(ClientFlags::READONLY) && is_for_replicas(command)
+            client.flags().contains(ClientFlags::READONLY) && is_follower_readable(command)
         }
         // Messages of shard channels.
         Command::Proxy(ProxyCommand::Ssubscribe | ProxyCommand::Spublish) => true,
         Command::Proxy(_) => false,
     };
-    if may_follow && !shared.process.is_leaving() && shared.process.router.has_replica(link.shard()) {
+    if may_follow && !db.process.is_leaving() && db.process.router.has_replica(link.shard()) {
         return Ok(());
     }
-    let map = shared.process.router.map();
+    let map = db.process.router.map();
     // One node after the other hears that a slot has moved. Until this one has, the others may send its clients here.
-    let moving = map.databases.get(&shared.id).and_then(|database| database.moving.as_ref());
+    let moving = map.databases.get(&db.id).and_then(|database| database.moving.as_ref());
     if moving.is_some_and(|moving| have_slot(&moving.runs, slot)) {
         return Ok(());
     }
     let listeners = map.nodes.get(&leader).map(|node| &node.listeners);
-    match listeners.and_then(|listeners| listeners.get(&session.entrance().name)) {
+    match listeners.and_then(|listeners| listeners.get(&session.listener().name)) {
         Some(address) => Err(ReplyError::moved(slot.number(), &shown(address, client.local_address.ip()))),
         None => Ok(()),
     }
@@ -144,7 +144,7 @@ fn shown(address: &str, reached: IpAddr) -> String {
 }
 
 /// A cluster has only the numbered database 0.
-fn refuse_numbered(command: Command, words: &[&[u8]]) -> Result<(), ReplyError> {
+fn refuse_db_index(command: Command, words: &[&[u8]]) -> Result<(), ReplyError> {
     let Command::Engine(command) = command else { return Ok(()) };
     match command {
         EngineCommand::Move => Err(NO_MOVE),
@@ -166,36 +166,36 @@ fn refuse_numbered(command: Command, words: &[&[u8]]) -> Result<(), ReplyError> 
 /// If it writes, and this process leads none of them.
 pub(crate) fn own_part(
     session: &Session,
-    shared: &Shared,
+    db: &DatabaseState,
     table: &Table,
     command: EngineCommand,
     slot: Option<Slot>,
 ) -> Result<Option<Arc<Table>>, ReplyError> {
     let spec = command.spec();
-    if !session.entrance().is_cluster() || spec.route == Route::Slot || slot.is_some() {
+    if !session.listener().is_cluster() || spec.route == Route::Slot || slot.is_some() {
         return Ok(None);
     }
-    let told = Told::of(shared, session.entrance(), session.client());
-    if spec.access == Access::Write && told.own_master().is_some() {
+    let nodes = ClusterNodes::of(db, session.listener(), session.client());
+    if spec.access == Access::Write && nodes.own_master().is_some() {
         return Err(ReplyError::READ_ONLY);
     }
-    let shards = told.own_shards();
+    let shards = nodes.own_shards();
     let is_anywhere = matches!(spec.route, Route::FirstShard | Route::Script | Route::Keys);
     if shards.is_empty() && is_anywhere {
         return Ok(None);
     }
-    Ok(Some(Arc::new(table.only(shared.id, &shards))))
+    Ok(Some(Arc::new(table.only(db.id, &shards))))
 }
 
 /// Whether a call about the keys of one slot finds none here, as the slot is another node's to clients that know the cluster.
-pub(crate) fn finds_none(session: &Session, shared: &Shared, table: &Table, args: &[&[u8]]) -> bool {
-    let Some(told) = Told::of_cluster(shared, session) else { return false };
+pub(crate) fn finds_none(session: &Session, db: &DatabaseState, table: &Table, args: &[&[u8]]) -> bool {
+    let Some(nodes) = ClusterNodes::of_cluster(db, session) else { return false };
     // What is wrong with the words its handler says.
     let numbers: Option<Vec<i64>> =
         args.iter().map(|word| parse_i64(word).filter(|number| *number >= 0)).collect();
     let slot = numbers.and_then(|numbers| Slot::new(u16::try_from(*numbers.first()?).ok()?));
-    let owner = slot.and_then(|slot| table.owner(shared.id, slot));
-    owner.is_some_and(|link| !told.own_shards().contains(&table.link(link).shard()))
+    let owner = slot.and_then(|slot| table.owner(db.id, slot));
+    owner.is_some_and(|link| !nodes.own_shards().contains(&table.link(link).shard()))
 }
 
 #[cfg(test)]
@@ -235,7 +235,7 @@ mod tests {
     fn only_database_0_can_be_named() {
         let refused = |call: &str| {
             let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
-            refuse_numbered(lookup(words[0]).expect("a command"), &words).is_err()
+            refuse_db_index(lookup(words[0]).expect("a command"), &words).is_err()
         };
         assert!(refused("MOVE a 0") && refused("SWAPDB 0 0") && refused("COPY a {a}b REPLACE DB 1"));
         assert!(!refused("COPY a {a}b DB 0") && !refused("COPY db {db}b") && !refused("GET a"));

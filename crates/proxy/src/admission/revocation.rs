@@ -6,14 +6,14 @@ use meridian_command::{Access, Command, ProxyCommand, ReplyError};
 use meridian_rt::clock::Instant;
 use meridian_topology::{DEFAULT_USER, ReadLevel};
 
-use crate::{session::Session, state::database::Shared};
+use crate::{session::Session, state::database::DatabaseState};
 
 /// Pause between two looks at the lease.
-const LOOK: Duration = Duration::from_millis(5);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether the users of this process are known to be those of the cluster.
-pub(crate) fn is_confirmed(shared: &Shared) -> bool {
-    shared.process.router.confirmed_epoch().is_some_and(|epoch| shared.users.has_reached(epoch.0))
+pub(crate) fn is_confirmed(db: &DatabaseState) -> bool {
+    db.process.router.confirmed_epoch().is_some_and(|epoch| db.users.has_reached(epoch.0))
 }
 
 /// Whether a command has to wait for that. Reads that may be old anyway do not.
@@ -31,12 +31,12 @@ pub(crate) fn must_wait(session: &Session, command: Command, reads: ReadLevel) -
 ///
 /// # Errors
 /// If they are not by `deadline`.
-pub(crate) async fn wait(shared: &Shared, deadline: Instant) -> Result<(), ReplyError> {
-    while !is_confirmed(shared) {
+pub(crate) async fn wait(db: &DatabaseState, deadline: Instant) -> Result<(), ReplyError> {
+    while !is_confirmed(db) {
         if Instant::now() >= deadline {
             return Err(ReplyError::NOT_APPLIED_NO_LEADER);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(LEASE_POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -9,14 +9,14 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::{
-    Entrance, Identity, ListenerKind, ProcessState, RouterView, Settings,
+    Identity, Listener, ListenerKind, ProcessState, RouterView, Settings,
     auth::users::Login,
-    config::{Config, Listens},
+    config::{Config, ListenInfo},
 };
 
 /// A process with an audit log in a cluster of the first format, and an unauthenticated client of a cluster listener.
 struct Fixture {
-    shared: Shared,
+    db: Shared,
     session: Session,
     admission: Admission,
 }
@@ -27,21 +27,21 @@ impl Fixture {
         let deadline = Duration::from_secs(1);
         let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline });
         let config =
-            Config::new(Settings { password: "secret".into(), ..Settings::default() }, Listens::USUAL);
+            Config::new(Settings { password: "secret".into(), ..Settings::default() }, ListenInfo::USUAL);
         let audit = Audit::new(meridian_audit::Scope::Administration);
         let process =
             ProcessState::new(Identity::new("test", String::new()), config, Arc::clone(&router), audit);
-        let shared = Shared::first(process, Arc::new(RouterView::new(router)));
-        assert!(shared.users.add_own(b"bob", User::all_powerful("secret")));
-        let (address, accounts) = ("127.0.0.1:1".parse().expect("an address"), shared.users.load());
-        let client = shared.clients.register(address, address, -1, Arc::clone(accounts.default_account()));
+        let db = Shared::first(process, Arc::new(RouterView::new(router)));
+        assert!(db.users.add_own(b"bob", User::all_powerful("secret")));
+        let (address, accounts) = ("127.0.0.1:1".parse().expect("an address"), db.users.load());
+        let client = db.clients.register(address, address, -1, Arc::clone(accounts.default_account()));
         let mut session = Session::new(client, &accounts);
-        session.set_entrance(Arc::new(Entrance { name: String::new(), kind: ListenerKind::Cluster }));
-        Fixture { shared, session, admission: Admission { resume: Ok(Stage::New), unconfirmed: None } }
+        session.set_listener(Arc::new(Listener { name: String::new(), kind: ListenerKind::Cluster }));
+        Fixture { db, session, admission: Admission { resume: Ok(Stage::New), unconfirmed: None } }
     }
 
     fn log_in(&mut self) {
-        let proof = self.shared.users.load().verify(b"bob", b"secret", self.session.client().address.ip());
+        let proof = self.db.users.load().verify(b"bob", b"secret", self.session.client().address.ip());
         self.session.log_in(Login::Proven(proof.expect("the password is right")));
     }
 
@@ -49,10 +49,9 @@ impl Fixture {
     #[track_caller]
     fn assert_decides(&mut self, call: &str, expected: &str) {
         let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
-        let (attempt, table) =
-            (self.admission.next_attempt(&self.shared), self.shared.process.router.table());
+        let (attempt, table) = (self.admission.next_attempt(&self.db), self.db.process.router.table());
         let decided =
-            match attempt.decide(&mut self.session, &self.shared, &table, ReadLevel::Linearizable, &words) {
+            match attempt.decide(&mut self.session, &self.db, &table, ReadLevel::Linearizable, &words) {
                 Decision::Admit(..) => "admitted".to_owned(),
                 Decision::Refuse(refusal) => refusal.error.text().into_owned(),
                 Decision::Wait(Wait::Revocation(_)) => "revocation".to_owned(),
@@ -63,14 +62,14 @@ impl Fixture {
     }
 
     fn pause(&self) {
-        self.shared.pause.begin(Instant::now() + Duration::from_secs(3600), true);
+        self.db.pause.begin(Instant::now() + Duration::from_secs(3600), true);
     }
 }
 
 #[tokio::test]
 async fn each_check_decides_before_the_later_ones() {
     let mut fixture = Fixture::new();
-    fixture.shared.limiter.set(&Limits { request_bytes: 1, ..Limits::default() }, None, 0);
+    fixture.db.limiter.set(&Limits { request_bytes: 1, ..Limits::default() }, None, 0);
     fixture.admission.unconfirmed = Some(Instant::now());
     fixture.pause();
 
@@ -78,12 +77,12 @@ async fn each_check_decides_before_the_later_ones() {
     fixture.log_in();
     fixture.assert_decides("ARSET a 0 x", "ERR not executed: 'arset'");
     fixture.assert_decides("MGET a b", "ERR max request size");
-    fixture.shared.limiter.set(&Limits::default(), None, 0);
+    fixture.db.limiter.set(&Limits::default(), None, 0);
     fixture.assert_decides("MGET a b", "CROSSSLOT");
     fixture.assert_decides("ACL SETUSER eve", "revocation");
     fixture.admission.confirm_users();
     fixture.assert_decides("ACL SETUSER eve", "pause");
-    fixture.shared.pause.end();
+    fixture.db.pause.end();
     fixture.admission.resume(Stage::Charged);
     fixture.assert_decides("ACL SETUSER eve", "audit");
     fixture.admission.resume(Stage::Audited);
@@ -94,7 +93,7 @@ async fn each_check_decides_before_the_later_ones() {
 async fn a_command_that_has_waited_is_charged_once() {
     let mut fixture = Fixture::new();
     fixture.log_in();
-    fixture.shared.limiter.set(&Limits { commands_per_day: 1, ..Limits::default() }, None, 0);
+    fixture.db.limiter.set(&Limits { commands_per_day: 1, ..Limits::default() }, None, 0);
     fixture.assert_decides("PING", "admitted");
     for stage in [Stage::Charged, Stage::PauseExempt, Stage::Audited, Stage::Settled] {
         fixture.admission.resume(stage);

@@ -15,63 +15,63 @@ use parking_lot::Mutex;
 use crate::{Settings, clients::Client};
 
 /// How long an entry takes in equal refusals.
-const GROUPED_MS: u64 = 60_000;
+const GROUPING_WINDOW_MS: u64 = 60_000;
 /// So many of the newest entries are looked at for an equal one.
-const COMPARED: usize = 10;
+const GROUPING_DEPTH: usize = 10;
 /// Of a name given by a client.
-const NAME_KEPT: usize = 1024;
+const NAME_BYTES_MAX: usize = 1024;
 
 /// What was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum AclLogReason {
     /// To become a user.
     Auth,
     /// Something that the user may not do.
     Denied(Refused),
 }
 
-impl Reason {
+impl AclLogReason {
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Reason::Auth => "auth",
-            Reason::Denied(refused) => refused.name(),
+            AclLogReason::Auth => "auth",
+            AclLogReason::Denied(refused) => refused.name(),
         }
     }
 }
 
 /// Where it was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum AclLogContext {
     TopLevel,
     Multi,
     Lua,
 }
 
-impl Place {
+impl AclLogContext {
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Place::TopLevel => "toplevel",
-            Place::Multi => "multi",
-            Place::Lua => "lua",
+            AclLogContext::TopLevel => "toplevel",
+            AclLogContext::Multi => "multi",
+            AclLogContext::Lua => "lua",
         }
     }
 }
 
 /// What is the same in equal refusals.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Subject {
-    pub(crate) reason: Reason,
-    pub(crate) place: Place,
+pub(crate) struct AclLogKey {
+    pub(crate) reason: AclLogReason,
+    pub(crate) place: AclLogContext,
     /// The command, key or channel.
     pub(crate) object: Vec<u8>,
     pub(crate) user: Vec<u8>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct AclLogEntry {
     pub(crate) id: u64,
     pub(crate) count: u64,
-    pub(crate) subject: Subject,
+    pub(crate) subject: AclLogKey,
     pub(crate) created_ms: u64,
     pub(crate) updated_ms: u64,
     /// As in `CLIENT LIST`.
@@ -80,8 +80,8 @@ pub(crate) struct Refusal {
 
 /// The log, and how often each reason was met.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
-    log: Mutex<Log>,
+pub(crate) struct AclLog {
+    log: Mutex<AclLogEntries>,
     pub(crate) auth: AtomicU64,
     pub(crate) commands: AtomicU64,
     pub(crate) keys: AtomicU64,
@@ -89,20 +89,20 @@ pub(crate) struct Refusals {
 }
 
 #[derive(Debug, Default)]
-struct Log {
+struct AclLogEntries {
     /// Newest first.
-    entries: VecDeque<Refusal>,
+    entries: VecDeque<AclLogEntry>,
     next_id: u64,
 }
 
-impl Refusals {
+impl AclLog {
     /// Notes that something was refused to a client, so many times.
-    pub(crate) fn add(&self, settings: &Settings, client: &Client, subject: Subject, count: u64) {
+    pub(crate) fn add(&self, settings: &Settings, client: &Client, subject: AclLogKey, count: u64) {
         let counter = match subject.reason {
-            Reason::Auth => &self.auth,
-            Reason::Denied(Refused::Command) => &self.commands,
-            Reason::Denied(Refused::Key) => &self.keys,
-            Reason::Denied(Refused::Channel) => &self.channels,
+            AclLogReason::Auth => &self.auth,
+            AclLogReason::Denied(Refused::Command) => &self.commands,
+            AclLogReason::Denied(Refused::Key) => &self.keys,
+            AclLogReason::Denied(Refused::Channel) => &self.channels,
         };
         counter.fetch_add(count, Ordering::Relaxed);
         let mut line = Vec::new();
@@ -111,21 +111,21 @@ impl Refusals {
         self.note(kept, wall_micros() / 1000, subject, count, line);
     }
 
-    fn note(&self, kept: usize, now_ms: u64, mut subject: Subject, count: u64, client: Vec<u8>) {
-        subject.user.truncate(NAME_KEPT);
-        subject.object.truncate(NAME_KEPT);
+    fn note(&self, kept: usize, now_ms: u64, mut subject: AclLogKey, count: u64, client: Vec<u8>) {
+        subject.user.truncate(NAME_BYTES_MAX);
+        subject.object.truncate(NAME_BYTES_MAX);
         let mut log = self.log.lock();
         if kept == 0 {
             log.entries.clear();
             return;
         }
-        let equal = log.entries.iter().take(COMPARED).position(|entry| {
-            entry.subject == subject && now_ms.saturating_sub(entry.updated_ms) <= GROUPED_MS
+        let equal = log.entries.iter().take(GROUPING_DEPTH).position(|entry| {
+            entry.subject == subject && now_ms.saturating_sub(entry.updated_ms) <= GROUPING_WINDOW_MS
         });
         let mut entry = equal.and_then(|place| log.entries.remove(place)).unwrap_or_else(|| {
             let id = log.next_id;
             log.next_id += 1;
-            Refusal { id, count: 0, subject, created_ms: now_ms, updated_ms: now_ms, client: Vec::new() }
+            AclLogEntry { id, count: 0, subject, created_ms: now_ms, updated_ms: now_ms, client: Vec::new() }
         });
         entry.count += count;
         entry.updated_ms = now_ms;
@@ -135,7 +135,7 @@ impl Refusals {
     }
 
     /// The newest entries.
-    pub(crate) fn newest(&self, count: usize) -> Vec<Refusal> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<AclLogEntry> {
         self.log.lock().entries.iter().take(count).cloned().collect()
     }
 
@@ -149,14 +149,19 @@ impl Refusals {
 mod tests {
     use super::*;
 
-    fn subject(user: &str) -> Subject {
+    fn subject(user: &str) -> AclLogKey {
         let user = user.as_bytes().to_vec();
-        Subject { reason: Reason::Auth, place: Place::TopLevel, object: b"AUTH".to_vec(), user }
+        AclLogKey {
+            reason: AclLogReason::Auth,
+            place: AclLogContext::TopLevel,
+            object: b"AUTH".to_vec(),
+            user,
+        }
     }
 
     #[test]
     fn equal_refusals_of_a_minute_are_one_entry() {
-        let refusals = Refusals::default();
+        let refusals = AclLog::default();
         let note = |now_ms, user: &str, client: &[u8]| {
             refusals.note(128, now_ms, subject(user), 1, client.to_vec());
         };
@@ -169,7 +174,7 @@ mod tests {
         assert_eq!(seen, [(2, 1, 121_001), (0, 2, 1000), (1, 1, 2000)]);
         assert_eq!(newest[1].client, b"b");
         assert_eq!(refusals.newest(1).len(), 1);
-        let in_script = Subject { place: Place::Lua, ..subject("default") };
+        let in_script = AclLogKey { place: AclLogContext::Lua, ..subject("default") };
         refusals.note(128, 121_001, in_script, 7, Vec::new());
         assert_eq!(refusals.newest(1)[0].count, 7);
         for number in 0..200 {

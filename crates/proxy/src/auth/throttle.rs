@@ -17,40 +17,40 @@ use futures_util::future::BoxFuture;
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
-use crate::{Shared, admission::audit::failed_login, clients::Client};
+use crate::{DatabaseState, admission::audit::failed_login, clients::Client};
 
 /// So many failures are for free: people mistype.
-const FREE: u32 = 3;
+const FREE_FAILURES: u32 = 3;
 /// The first delay. It doubles with every failure, up to the last.
 const FIRST_DELAY: Duration = Duration::from_millis(50);
-const LAST_DELAY: Duration = Duration::from_secs(1);
+const DELAY_MAX: Duration = Duration::from_secs(1);
 /// After so long one failure is forgotten.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+const FAILURE_DECAY_INTERVAL: Duration = Duration::from_secs(10);
 /// No more failures are counted: after five minutes all are forgotten.
-const COUNTED: u32 = 30;
+const FAILURES_MAX: u32 = 30;
 /// Passwords that are remembered of an address or a user: wrong ones, and right ones.
 const WRONG_KEPT: usize = 4;
 const RIGHT_KEPT: usize = 64;
 /// Addresses and users that are remembered, each at least. At most it is twice as many.
-const REMEMBERED: usize = 8192;
+const TRACKED_MIN: usize = 8192;
 
 /// Who has failed to log in.
 #[derive(Debug, Default)]
-pub(crate) struct Logins {
+pub(crate) struct LoginThrottle {
     /// Makes numbers of names, addresses and passwords that mean nothing to others.
     hasher: RandomState,
-    failures: Mutex<Failures>,
+    failures: Mutex<LoginFailures>,
 }
 
 #[derive(Debug, Default)]
-struct Failures {
-    addresses: Recent,
-    users: Recent,
+struct LoginFailures {
+    addresses: RecentAttempts,
+    users: RecentAttempts,
 }
 
 /// What was tried by one address, or for one user.
 #[derive(Debug)]
-struct Tried {
+struct LoginAttempts {
     failures: u32,
     /// Since when none of them was forgotten.
     since: Instant,
@@ -60,28 +60,28 @@ struct Tried {
 
 /// The newest: when there are enough new ones, those that were not asked for since the last time are forgotten.
 #[derive(Debug, Default)]
-struct Recent {
-    new: HashMap<u64, Tried>,
-    old: HashMap<u64, Tried>,
+struct RecentAttempts {
+    new: HashMap<u64, LoginAttempts>,
+    old: HashMap<u64, LoginAttempts>,
 }
 
 /// What the reply to an attempt to log in waits for: the time that it is held back, and its record in the audit log if it has
 /// failed. `None` if it goes out at once. `called` is the command.
 pub(crate) fn hold_back(
-    shared: &Shared,
+    db: &DatabaseState,
     client: &Client,
     user: &[u8],
     password: &[u8],
     is_right: bool,
     called: &[u8],
 ) -> Option<BoxFuture<'static, ()>> {
-    let delay = shared.process.logins.note(client.address.ip(), user, password, is_right, Instant::now());
-    let failed = !is_right && shared.process.audit.scope().is_some();
+    let delay = db.process.login_throttle.note(client.address.ip(), user, password, is_right, Instant::now());
+    let failed = !is_right && db.process.audit.scope().is_some();
     if delay.is_zero() && !failed {
         return None;
     }
-    let events = if failed { vec![failed_login(client, shared, user, called)] } else { Vec::new() };
-    let (audit, deadline) = (shared.process.audit.clone(), shared.process.router.deadline());
+    let events = if failed { vec![failed_login(client, db, user, called)] } else { Vec::new() };
+    let (audit, deadline) = (db.process.audit.clone(), db.process.router.deadline());
     Some(Box::pin(async move {
         if !events.is_empty() {
             // It is refused whether the disk takes the record or not; then it is written later.
@@ -91,7 +91,7 @@ pub(crate) fn hold_back(
     }))
 }
 
-impl Logins {
+impl LoginThrottle {
     /// Takes an attempt, and answers how long its reply is to be held back.
     pub(crate) fn note(
         &self,
@@ -104,7 +104,7 @@ impl Logins {
         let (attempt, user) = (self.hasher.hash_one((user, password)), self.hasher.hash_one(user));
         let address = self.hasher.hash_one(network(address));
         let mut failures = self.failures.lock();
-        let Failures { addresses, users } = &mut *failures;
+        let LoginFailures { addresses, users } = &mut *failures;
         let delay = match addresses.find(address, now) {
             Some(tried) if tried.right.contains(&attempt) => Duration::ZERO,
             Some(tried) if tried.failures > 0 => {
@@ -135,8 +135,8 @@ fn network(address: IpAddr) -> IpAddr {
 
 /// How long replies are held back after so many failures.
 fn delay(failures: u32) -> Duration {
-    let doublings = failures.checked_sub(FREE);
-    doublings.map_or(Duration::ZERO, |doublings| (FIRST_DELAY * (1 << doublings.min(8))).min(LAST_DELAY))
+    let doublings = failures.checked_sub(FREE_FAILURES);
+    doublings.map_or(Duration::ZERO, |doublings| (FIRST_DELAY * (1 << doublings.min(8))).min(DELAY_MAX))
 }
 
 /// Adds what is not there yet, in the place of the oldest if there are too many.
@@ -150,19 +150,19 @@ fn keep(attempts: &mut Vec<u64>, attempt: u64, most: usize) {
     attempts.push(attempt);
 }
 
-impl Tried {
-    fn new(now: Instant) -> Tried {
-        Tried { failures: 0, since: now, wrong: Vec::new(), right: Vec::new() }
+impl LoginAttempts {
+    fn new(now: Instant) -> LoginAttempts {
+        LoginAttempts { failures: 0, since: now, wrong: Vec::new(), right: Vec::new() }
     }
 
     /// Forgets what was long ago.
     fn forget(&mut self, now: Instant) {
         let past = now.saturating_duration_since(self.since);
-        let forgotten = u32::try_from(past.as_secs() / FORGOTTEN_AFTER.as_secs()).unwrap_or(u32::MAX);
+        let forgotten = u32::try_from(past.as_secs() / FAILURE_DECAY_INTERVAL.as_secs()).unwrap_or(u32::MAX);
         match self.failures.checked_sub(forgotten).filter(|left| *left > 0) {
             Some(left) => {
                 self.failures = left;
-                self.since += FORGOTTEN_AFTER * forgotten;
+                self.since += FAILURE_DECAY_INTERVAL * forgotten;
             }
             None => (self.failures, self.since) = (0, now),
         }
@@ -171,14 +171,14 @@ impl Tried {
     fn fail(&mut self, attempt: u64) {
         self.right.retain(|right| *right != attempt);
         if !self.wrong.contains(&attempt) {
-            self.failures = (self.failures + 1).min(COUNTED);
+            self.failures = (self.failures + 1).min(FAILURES_MAX);
         }
         keep(&mut self.wrong, attempt, WRONG_KEPT);
     }
 }
 
-impl Recent {
-    fn find(&mut self, key: u64, now: Instant) -> Option<&mut Tried> {
+impl RecentAttempts {
+    fn find(&mut self, key: u64, now: Instant) -> Option<&mut LoginAttempts> {
         if let Some(tried) = self.old.remove(&key) {
             self.make_room();
             self.new.insert(key, tried);
@@ -188,15 +188,15 @@ impl Recent {
         Some(tried)
     }
 
-    fn enter(&mut self, key: u64, now: Instant) -> &mut Tried {
+    fn enter(&mut self, key: u64, now: Instant) -> &mut LoginAttempts {
         if self.find(key, now).is_none() {
             self.make_room();
         }
-        self.new.entry(key).or_insert_with(|| Tried::new(now))
+        self.new.entry(key).or_insert_with(|| LoginAttempts::new(now))
     }
 
     fn make_room(&mut self) {
-        if self.new.len() >= REMEMBERED {
+        if self.new.len() >= TRACKED_MIN {
             self.old = std::mem::take(&mut self.new);
         }
     }
@@ -212,42 +212,48 @@ mod tests {
     const GOOD: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
 
     /// Has an address guess so many times, and answers the delays in milliseconds.
-    fn guess(logins: &Logins, address: IpAddr, user: &str, count: u32, now: Instant) -> Vec<u128> {
+    fn guess(
+        login_throttle: &LoginThrottle,
+        address: IpAddr,
+        user: &str,
+        count: u32,
+        now: Instant,
+    ) -> Vec<u128> {
         let guesses = (0..count).map(|guess| {
             let password = format!("{address} {guess} {now:?}");
-            logins.note(address, user.as_bytes(), password.as_bytes(), false, now).as_millis()
+            login_throttle.note(address, user.as_bytes(), password.as_bytes(), false, now).as_millis()
         });
         guesses.collect()
     }
 
     #[test]
     fn guesses_are_slowed_more_and_more_and_forgotten_with_time() {
-        let (logins, now) = (Logins::default(), Instant::now());
-        assert_eq!(guess(&logins, BAD, "a", 10, now), [0, 0, 0, 50, 100, 200, 400, 800, 1000, 1000]);
+        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
+        assert_eq!(guess(&login_throttle, BAD, "a", 10, now), [0, 0, 0, 50, 100, 200, 400, 800, 1000, 1000]);
         let right = (&b"a"[..], &b"right"[..]);
-        assert_eq!(logins.note(BAD, right, true, now), LAST_DELAY, "nobody can tell by the time");
-        assert_eq!(logins.note(BAD, right, true, now), Duration::ZERO, "it is known by now");
-        assert_eq!(logins.note(BAD, right, false, now), Duration::ZERO);
-        assert_eq!(logins.note(BAD, right, false, now), LAST_DELAY, "it was changed");
-        assert_eq!(guess(&logins, BAD, "a", 1, now + FORGOTTEN_AFTER * 7), [100]);
-        assert_eq!(guess(&logins, BAD, "a", 1, now + FORGOTTEN_AFTER * 99), [0]);
+        assert_eq!(login_throttle.note(BAD, right, true, now), DELAY_MAX, "nobody can tell by the time");
+        assert_eq!(login_throttle.note(BAD, right, true, now), Duration::ZERO, "it is known by now");
+        assert_eq!(login_throttle.note(BAD, right, false, now), Duration::ZERO);
+        assert_eq!(login_throttle.note(BAD, right, false, now), DELAY_MAX, "it was changed");
+        assert_eq!(guess(&login_throttle, BAD, "a", 1, now + FAILURE_DECAY_INTERVAL * 7), [100]);
+        assert_eq!(guess(&login_throttle, BAD, "a", 1, now + FAILURE_DECAY_INTERVAL * 99), [0]);
     }
 
     #[test]
     fn who_has_not_failed_is_not_slowed_by_those_who_guess_for_the_same_user() {
-        let (logins, now) = (Logins::default(), Instant::now());
-        guess(&logins, BAD, "a", 20, now);
-        assert_eq!(logins.note(GOOD, b"a", b"right", true, now), Duration::ZERO);
+        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
+        guess(&login_throttle, BAD, "a", 20, now);
+        assert_eq!(login_throttle.note(GOOD, b"a", b"right", true, now), Duration::ZERO);
         // But guesses from many addresses are as slow as from one, from the second on.
-        assert_eq!(guess(&logins, GOOD, "a", 2, now), [0, 1000]);
-        assert_eq!(guess(&logins, GOOD, "b", 1, now), [0]);
+        assert_eq!(guess(&login_throttle, GOOD, "a", 2, now), [0, 1000]);
+        assert_eq!(guess(&login_throttle, GOOD, "b", 1, now), [0]);
     }
 
     #[test]
     fn an_outdated_password_is_no_guess() {
-        let (logins, now) = (Logins::default(), Instant::now());
+        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
         for _ in 0..100 {
-            assert_eq!(logins.note(BAD, b"a", b"old", false, now), Duration::ZERO);
+            assert_eq!(login_throttle.note(BAD, b"a", b"old", false, now), Duration::ZERO);
         }
     }
 
@@ -257,11 +263,11 @@ mod tests {
         assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1:2:3"));
         assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));
         assert_eq!(address("::ffff:192.0.2.1"), BAD);
-        let (logins, now) = (Logins::default(), Instant::now());
-        for number in 0..5 * REMEMBERED as u32 {
-            logins.note(IpAddr::V4(number.into()), b"a", b"b", false, now);
+        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
+        for number in 0..5 * TRACKED_MIN as u32 {
+            login_throttle.note(IpAddr::V4(number.into()), b"a", b"b", false, now);
         }
-        let failures = logins.failures.lock();
-        assert!(failures.addresses.new.len() + failures.addresses.old.len() <= 2 * REMEMBERED);
+        let failures = login_throttle.failures.lock();
+        assert!(failures.addresses.new.len() + failures.addresses.old.len() <= 2 * TRACKED_MIN);
     }
 }

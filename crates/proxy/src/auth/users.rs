@@ -28,10 +28,10 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 pub(crate) use meridian_topology::DEFAULT_USER;
-pub(crate) use proof::{Login, Proof, Rejected};
+pub(crate) use proof::{Login, LoginError, LoginProof};
 
 /// The last use of a token is told so often, in milliseconds.
-const USE_TOLD_EVERY_MS: u64 = 60_000;
+const USE_REPORT_INTERVAL_MS: u64 = 60_000;
 
 /// A user and its rules.
 #[derive(Debug)]
@@ -133,10 +133,10 @@ impl Accounts {
     }
 
     /// Tells the cluster which users were used.
-    pub(crate) fn tell_uses(&self, router: &Router, database: DatabaseId) {
+    pub(crate) fn report_uses(&self, router: &Router, database: DatabaseId) {
         let now_ms = router.wall_ms();
         for account in self.by_name.values() {
-            if now_ms.abs_diff(account.use_told_ms.load(Ordering::Relaxed)) >= USE_TOLD_EVERY_MS
+            if now_ms.abs_diff(account.use_told_ms.load(Ordering::Relaxed)) >= USE_REPORT_INTERVAL_MS
                 && account.is_used.swap(false, Ordering::Relaxed)
             {
                 account.use_told_ms.store(now_ms, Ordering::Relaxed);

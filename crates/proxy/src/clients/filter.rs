@@ -6,7 +6,7 @@ use super::{Client, ClientFlags};
 
 /// The kinds of connections that `TYPE` tells apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ClientKind {
     Normal,
     /// A link from a leader in Redis' own replication; nobody is one here.
     Leader,
@@ -15,29 +15,29 @@ pub(crate) enum Kind {
     PubSub,
 }
 
-impl Kind {
+impl ClientKind {
     /// The kind of that name, in any case.
-    pub(crate) fn named(name: &[u8]) -> Option<Kind> {
-        let names: &[(&[u8], Kind)] = &[
-            (b"normal", Kind::Normal),
-            (b"master", Kind::Leader),
-            (b"slave", Kind::Replica),
-            (b"replica", Kind::Replica),
-            (b"pubsub", Kind::PubSub),
+    pub(crate) fn named(name: &[u8]) -> Option<ClientKind> {
+        let names: &[(&[u8], ClientKind)] = &[
+            (b"normal", ClientKind::Normal),
+            (b"master", ClientKind::Leader),
+            (b"slave", ClientKind::Replica),
+            (b"replica", ClientKind::Replica),
+            (b"pubsub", ClientKind::PubSub),
         ];
         names.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, kind)| *kind)
     }
 
-    pub(crate) fn of(client: &Client) -> Kind {
-        if client.flags().contains(ClientFlags::PUBSUB) { Kind::PubSub } else { Kind::Normal }
+    pub(crate) fn of(client: &Client) -> ClientKind {
+        if client.flags().contains(ClientFlags::PUBSUB) { ClientKind::PubSub } else { ClientKind::Normal }
     }
 }
 
 /// Conditions that all must hold; one that is not given holds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Filter {
+pub(crate) struct ClientFilter {
     pub(crate) id: Option<u64>,
-    pub(crate) kind: Option<Kind>,
+    pub(crate) kind: Option<ClientKind>,
     pub(crate) user: Option<Vec<u8>>,
     pub(crate) address: Option<Vec<u8>>,
     pub(crate) local_address: Option<Vec<u8>>,
@@ -47,14 +47,14 @@ pub(crate) struct Filter {
     pub(crate) except: Option<u64>,
 }
 
-impl Filter {
+impl ClientFilter {
     pub(crate) fn matches(&self, client: &Client) -> bool {
         let is =
             |wanted: &Option<Vec<u8>>, is: &str| wanted.as_ref().is_none_or(|wanted| wanted == is.as_bytes());
         self.id.is_none_or(|id| id == client.id)
             && self.least_age.is_none_or(|least| client.age(Instant::now()).as_secs() >= least)
             && self.except != Some(client.id)
-            && self.kind.is_none_or(|kind| kind == Kind::of(client))
+            && self.kind.is_none_or(|kind| kind == ClientKind::of(client))
             && self.user.as_ref().is_none_or(|user| *user == client.account().name)
             && is(&self.address, &client.address.to_string())
             && is(&self.local_address, &client.local_address.to_string())

@@ -14,24 +14,24 @@ const RANGE_BITS: u32 = 32;
 
 /// The ids that a process gives out.
 #[derive(Debug)]
-pub(super) struct Ids {
+pub(super) struct ClientIds {
     first: u64,
     next: AtomicU64,
 }
 
-impl Default for Ids {
-    fn default() -> Ids {
-        Ids::from(BEGIN.start + meridian_rt::random::next_u64() % (BEGIN.end - BEGIN.start))
+impl Default for ClientIds {
+    fn default() -> ClientIds {
+        ClientIds::from(BEGIN.start + meridian_rt::random::next_u64() % (BEGIN.end - BEGIN.start))
     }
 }
 
-impl From<u64> for Ids {
-    fn from(first: u64) -> Ids {
-        Ids { first, next: AtomicU64::new(first) }
+impl From<u64> for ClientIds {
+    fn from(first: u64) -> ClientIds {
+        ClientIds { first, next: AtomicU64::new(first) }
     }
 }
 
-impl Ids {
+impl ClientIds {
     /// Gives out the next.
     pub(super) fn draw(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
@@ -65,19 +65,19 @@ mod tests {
 
     #[test]
     fn ids_grow_and_javascript_can_hold_them() {
-        let ids = Ids::default();
+        let ids = ClientIds::default();
         let [first, second] = [ids.draw(), ids.draw()];
         assert!(first < second && second < 1 << 53 && first > 0);
         assert!(ids.contains(first) && ids.contains(second));
         assert!(!ids.contains(first - 1) && !ids.contains(second + 1));
-        assert_ne!(Ids::default().draw(), first, "another process, or this one started again");
+        assert_ne!(ClientIds::default().draw(), first, "another process, or this one started again");
     }
 
     #[test]
     fn a_process_answers_to_a_range_before_it_gives_out_its_ids() {
         let begin = 7_u64 << RANGE_BITS;
-        assert_eq!(Ids::from(begin).ranges(), (7, 7));
-        assert_eq!(Ids::from(begin + (3 << (RANGE_BITS - 2))).ranges(), (7, 8));
+        assert_eq!(ClientIds::from(begin).ranges(), (7, 7));
+        assert_eq!(ClientIds::from(begin + (3 << (RANGE_BITS - 2))).ranges(), (7, 8));
         assert_eq!(range_of(begin - 1), 6);
     }
 }

@@ -56,7 +56,7 @@ impl Client {
             watch = load(&self.watched),
             multi_bytes = load(&self.queued_bytes),
             flags = letters(self.flags()),
-            db = self.numbered.load(Ordering::Relaxed),
+            db = self.db_index.load(Ordering::Relaxed),
             peak = load(&buffers.reply_peak),
             total = size_of::<Client>() + query + query_free + argv + reply_capacity.max(unsent),
             events = if unsent > 0 { "rw" } else { "r" },

@@ -15,33 +15,33 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{AtomicBuffers, Client, ClientFlags, ids::Ids};
+use super::{AtomicBufferSizes, Client, ClientFlags, ids::ClientIds};
 use crate::auth::users::Account;
 
 /// The connections of a process, as the users of one database see them: only their own.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Registry {
-    inner: Arc<Inner>,
+pub(crate) struct ClientRegistry {
+    inner: Arc<RegistryState>,
     database: DatabaseId,
     /// How many connections the database has.
     count: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
-    ids: Ids,
+struct RegistryState {
+    ids: ClientIds,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
-impl Registry {
+impl ClientRegistry {
     /// Nobody is connected.
-    pub(crate) fn new() -> Registry {
-        Registry::default()
+    pub(crate) fn new() -> ClientRegistry {
+        ClientRegistry::default()
     }
 
     /// The same connections, as the users of another database see them.
-    pub(crate) fn of(&self, database: DatabaseId) -> Registry {
-        Registry { inner: Arc::clone(&self.inner), database, count: Arc::default() }
+    pub(crate) fn of(&self, database: DatabaseId) -> ClientRegistry {
+        ClientRegistry { inner: Arc::clone(&self.inner), database, count: Arc::default() }
     }
 
     /// Enters a connection; it leaves when the registration is dropped.
@@ -63,14 +63,14 @@ impl Registry {
             created: Instant::now(),
             touched_ms: AtomicU64::new(0),
             is_served: AtomicBool::new(false),
-            numbered: AtomicU8::new(0),
+            db_index: AtomicU8::new(0),
             protocol: AtomicU8::new(2),
             flags: AtomicU32::new(0),
             queued: AtomicI64::new(-1),
             queued_bytes: AtomicUsize::new(0),
             watched: AtomicUsize::new(0),
             command: AtomicU32::new(0),
-            buffers: AtomicBuffers::default(),
+            buffers: AtomicBufferSizes::default(),
             subscriptions: Default::default(),
             labels: Mutex::default(),
             account: Mutex::new(account),
@@ -105,9 +105,9 @@ impl Registry {
     }
 
     /// Counts one connection more for the database, until the place is dropped.
-    fn place(&self) -> Place {
+    fn place(&self) -> ConnectionPermit {
         self.count.fetch_add(1, Ordering::Relaxed);
-        Place(Arc::clone(&self.count))
+        ConnectionPermit(Arc::clone(&self.count))
     }
 
     /// A connection belongs to this database from now on.
@@ -158,7 +158,7 @@ impl Registry {
 #[derive(Debug)]
 pub(crate) struct Registration {
     client: Arc<Client>,
-    registry: Arc<Inner>,
+    registry: Arc<RegistryState>,
 }
 
 impl Registration {
@@ -177,9 +177,9 @@ impl Drop for Registration {
 
 /// One connection in the count of its database.
 #[derive(Debug)]
-pub(super) struct Place(Arc<AtomicUsize>);
+pub(super) struct ConnectionPermit(Arc<AtomicUsize>);
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn ids_are_never_reused_and_a_dropped_registration_is_gone() {
-        let registry = Registry::new();
+        let registry = ClientRegistry::new();
         let first = registry.register(address(1), address(9), 3, account());
         let id = first.client().id;
         drop(first);
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_killed_client_is_gone_for_everybody_at_once() {
-        let registry = Registry::new();
+        let registry = ClientRegistry::new();
         let client = registry.register(address(1), address(9), 3, account());
         client.client().kill();
         assert!(registry.get(client.client().id).is_none());
@@ -221,7 +221,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_kill_wakes_whoever_waits_and_is_not_lost_on_whoever_waits_later() {
-        let registry = Registry::new();
+        let registry = ClientRegistry::new();
         let registration = registry.register(address(1), address(9), 3, account());
         let client = Arc::clone(registration.client());
         let waiting = tokio::spawn(async move { client.killed().await });
@@ -233,7 +233,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_idle_are_killed() {
-        let registry = Registry::new();
+        let registry = ClientRegistry::new();
         let [quiet, busy, blocked, monitor, served] =
             [1, 2, 3, 4, 5].map(|port| registry.register(address(port), address(9), 3, account()));
         blocked.client().set(ClientFlags::BLOCKED, true);

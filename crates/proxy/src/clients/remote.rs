@@ -13,7 +13,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
 use super::{
-    Registry,
+    ClientRegistry,
     ids::{name_of, range_of},
 };
 
@@ -22,18 +22,22 @@ pub(crate) const OF_DATABASE: &[u8] = b"OF-DATABASE";
 
 /// The way to clients of other processes.
 #[derive(Debug)]
-pub(crate) struct Elsewhere {
+pub(crate) struct RemoteClients {
     follower: Arc<Follower>,
-    registry: Registry,
+    registry: ClientRegistry,
     /// Whose users ask: they find their own clients only.
     database: DatabaseId,
     /// The last range that this process answers to.
     last: Mutex<Option<u64>>,
 }
 
-impl Elsewhere {
-    pub(crate) fn new(follower: Arc<Follower>, registry: Registry, database: DatabaseId) -> Elsewhere {
-        Elsewhere { follower, registry, database, last: Mutex::new(None) }
+impl RemoteClients {
+    pub(crate) fn new(
+        follower: Arc<Follower>,
+        registry: ClientRegistry,
+        database: DatabaseId,
+    ) -> RemoteClients {
+        RemoteClients { follower, registry, database, last: Mutex::new(None) }
     }
 
     /// Lets others find the clients of this process, those too that come within the next hours.
@@ -61,7 +65,7 @@ impl Elsewhere {
         self.follower.ask(&name_of(range_of(id)), Bytes::from(bytes))
     }
 
-    /// As [`Elsewhere::ask`], for somebody who wants a yes or no.
+    /// As [`RemoteClients::ask`], for somebody who wants a yes or no.
     ///
     /// # Errors
     /// If the process does not answer.

@@ -12,29 +12,29 @@ use std::{collections::BTreeMap, net::IpAddr};
 use meridian_topology::{SLOT_COUNT, ShardId};
 
 use crate::{
-    Member, Replication, ShardView, Shared, Topology,
+    AdvertisedNode, DatabaseState, Replication, ShardView, Topology,
     clients::{Client, ClientFlags},
     cluster::view::replica_id,
-    listener::{Entrance, ListenerKind, ToldTopology},
+    listener::{AdvertisedTopology, Listener, ListenerKind},
     session::Session,
 };
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct ClusterNodes {
     /// Those that clients can reach.
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<AdvertisedNode>,
     /// The place among them of this process.
     pub(crate) own: usize,
     /// In order of their masters.
-    pub(crate) groups: Vec<Group>,
+    pub(crate) groups: Vec<MasterGroup>,
     /// The client's connection is encrypted, and so are the ports of the members.
     pub(crate) tls: bool,
 }
 
 /// A master with its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Group {
+pub(crate) struct MasterGroup {
     /// 40 hexadecimal digits.
     pub(crate) id: String,
     pub(crate) master: usize,
@@ -45,19 +45,19 @@ pub(crate) struct Group {
     pub(crate) shards: Vec<ShardId>,
 }
 
-impl Told {
+impl ClusterNodes {
     /// What a client is told that knows the cluster; `None` for others.
-    pub(crate) fn of_cluster(shared: &Shared, session: &Session) -> Option<Told> {
-        let entrance = session.entrance();
-        entrance.is_cluster().then(|| Told::of(shared, entrance, session.client()))
+    pub(crate) fn of_cluster(db: &DatabaseState, session: &Session) -> Option<ClusterNodes> {
+        let listener = session.listener();
+        listener.is_cluster().then(|| ClusterNodes::of(db, listener, session.client()))
     }
 
     /// What a client is told that has come in there.
-    pub(crate) fn of(shared: &Shared, entrance: &Entrance, client: &Client) -> Told {
+    pub(crate) fn of(db: &DatabaseState, listener: &Listener, client: &Client) -> ClusterNodes {
         let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
-        let Topology { mut members, own, shards } = shared.cluster.topology(&entrance.name);
+        let Topology { mut members, own, shards } = db.cluster.topology(&listener.name);
         let own = own.unwrap_or_else(|| {
-            members.push(Member { id: shared.cluster.summary().id, ..Member::default() });
+            members.push(AdvertisedNode { id: db.cluster.summary().id, ..AdvertisedNode::default() });
             members.len() - 1
         });
         if members[own].host.is_empty() {
@@ -66,21 +66,21 @@ impl Told {
         for member in &mut members {
             member.resolve(address.ip());
             // Of the usual listeners the map has the ports without TLS alone.
-            if tls && entrance.name.is_empty() && !member.host.is_empty() {
+            if tls && listener.name.is_empty() && !member.host.is_empty() {
                 member.port = address.port();
             }
         }
         let is_single =
-            !entrance.is_cluster() && shared.process.config.load().told_topology == ToldTopology::Single;
+            !listener.is_cluster() && db.process.config.load().told_topology == AdvertisedTopology::Single;
         let groups = if is_single { single(&members, own, &shards) } else { groups(&members, own, &shards) };
-        let mut told = Told { members, own, groups, tls };
-        if entrance.is_cluster() {
-            told.list_masters_as_replicas(&shards, entrance.kind, address.ip());
-            if shared.process.is_leaving() {
-                told.fail_as_replica(own);
+        let mut advertised = ClusterNodes { members, own, groups, tls };
+        if listener.is_cluster() {
+            advertised.list_masters_as_replicas(&shards, listener.kind, address.ip());
+            if db.process.is_leaving() {
+                advertised.fail_as_replica(own);
             }
         }
-        told
+        advertised
     }
 
     /// Marks a node as failed wherever it is listed as a replica, so that clients stop reading from it.
@@ -98,7 +98,7 @@ impl Told {
         for at in 0..count {
             let node = self.groups[at].master;
             let Some(mut replica) = self.members[node].as_replica() else { continue };
-            let follows = |group: &Group| {
+            let follows = |group: &MasterGroup| {
                 shards
                     .iter()
                     .any(|shard| group.shards.contains(&shard.shard) && shard.followers.contains(&node))
@@ -122,22 +122,22 @@ impl Told {
     pub(crate) fn config_epoch(&self, place: usize, current: u64) -> u64 {
         let without_slots =
             || self.groups.len() + (0..place).filter(|other| self.group_of(*other).is_none()).count();
-        let has_part = |group: &Group| group.master == place || group.replicas.contains(&place);
+        let has_part = |group: &MasterGroup| group.master == place || group.replicas.contains(&place);
         current.saturating_sub(self.groups.iter().position(has_part).unwrap_or_else(without_slots) as u64)
     }
 
     /// The group that a member has a part in.
-    pub(crate) fn group_of(&self, place: usize) -> Option<&Group> {
+    pub(crate) fn group_of(&self, place: usize) -> Option<&MasterGroup> {
         self.groups.iter().find(|group| group.master == place || group.replicas.contains(&place))
     }
 
     /// The group that it is the master of.
-    pub(crate) fn led_by(&self, place: usize) -> Option<&Group> {
+    pub(crate) fn led_by(&self, place: usize) -> Option<&MasterGroup> {
         self.groups.iter().find(|group| group.master == place)
     }
 
     /// The master that this process follows, if it is a replica.
-    pub(crate) fn own_master(&self) -> Option<&Member> {
+    pub(crate) fn own_master(&self) -> Option<&AdvertisedNode> {
         let group = self.group_of(self.own).filter(|group| group.master != self.own)?;
         Some(&self.members[group.master])
     }
@@ -160,7 +160,7 @@ impl Told {
 }
 
 /// Who stands for the leader of a shard.
-fn master(members: &[Member], own: usize, shard: &ShardView) -> usize {
+fn master(members: &[AdvertisedNode], own: usize, shard: &ShardView) -> usize {
     let can_be_reached = |place: &usize| !members[*place].host.is_empty();
     let is_there = |place: &usize| can_be_reached(place) && !members[*place].lost;
     let leader = shard.leader.filter(can_be_reached);
@@ -168,11 +168,11 @@ fn master(members: &[Member], own: usize, shard: &ShardView) -> usize {
     leader.or_else(follower).or_else(|| (0..members.len()).find(is_there)).unwrap_or(own)
 }
 
-fn groups(members: &[Member], own: usize, shards: &[ShardView]) -> Vec<Group> {
-    let mut groups: BTreeMap<usize, Group> = BTreeMap::new();
+fn groups(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<MasterGroup> {
+    let mut groups: BTreeMap<usize, MasterGroup> = BTreeMap::new();
     let masters: Vec<usize> = shards.iter().map(|shard| master(members, own, shard)).collect();
     for (shard, master) in shards.iter().zip(&masters) {
-        let begin = || Group { id: shard.id.clone(), master: *master, ..Group::default() };
+        let begin = || MasterGroup { id: shard.id.clone(), master: *master, ..MasterGroup::default() };
         let group = groups.entry(*master).or_insert_with(begin);
         group.runs.extend(&shard.runs);
         group.shards.push(shard.shard);
@@ -188,17 +188,17 @@ fn groups(members: &[Member], own: usize, shards: &[ShardView]) -> Vec<Group> {
             group.replicas.push(place);
         }
     }
-    let mut groups: Vec<Group> = groups.into_values().collect();
+    let mut groups: Vec<MasterGroup> = groups.into_values().collect();
     groups.iter_mut().for_each(|group| group.runs = joined(std::mem::take(&mut group.runs)));
     groups
 }
 
 /// The leader of the first slot has all of them.
-fn single(members: &[Member], own: usize, shards: &[ShardView]) -> Vec<Group> {
+fn single(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<MasterGroup> {
     let Some(first) = shards.iter().min_by_key(|shard| shard.runs.first()) else { return Vec::new() };
     let master = master(members, own, first);
     let is_replica = |place: &usize| *place != master && !members[*place].host.is_empty();
-    vec![Group {
+    vec![MasterGroup {
         id: first.id.clone(),
         master,
         replicas: (0..members.len()).filter(is_replica).collect(),
@@ -224,8 +224,11 @@ fn joined(mut runs: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
 mod tests {
     use super::*;
 
-    fn members(hosts: &[&str]) -> Vec<Member> {
-        hosts.iter().map(|host| Member { host: (*host).to_owned(), ..Member::default() }).collect()
+    fn members(hosts: &[&str]) -> Vec<AdvertisedNode> {
+        hosts
+            .iter()
+            .map(|host| AdvertisedNode { host: (*host).to_owned(), ..AdvertisedNode::default() })
+            .collect()
     }
 
     fn shard(id: u32, run: (u16, u16), leader: Option<usize>, followers: &[usize]) -> ShardView {
@@ -241,11 +244,11 @@ mod tests {
             shard(2, (100, 199), Some(1), &[0, 2, 3]),
             shard(3, (200, 299), Some(1), &[0, 2]),
         ];
-        let told = groups(&members, 0, &shards);
+        let advertised = groups(&members, 0, &shards);
         let seen: Vec<_> =
-            told.iter().map(|group| (group.master, &group.replicas[..], &group.runs[..])).collect();
+            advertised.iter().map(|group| (group.master, &group.replicas[..], &group.runs[..])).collect();
         assert_eq!(seen, [(0, &[2, 4][..], &[(0, 99)][..]), (1, &[3], &[(100, 299)])]);
-        assert_eq!(told[1].shards, [ShardId(2), ShardId(3)]);
+        assert_eq!(advertised[1].shards, [ShardId(2), ShardId(3)]);
     }
 
     #[test]
@@ -263,9 +266,9 @@ mod tests {
     fn one_server_has_all_slots() {
         let members = members(&["a", "b", ""]);
         let shards = [shard(2, (100, 16_383), Some(0), &[1]), shard(1, (0, 99), Some(1), &[0])];
-        let told = single(&members, 0, &shards);
-        assert_eq!((told.len(), told[0].master, &told[0].replicas[..]), (1, 1, &[0][..]));
-        assert_eq!(told[0].runs, [(0, 16_383)]);
+        let advertised = single(&members, 0, &shards);
+        assert_eq!((advertised.len(), advertised[0].master, &advertised[0].replicas[..]), (1, 1, &[0][..]));
+        assert_eq!(advertised[0].runs, [(0, 16_383)]);
     }
 
     #[test]
@@ -281,15 +284,21 @@ mod tests {
             shard(3, (20, 29), Some(2), &[0, 1]),
         ];
         for (kind, own) in [(ListenerKind::Cluster, "0a"), (ListenerKind::Replica, "fa")] {
-            let mut told =
-                Told { members: members.clone(), own: 0, groups: groups(&members, 0, &shards), tls: false };
-            told.list_masters_as_replicas(&shards, kind, IpAddr::from([127, 0, 0, 1]));
-            let replicas = told.groups.iter().map(|group| told.members[group.replicas[0]].id.as_str());
+            let mut advertised = ClusterNodes {
+                members: members.clone(),
+                own: 0,
+                groups: groups(&members, 0, &shards),
+                tls: false,
+            };
+            advertised.list_masters_as_replicas(&shards, kind, IpAddr::from([127, 0, 0, 1]));
+            let replicas =
+                advertised.groups.iter().map(|group| advertised.members[group.replicas[0]].id.as_str());
             assert_eq!(replicas.collect::<Vec<_>>(), ["fc", "fa", "fb"]);
-            assert_eq!(told.members[told.own].id, own);
-            assert_eq!([0, 1, 2, 3, 4, 5].map(|place| told.config_epoch(place, 9)), [9, 8, 7, 8, 7, 9]);
-            told.fail_as_replica(0);
-            let lost = told.members.iter().filter(|member| member.lost).map(|member| member.id.as_str());
+            assert_eq!(advertised.members[advertised.own].id, own);
+            assert_eq!([0, 1, 2, 3, 4, 5].map(|place| advertised.config_epoch(place, 9)), [9, 8, 7, 8, 7, 9]);
+            advertised.fail_as_replica(0);
+            let lost =
+                advertised.members.iter().filter(|member| member.lost).map(|member| member.id.as_str());
             assert_eq!(lost.collect::<Vec<_>>(), ["fa"]);
         }
     }

@@ -8,13 +8,13 @@ use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
 
 use crate::{
-    ClusterView, Contents, Counted, FollowerState, FollowerView, KeyspaceStats, KnownScripts, Member,
-    MemoryUse, Replication, ShardView, Summary, Topology, cluster::view::host_and_port,
-    listener::replica_listener,
+    AdvertisedNode, ClusterSummary, ClusterView, FollowerState, FollowerView, KeyspaceContents,
+    KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView, Topology,
+    cluster::view::host_and_port, listener::replica_listener,
 };
 
 /// A replica of which its leader has heard nothing for so long does not follow. It is heard many times a second.
-pub const GONE_AFTER: Duration = Duration::from_secs(2);
+pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers what INFO, CLUSTER and WAIT want to know from the router's map and the leaders of the shards.
 #[derive(Clone, Debug)]
@@ -46,8 +46,8 @@ fn average(parts: [(u64, u64); 2]) -> u64 {
 
 /// Adds what one shard has of a numbered database to what the others have.
 fn add(sums: &mut BTreeMap<u8, KeyspaceStats>, keyspace: &KeyspaceStatistics) {
-    let Some(numbered) = u8::try_from(keyspace.numbered).ok().filter(|_| keyspace.keys > 0) else { return };
-    let sum = sums.entry(numbered).or_insert(KeyspaceStats { numbered, ..KeyspaceStats::default() });
+    let Some(db_index) = u8::try_from(keyspace.db_index).ok().filter(|_| keyspace.keys > 0) else { return };
+    let sum = sums.entry(db_index).or_insert(KeyspaceStats { db_index, ..KeyspaceStats::default() });
     sum.keys += keyspace.keys;
     sum.avg_ttl_ms = average([(sum.avg_ttl_ms, sum.expires), (keyspace.average_ttl_ms, keyspace.expiring)]);
     sum.expires += keyspace.expiring;
@@ -69,7 +69,7 @@ fn replication(map: &ClusterMap, shard: &ShardStatistics) -> Replication {
         // A node that serves no clients is told by where other nodes reach it.
         let reached_at = if node.client_address.is_empty() { &node.address } else { &node.client_address };
         let (host, port) = host_and_port(reached_at);
-        (silent_for < GONE_AFTER).then_some(FollowerView {
+        (silent_for < REPLICA_TIMEOUT).then_some(FollowerView {
             id: member_id(map, node.id),
             host,
             port,
@@ -122,7 +122,7 @@ impl ClusterView for RouterView {
         Arc::new(RouterView { router: Arc::clone(&self.router), database })
     }
 
-    fn summary(&self) -> Summary {
+    fn summary(&self) -> ClusterSummary {
         let map = self.router.map();
         let table = self.router.table();
         let node = self.router.node();
@@ -133,7 +133,7 @@ impl ClusterView for RouterView {
         let owners: Vec<usize> = Slot::all().filter_map(|slot| table.owner(self.database, slot)).collect();
         let served = owners.iter().filter(|link| led_links[**link]);
         let led = data.clone().filter(|(shard, _)| node.is_some() && leader(shard) == node);
-        Summary {
+        ClusterSummary {
             id: member_id(&map, node.unwrap_or_default()),
             epoch: map.epoch.0,
             nodes: map.nodes.len() as u64,
@@ -157,7 +157,7 @@ impl ClusterView for RouterView {
             let (host, port) = address.map(|address| host_and_port(address)).unwrap_or_default();
             let id = member_id(&map, node.id);
             let replica_address = node.listeners.get(&for_replicas).map(|address| host_and_port(address));
-            Member { id, host, port, lost: self.router.is_lost(node.id), replica_address }
+            AdvertisedNode { id, host, port, lost: self.router.is_lost(node.id), replica_address }
         });
         let slots = map.databases.get(&self.database).map(|database| &database.slots);
         let runs = slots.map(|slots| slots.ranges()).unwrap_or_default();
@@ -189,12 +189,12 @@ impl ClusterView for RouterView {
         }
     }
 
-    fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, Contents> {
+    fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents> {
         let (router, database) = (Arc::clone(&self.router), self.database);
         Box::pin(async move {
             let mut sums: BTreeMap<u8, KeyspaceStats> = BTreeMap::new();
-            let mut counted = Counted::default();
-            let (mut scripts, mut loaded) = (KnownScripts::default(), 0);
+            let mut counted = LeaderCounters::default();
+            let (mut scripts, mut loaded) = (ScriptStats::default(), 0);
             let mut memory = MemoryUse { policy: "noeviction".to_owned(), ..MemoryUse::default() };
             let mut replication: Option<Replication> = None;
             let is_wanted = |shard: &ShardStatistics| {
@@ -241,8 +241,8 @@ impl ClusterView for RouterView {
             let part = overhead as f64 / memory.shards.max(1) as f64;
             memory.overhead = (memory.used as f64 * part) as u64;
             scripts.cached += loaded;
-            Contents {
-                numbered: sums.into_values().collect(),
+            KeyspaceContents {
+                db_index: sums.into_values().collect(),
                 counted,
                 memory,
                 scripts,

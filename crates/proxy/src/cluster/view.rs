@@ -10,7 +10,7 @@ use meridian_topology::{DatabaseId, ShardId, UserChange};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceStats {
     /// 0 to 15.
-    pub numbered: u8,
+    pub db_index: u8,
     pub keys: u64,
     /// How many of them expire.
     pub expires: u64,
@@ -26,12 +26,12 @@ pub struct KeyspaceStats {
 
 /// What all shards tell of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contents {
+pub struct KeyspaceContents {
     /// The numbered databases that have keys, in order.
-    pub numbered: Vec<KeyspaceStats>,
-    pub counted: Counted,
+    pub db_index: Vec<KeyspaceStats>,
+    pub counted: LeaderCounters,
     pub memory: MemoryUse,
-    pub scripts: KnownScripts,
+    pub scripts: ScriptStats,
     pub replication: Replication,
 }
 
@@ -47,7 +47,7 @@ pub struct Replication {
 /// A replica that follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowerView {
-    /// That of its node, as in [`Member::id`].
+    /// That of its node, as in [`AdvertisedNode::id`].
     pub id: String,
     /// Where clients reach its node.
     pub host: String,
@@ -114,7 +114,7 @@ impl MemoryUse {
 
 /// What is known of scripts and functions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KnownScripts {
+pub struct ScriptStats {
     /// Scripts that were loaded or run.
     pub cached: u64,
     /// Libraries of functions.
@@ -129,7 +129,7 @@ pub struct KnownScripts {
 
 /// What leaders have counted since they started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counted {
+pub struct LeaderCounters {
     /// Keys whose time had come.
     pub expired_keys: u64,
     /// Fields of hashes whose time had come.
@@ -150,7 +150,7 @@ pub struct Counted {
 
 /// What the cluster map says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct ClusterSummary {
     /// The id of the node in this process (or of the proxy), as 40 hexadecimal digits.
     pub id: String,
     /// Version of the map.
@@ -169,8 +169,8 @@ pub struct Summary {
 
 /// A node as clients may reach it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
-    /// As in [`Summary::id`].
+pub struct AdvertisedNode {
+    /// As in [`ClusterSummary::id`].
     pub id: String,
     /// Where clients reach it; empty if it serves none.
     pub host: String,
@@ -181,11 +181,11 @@ pub struct Member {
     pub replica_address: Option<(String, u16)>,
 }
 
-impl Member {
+impl AdvertisedNode {
     /// The same node as clients see it at its replica listener.
-    pub(crate) fn as_replica(&self) -> Option<Member> {
+    pub(crate) fn as_replica(&self) -> Option<AdvertisedNode> {
         let (host, port) = self.replica_address.clone()?;
-        Some(Member { id: replica_id(&self.id), host, port, lost: self.lost, replica_address: None })
+        Some(AdvertisedNode { id: replica_id(&self.id), host, port, lost: self.lost, replica_address: None })
     }
 
     /// For a client that has reached this process by that address.
@@ -229,7 +229,7 @@ pub struct ShardView {
 /// Who serves what.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
-    pub members: Vec<Member>,
+    pub members: Vec<AdvertisedNode>,
     /// The place among them of the node in this process.
     pub own: Option<usize>,
     pub shards: Vec<ShardView>,
@@ -241,14 +241,14 @@ pub trait ClusterView: Send + Sync + 'static {
     fn of(&self, database: DatabaseId) -> Arc<dyn ClusterView>;
 
     /// The map in short.
-    fn summary(&self) -> Summary;
+    fn summary(&self) -> ClusterSummary;
 
     /// The nodes, as clients reach them by the listeners of this name (empty: the usual ones), and which shards they have.
     fn topology(&self, listener: &str) -> Topology;
 
     /// What the shards hold; only these, if some are given. Does not wait for nodes that do not answer: what they said last
     /// counts.
-    fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, Contents>;
+    fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents>;
 
     /// Waits until `wanted` replicas besides the leader have all that is applied on these shards now (none named: on
     /// all shards), or the

@@ -11,7 +11,7 @@ use meridian_command::{
 use meridian_rt::{clock::wall_micros, random};
 use sha2::{Digest as _, Sha256};
 
-use super::{Answer, Context};
+use super::{HandlerContext, ImmediateHandler};
 use crate::{
     admission::gate,
     auth::{throttle, users::Account},
@@ -22,21 +22,21 @@ pub(super) use users::{delete_users, set_user};
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 /// How many entries ACL LOG shows unless told.
-const SHOWN: usize = 10;
+const DEFAULT_LOG_COUNT: usize = 10;
 
-pub(super) fn who_am_i(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn who_am_i(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.bulk(&context.session.account().name);
     Ok(())
 }
 
-pub(super) fn users(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let accounts = context.shared.users.load();
+pub(super) fn users(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let accounts = context.db.users.load();
     reply.array(accounts.iter().len());
     accounts.iter().for_each(|account| reply.bulk(&account.name));
     Ok(())
 }
 
-pub(super) fn categories(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn categories(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     match args.as_slice() {
         [] => {
             let names: Vec<&str> = Categories::all().names().collect();
@@ -60,8 +60,8 @@ fn hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) fn list(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let accounts = context.shared.users.load();
+pub(super) fn list(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let accounts = context.db.users.load();
     reply.array(accounts.iter().len());
     for account in accounts.iter() {
         reply.bulk(&[b"user ", account.name.as_slice(), b" ", &account.rules.describe()].concat());
@@ -69,8 +69,12 @@ pub(super) fn list(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer
     Ok(())
 }
 
-pub(super) fn get_user(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let accounts = context.shared.users.load();
+pub(super) fn get_user(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let accounts = context.db.users.load();
     let Some(account) = accounts.get(&args[0]) else {
         reply.null();
         return Ok(());
@@ -106,9 +110,13 @@ fn write_selector(selector: &Selector, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-pub(super) fn dry_run(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn dry_run(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let (name, call) = (&args[0], args.from(1));
-    let account = context.shared.users.load().get(name).map(Arc::clone);
+    let account = context.db.users.load().get(name).map(Arc::clone);
     let account =
         account.ok_or_else(|| ReplyError::from_bytes([b"ERR User '", name, b"' not found"].concat()))?;
     let call = call.as_slice();
@@ -127,7 +135,7 @@ pub(super) fn dry_run(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-pub(super) fn draw_password(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn draw_password(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     let bits = match args.as_slice() {
         [] => PASSWORD_BITS,
         [bits] => parse_i64(bits).ok_or(ReplyError::NOT_AN_INTEGER)?,
@@ -147,14 +155,18 @@ pub(super) fn draw_password(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Ans
 }
 
 /// ACL RESTTOKEN. Whoever tries passwords here is slowed as by AUTH.
-pub(super) fn rest_token(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn rest_token(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let (user, password) = (&args[0], &args[1]);
     // A user without a password has no token.
     let has_token =
         |account: &Arc<Account>| !account.rules.takes_any_password() && account.rules.admits(password);
-    let is_right = context.shared.users.load().get(user).is_some_and(has_token);
+    let is_right = context.db.users.load().get(user).is_some_and(has_token);
     let client = Arc::clone(context.session.client());
-    context.late = throttle::hold_back(context.shared, &client, user, password, is_right, context.called);
+    context.late = throttle::hold_back(context.db, &client, user, password, is_right, context.called);
     if !is_right {
         let name = String::from_utf8_lossy(user);
         return Err(ReplyError::from_text(format!("ERR Wrong password or user \"{name}\" does not exist")));
@@ -164,7 +176,7 @@ pub(super) fn rest_token(context: &mut Context<'_>, args: &Args<'_>, reply: &mut
 }
 
 /// ACL GENTOKEN.
-pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     let drawn = hex(&random::next_u128().to_be_bytes());
     let password = match args.as_slice() {
         [_] => drawn.as_bytes(),
@@ -176,7 +188,7 @@ pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer
 }
 
 /// ACL SAVE and LOAD: users are kept by the cluster, in no file. What Redis says without a file of users is true of that.
-pub(super) fn file() -> Answer {
+pub(super) fn file() -> ImmediateHandler {
     Err(ReplyError::new(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
          SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order \
@@ -184,10 +196,14 @@ pub(super) fn file() -> Answer {
     ))
 }
 
-pub(super) fn log(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let refusals = &context.shared.acl_log;
+pub(super) fn log(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let refusals = &context.db.acl_log;
     let count = match args.as_slice() {
-        [] => SHOWN,
+        [] => DEFAULT_LOG_COUNT,
         [word] if word.eq_ignore_ascii_case(b"reset") => {
             refusals.clear();
             reply.ok();

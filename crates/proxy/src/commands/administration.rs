@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use meridian_command::{Args, MODULES, ProxyCommand, REDIS_VERSION, ReplyError, ReplyWriter};
 
-use super::{Answer, Context, Outcome};
-use crate::{Replication, cluster::nodes::Told};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
+use crate::{Replication, cluster::nodes::ClusterNodes};
 
 /// Commands that something else does here.
-pub(super) fn elsewhere(command: ProxyCommand) -> ReplyError {
+pub(super) fn unsupported(command: ProxyCommand) -> ReplyError {
     use ProxyCommand as C;
     ReplyError::new(match command {
         C::Shutdown => "ERR a process is stopped by the signal TERM; it hands its shards over first",
@@ -47,9 +47,13 @@ pub(super) fn for_administrators() -> ReplyError {
 }
 
 /// `NO ONE` asks for what is: the data here is nobody else's.
-pub(super) fn replica_of(command: ProxyCommand, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn replica_of(
+    command: ProxyCommand,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     if !args[0].eq_ignore_ascii_case(b"NO") || !args[1].eq_ignore_ascii_case(b"ONE") {
-        return Err(elsewhere(command));
+        return Err(unsupported(command));
     }
     reply.ok();
     Ok(())
@@ -71,25 +75,25 @@ pub(super) fn modules(reply: &mut ReplyWriter<'_>) {
     }
 }
 
-pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.simple("Background append only file rewriting started");
     Ok(())
 }
 
 /// Where the log ends and who has how much of it, as INFO's section `replication` tells it.
-pub(super) fn role(context: &Context<'_>) -> Outcome {
-    let (shared, protocol) = (Arc::clone(context.shared), context.session.protocol());
-    let told = Told::of_cluster(&shared, context.session);
-    Outcome::Async(Box::pin(async move {
-        let only = told.as_ref().map(Told::own_shards);
-        let mut replication = shared.cluster.contents(only).await.replication;
+pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
+    let (db, protocol) = (Arc::clone(context.db), context.session.protocol());
+    let told = ClusterNodes::of_cluster(&db, context.session);
+    HandlerOutcome::Async(Box::pin(async move {
+        let only = told.as_ref().map(ClusterNodes::own_shards);
+        let mut replication = db.cluster.contents(only).await.replication;
         if let Some(told) = &told {
             told.address(&mut replication);
         }
         let Replication { last_index, followers } = replication;
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
-        if let Some(master) = told.as_ref().and_then(Told::own_master) {
+        if let Some(master) = told.as_ref().and_then(ClusterNodes::own_master) {
             reply.array(5);
             reply.bulk(b"slave");
             reply.bulk(master.host.as_bytes());
@@ -113,7 +117,7 @@ pub(super) fn role(context: &Context<'_>) -> Outcome {
 }
 
 /// Meridians, seen from above a pole.
-pub(super) fn lolwut(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn lolwut(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     const RADIUS: i32 = 8;
     let mut text = String::new();
     for y in -RADIUS..=RADIUS {
@@ -132,7 +136,7 @@ pub(super) fn lolwut(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
         text.truncate(text.trim_end().len());
         text.push('\n');
     }
-    let version = &context.shared.process.identity.version;
+    let version = &context.db.process.identity.version;
     text.push_str(&format!("\nRedis ver. {REDIS_VERSION}, as meridian ver. {version}\n"));
     reply.verbatim("txt", text.as_bytes());
     Ok(())
@@ -142,15 +146,15 @@ pub(super) fn lolwut(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
 ///
 /// # Errors
 /// In a transaction, where the replies of other commands are still to come.
-pub(super) fn monitor(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
+pub(super) fn monitor(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
     if context.session.executes() {
         return Err(ReplyError::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    let (shared, output) = (Arc::clone(context.shared), Arc::clone(context.output));
+    let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
     let id = context.session.id();
     // What is shown comes behind the reply.
     output.hold();
-    let monitoring = shared.observed.monitors.add(id, &output);
+    let monitoring = db.diagnostics.monitors.add(id, &output);
     context.session.monitor(monitoring);
-    Ok(Outcome::Push(Box::pin(std::future::ready(b"+OK\r\n".to_vec()))))
+    Ok(HandlerOutcome::Push(Box::pin(std::future::ready(b"+OK\r\n".to_vec()))))
 }

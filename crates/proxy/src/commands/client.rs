@@ -8,34 +8,34 @@ use futures_util::{
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_rt::clock::Instant;
 
-use super::{Answer, Context, Outcome, handshake::is_printable_word, on_or_off};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler, handshake::is_printable_word, on_or_off};
 use crate::{
-    clients::{Client, Filter, Kind, Unblock},
+    clients::{Client, ClientFilter, ClientKind, UnblockMode},
     idempotency::key,
 };
 
-pub(super) fn id(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.integer(context.session.id() as i64);
     Ok(())
 }
 
-pub(super) fn info(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.verbatim("txt", &line(context.session.client()));
     Ok(())
 }
 
 /// CLIENT LIST. Ids find clients of other processes too.
 pub(super) fn list(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
-    let registry = &context.shared.clients;
+) -> Result<HandlerOutcome, ReplyError> {
+    let registry = &context.db.clients;
     let clients = match args.as_slice() {
         [] => registry.list(),
         [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
-            let kind = Kind::named(kind).ok_or_else(|| unknown_kind(kind))?;
-            let filter = Filter { kind: Some(kind), ..Filter::default() };
+            let kind = ClientKind::named(kind).ok_or_else(|| unknown_kind(kind))?;
+            let filter = ClientFilter { kind: Some(kind), ..ClientFilter::default() };
             registry.list().into_iter().filter(|client| filter.matches(client)).collect()
         }
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
@@ -51,7 +51,7 @@ pub(super) fn list(
     };
     let lines: Vec<u8> = clients.iter().flat_map(|client| line(client)).collect();
     reply.verbatim("txt", &lines);
-    Ok(Outcome::Done)
+    Ok(HandlerOutcome::Done)
 }
 
 /// A client as CLIENT LIST shows it.
@@ -62,13 +62,13 @@ pub(super) fn line(client: &Client) -> Vec<u8> {
     line
 }
 
-fn list_everywhere(context: &Context<'_>, ids: &[u64], reply: &ReplyWriter<'_>) -> Outcome {
-    let lines = ids.iter().map(|id| match context.shared.clients.get(*id) {
+fn list_everywhere(context: &HandlerContext<'_>, ids: &[u64], reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    let lines = ids.iter().map(|id| match context.db.clients.get(*id) {
         Some(client) => Either::Left(ready(Ok(Some(Bytes::from(line(&client)))))),
-        None => Either::Right(context.shared.elsewhere.inquire(*id, &[b"LIST", id.to_string().as_bytes()])),
+        None => Either::Right(context.db.remote_clients.inquire(*id, &[b"LIST", id.to_string().as_bytes()])),
     });
     let (lines, protocol) = (join_all(lines), reply.protocol());
-    Outcome::Async(Box::pin(async move {
+    HandlerOutcome::Async(Box::pin(async move {
         let lines: Result<Vec<Option<Bytes>>, ReplyError> = lines.await.into_iter().collect();
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
@@ -84,7 +84,11 @@ pub(super) fn unknown_kind(kind: &[u8]) -> ReplyError {
     ReplyError::from_bytes([b"ERR Unknown client type '", kind, b"'"].concat())
 }
 
-pub(super) fn set_name(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn set_name(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     if !is_printable_word(&args[0]) {
         return Err(ReplyError::CLIENT_NAME);
     }
@@ -93,13 +97,17 @@ pub(super) fn set_name(context: &Context<'_>, args: &Args<'_>, reply: &mut Reply
     Ok(())
 }
 
-pub(super) fn get_name(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn get_name(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     let name = context.session.client().name();
     reply.bulk_or_null((!name.is_empty()).then_some(&name));
     Ok(())
 }
 
-pub(super) fn set_info(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn set_info(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let (attribute, value) = (&args[0], &args[1]);
     let (label, library) = if attribute.eq_ignore_ascii_case(b"lib-name") {
         ("lib-name", true)
@@ -122,7 +130,11 @@ pub(super) fn set_info(context: &Context<'_>, args: &Args<'_>, reply: &mut Reply
     Ok(())
 }
 
-pub(super) fn replies(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn replies(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let mode = &args[0];
     if mode.eq_ignore_ascii_case(b"skip") {
         context.session.skip_next_reply();
@@ -137,47 +149,61 @@ pub(super) fn replies(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Re
 }
 
 /// CLIENT IDEMPOTENCY.
-pub(super) fn idempotency(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn idempotency(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     context.session.set_key(key(&args[0], 0)?);
     reply.ok();
     Ok(())
 }
 
-pub(super) fn no_evict(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn no_evict(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     context.session.set_no_evict(on_or_off(&args[0])?);
     reply.ok();
     Ok(())
 }
 
-pub(super) fn no_touch(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn no_touch(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     context.session.set_no_touch(on_or_off(&args[0])?);
     reply.ok();
     Ok(())
 }
 
 /// CLIENT UNBLOCK: answers once the command that waited is over and counted, as in Redis.
-pub(super) fn unblock(context: &Context<'_>, args: &Args<'_>) -> Result<Outcome, ReplyError> {
+pub(super) fn unblock(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<HandlerOutcome, ReplyError> {
     let how = match args.as_slice() {
-        [_] => Unblock::TimeOut,
-        [_, word] if word.eq_ignore_ascii_case(b"timeout") => Unblock::TimeOut,
-        [_, word] if word.eq_ignore_ascii_case(b"error") => Unblock::Error,
+        [_] => UnblockMode::TimeOut,
+        [_, word] if word.eq_ignore_ascii_case(b"timeout") => UnblockMode::TimeOut,
+        [_, word] if word.eq_ignore_ascii_case(b"error") => UnblockMode::Error,
         [_, _] => {
             return Err(ReplyError::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
         }
         _ => return Err(ReplyError::wrong_arity(meridian_command::ProxyCommand::ClientUnblock.spec())),
     };
     let id = parse_i64(&args[0]).ok_or(ReplyError::NOT_AN_INTEGER)?;
-    let Ok(id) = u64::try_from(id) else { return Ok(Outcome::Async(Box::pin(ready(b":0\r\n".to_vec())))) };
-    let ended = match context.shared.clients.get(id) {
+    let Ok(id) = u64::try_from(id) else {
+        return Ok(HandlerOutcome::Async(Box::pin(ready(b":0\r\n".to_vec()))));
+    };
+    let ended = match context.db.clients.get(id) {
         Some(client) => Either::Left(client.unblock(how).map(Ok)),
         None => {
-            let reason: &[u8] = if how == Unblock::Error { b"ERROR" } else { b"TIMEOUT" };
+            let reason: &[u8] = if how == UnblockMode::Error { b"ERROR" } else { b"TIMEOUT" };
             let ended =
-                context.shared.elsewhere.inquire(id, &[b"UNBLOCK", id.to_string().as_bytes(), reason]);
+                context.db.remote_clients.inquire(id, &[b"UNBLOCK", id.to_string().as_bytes(), reason]);
             Either::Right(ended.map(|ended| ended.map(|ended| ended.is_some_and(|ended| ended == "1"))))
         }
     };
-    Ok(Outcome::Async(Box::pin(ended.map(|ended| match ended {
+    Ok(HandlerOutcome::Async(Box::pin(ended.map(|ended| match ended {
         Ok(ended) => format!(":{}\r\n", u8::from(ended)).into_bytes(),
         Err(error) => {
             let mut reply = Vec::new();

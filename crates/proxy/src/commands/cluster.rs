@@ -4,25 +4,25 @@ use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_router::DatabasePart;
 use meridian_topology::{SLOT_COUNT, slot_of};
 
-use super::{Answer, Context};
+use super::{HandlerContext, ImmediateHandler};
 use crate::{
-    Member,
-    cluster::nodes::{Group, Told},
+    AdvertisedNode,
+    cluster::nodes::{ClusterNodes, MasterGroup},
 };
 
-pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.integer(i64::from(slot_of(&args[0]).number()));
     Ok(())
 }
 
-pub(super) fn my_id(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let told = told(context);
-    reply.bulk(told.members[told.own].id.as_bytes());
+pub(super) fn my_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let nodes = nodes(context);
+    reply.bulk(nodes.members[nodes.own].id.as_bytes());
     Ok(())
 }
 
-pub(super) fn info(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let (summary, told) = (context.shared.cluster.summary(), told(context));
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let (summary, nodes) = (context.db.cluster.summary(), nodes(context));
     let state = if summary.slots_served == u64::from(SLOT_COUNT) { "ok" } else { "fail" };
     let unserved = summary.slots_assigned.saturating_sub(summary.slots_served);
     let text = format!(
@@ -33,20 +33,20 @@ pub(super) fn info(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer
          total_cluster_links_buffer_limit_exceeded:0\r\n",
         assigned = summary.slots_assigned,
         served = summary.slots_served,
-        nodes = told.reachable().count(),
-        masters = told.groups.len(),
+        nodes = nodes.reachable().count(),
+        masters = nodes.groups.len(),
         epoch = summary.epoch,
-        own_epoch = told.config_epoch(told.own, summary.epoch),
+        own_epoch = nodes.config_epoch(nodes.own, summary.epoch),
     );
     reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
-fn told(context: &Context<'_>) -> Told {
-    Told::of(context.shared, context.session.entrance(), context.session.client())
+fn nodes(context: &HandlerContext<'_>) -> ClusterNodes {
+    ClusterNodes::of(context.db, context.session.listener(), context.session.client())
 }
 
-impl Told {
+impl ClusterNodes {
     /// The places of those that clients can reach.
     fn reachable(&self) -> impl Iterator<Item = usize> {
         (0..self.members.len()).filter(|place| !self.members[*place].host.is_empty())
@@ -58,7 +58,11 @@ impl Told {
     }
 
     /// The members of a group, its master first; `lost` replicas too, if they are asked for.
-    fn members_of<'a>(&'a self, group: &'a Group, lost: bool) -> impl Iterator<Item = &'a Member> + Clone {
+    fn members_of<'a>(
+        &'a self,
+        group: &'a MasterGroup,
+        lost: bool,
+    ) -> impl Iterator<Item = &'a AdvertisedNode> + Clone {
         let replicas = group.replicas.iter().filter(move |place| lost || !self.members[**place].lost);
         std::iter::once(&group.master).chain(replicas).map(|place| &self.members[*place])
     }
@@ -66,7 +70,7 @@ impl Told {
     /// A line of CLUSTER NODES.
     fn line(&self, place: usize, current_epoch: u64) -> String {
         let epoch = self.config_epoch(place, current_epoch);
-        let Member { id, host, port, lost, .. } = &self.members[place];
+        let AdvertisedNode { id, host, port, lost, .. } = &self.members[place];
         let myself = if place == self.own { "myself," } else { "" };
         let (failed, link) = if *lost { (",fail", "disconnected") } else { ("", "connected") };
         let group = self.group_of(place);
@@ -82,30 +86,30 @@ impl Told {
     }
 }
 
-pub(super) fn nodes(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     // Read first: if slots move in between, a snapshot is refused rather than incomplete.
-    let slot_version = context.shared.process.router.table().slot_version(context.shared.id);
-    let (told, epoch) = (told(context), context.shared.cluster.summary().epoch);
-    if context.session.entrance().is_cluster() {
-        context.session.wish().note_cluster_tool(DatabasePart { shards: told.own_shards(), slot_version });
+    let slot_version = context.db.process.router.table().slot_version(context.db.id);
+    let (nodes, epoch) = (nodes(context), context.db.cluster.summary().epoch);
+    if context.session.listener().is_cluster() {
+        context.session.wish().note_cluster_tool(DatabasePart { shards: nodes.own_shards(), slot_version });
     }
-    let lines: String = told.reachable().map(|place| told.line(place, epoch) + "\n").collect();
+    let lines: String = nodes.reachable().map(|place| nodes.line(place, epoch) + "\n").collect();
     reply.verbatim("txt", lines.as_bytes());
     Ok(())
 }
 
-pub(super) fn slots(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let told = told(context);
+pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let nodes = nodes(context);
     let mut runs: Vec<_> =
-        told.groups.iter().flat_map(|group| group.runs.iter().map(move |run| (*run, group))).collect();
+        nodes.groups.iter().flat_map(|group| group.runs.iter().map(move |run| (*run, group))).collect();
     runs.sort_unstable_by_key(|(run, _)| *run);
     reply.array(runs.len());
     for ((first, last), group) in runs {
-        let members = told.members_of(group, false);
+        let members = nodes.members_of(group, false);
         reply.array(2 + members.clone().count());
         reply.integer(i64::from(first));
         reply.integer(i64::from(last));
-        for Member { id, host, port, .. } in members {
+        for AdvertisedNode { id, host, port, .. } in members {
             reply.array(4);
             reply.bulk(host.as_bytes());
             reply.integer(i64::from(*port));
@@ -116,10 +120,10 @@ pub(super) fn slots(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answe
     Ok(())
 }
 
-pub(super) fn shards(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let told = told(context);
-    reply.array(told.groups.len());
-    for group in &told.groups {
+pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let nodes = nodes(context);
+    reply.array(nodes.groups.len());
+    for group in &nodes.groups {
         reply.map(2);
         reply.bulk(b"slots");
         reply.array(group.runs.len() * 2);
@@ -127,14 +131,14 @@ pub(super) fn shards(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
             reply.integer(i64::from(*first));
             reply.integer(i64::from(*last));
         }
-        let members = told.members_of(group, true);
+        let members = nodes.members_of(group, true);
         reply.bulk(b"nodes");
         reply.array(members.clone().count());
-        for (at, Member { id, host, port, lost, .. }) in members.enumerate() {
+        for (at, AdvertisedNode { id, host, port, lost, .. }) in members.enumerate() {
             reply.map(7);
             reply.bulk(b"id");
             reply.bulk(id.as_bytes());
-            reply.bulk(if told.tls { b"tls-port".as_slice() } else { b"port" });
+            reply.bulk(if nodes.tls { b"tls-port".as_slice() } else { b"port" });
             reply.integer(i64::from(*port));
             for (name, value) in [
                 ("ip", host.as_str()),
@@ -155,29 +159,37 @@ pub(super) fn shards(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
 }
 
 /// The replicas of a master.
-pub(super) fn replicas(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let told = told(context);
-    let place = told.place(&args[0])?;
-    if told.group_of(place).is_some_and(|group| group.master != place) {
+pub(super) fn replicas(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let nodes = nodes(context);
+    let place = nodes.place(&args[0])?;
+    if nodes.group_of(place).is_some_and(|group| group.master != place) {
         return Err(ReplyError::new("ERR The specified node is not a master"));
     }
-    let epoch = context.shared.cluster.summary().epoch;
-    let replicas: &[usize] = told.led_by(place).map_or(&[], |group| &group.replicas);
+    let epoch = context.db.cluster.summary().epoch;
+    let replicas: &[usize] = nodes.led_by(place).map_or(&[], |group| &group.replicas);
     reply.array(replicas.len());
-    replicas.iter().for_each(|replica| reply.bulk(told.line(*replica, epoch).as_bytes()));
+    replicas.iter().for_each(|replica| reply.bulk(nodes.line(*replica, epoch).as_bytes()));
     Ok(())
 }
 
 /// There is no gossip, so nobody reports.
-pub(super) fn failure_reports(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    told(context).place(&args[0])?;
+pub(super) fn failure_reports(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    nodes(context).place(&args[0])?;
     reply.integer(0);
     Ok(())
 }
 
-pub(super) fn my_shard_id(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let told = told(context);
-    let group = told.group_of(told.own);
+pub(super) fn my_shard_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let nodes = nodes(context);
+    let group = nodes.group_of(nodes.own);
     let group = group.ok_or(ReplyError::new("ERR this process has no shard, it only forwards"))?;
     reply.bulk(group.id.as_bytes());
     Ok(())

@@ -17,18 +17,18 @@ use meridian_command::{
 };
 use meridian_router::{ForAll, Link, ShardCall};
 
-use super::{Answer, Context, Outcome};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
 use crate::{
-    Shared,
+    DatabaseState,
     auth::users::{DEFAULT_USER, change::change},
-    config::{Values, yes_or_no},
+    config::{SettingValues, yes_or_no},
 };
 
 /// How long CONFIG GET waits for a shard if it knows what one has last told. That may be old, as another process may have
 /// changed it since: it is for a shard that does not answer, not for a slow one.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const SHARD_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long it waits for the first shard before it asks the others too.
-const SLOW: Duration = Duration::from_millis(100);
+const HEDGE_DELAY: Duration = Duration::from_millis(100);
 /// The settings of the process that users of every database see, as clients ask for them.
 const SHOWN_TO_ALL: [&[u8]; 5] = [b"appendonly", b"databases", b"proto-max-bulk-len", b"save", b"timeout"];
 /// What users of every database may set: it is their own.
@@ -41,35 +41,39 @@ const PORT: &[u8] = b"port";
 const PROTECTED: &[u8] = b"protected-mode";
 
 /// Answers the settings that match; asks a shard for those that shards have.
-pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let mut found = context.shared.process.config.get(args.as_slice());
-    if !context.shared.is_first() {
+pub(super) fn get(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> HandlerOutcome {
+    let mut found = context.db.process.config.get(args.as_slice());
+    if !context.db.is_first() {
         found.retain(|(name, _)| SHOWN_TO_ALL.iter().any(|shown| name.eq_ignore_ascii_case(shown)));
     }
     for (name, value) in &mut found {
         if name.eq_ignore_ascii_case(PASSWORD) {
-            *value = shown_password(&context.shared.users.load().default_account().rules, value);
+            *value = shown_password(&context.db.users.load().default_account().rules, value);
         } else if name.eq_ignore_ascii_case(PROTECTED) {
-            yes_or_no(context.shared.process.is_protected()).clone_into(value);
-        } else if let Some(told) = told_by_listener(context, name) {
+            yes_or_no(context.db.process.is_protected()).clone_into(value);
+        } else if let Some(told) = listener_override(context, name) {
             *value = told;
         }
     }
     let replicated: Vec<(Vec<u8>, &'static Setting)> = SETTINGS
         .iter()
         .flat_map(|setting| setting.names().map(move |name| (name, setting)))
-        .filter(|(name, _)| !context.shared.process.config.has(name.as_bytes()))
+        .filter(|(name, _)| !context.db.process.config.has(name.as_bytes()))
         .filter_map(|(name, setting)| Some((asked_for(args, name)?, setting)))
         .collect();
     if replicated.is_empty() {
         write_pairs(&found, reply);
-        return Outcome::Done;
+        return HandlerOutcome::Done;
     }
-    let (shared, protocol) = (Arc::clone(context.shared), reply.protocol());
-    Outcome::Async(Box::pin(async move {
+    let (db, protocol) = (Arc::clone(context.db), reply.protocol());
+    HandlerOutcome::Async(Box::pin(async move {
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
-        match values_of_shards(&shared).await {
+        match values_of_shards(&db).await {
             Ok(values) => {
                 found.extend(replicated.into_iter().map(|(name, setting)| {
                     let value = values.iter().find(|(known, _)| *known == setting.name);
@@ -84,8 +88,8 @@ pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWrite
 }
 
 /// What the listener for cluster clients tells of a setting that is different there.
-fn told_by_listener(context: &Context<'_>, name: &[u8]) -> Option<String> {
-    if !context.session.entrance().is_cluster() {
+fn listener_override(context: &HandlerContext<'_>, name: &[u8]) -> Option<String> {
+    if !context.session.listener().is_cluster() {
         None
     } else if name.eq_ignore_ascii_case(b"cluster-enabled") {
         Some(yes_or_no(true).to_owned())
@@ -127,13 +131,13 @@ fn write_pairs(pairs: &[(Vec<u8>, String)], reply: &mut ReplyWriter<'_>) {
 }
 
 /// Names and values of the replicated settings; as they were last told if no shard answers.
-async fn values_of_shards(shared: &Arc<Shared>) -> Result<Values, ReplyError> {
-    if !shared.is_first() {
+async fn values_of_shards(db: &Arc<DatabaseState>) -> Result<SettingValues, ReplyError> {
+    if !db.is_first() {
         // What is kept is the first database's.
-        return values_of_any_shard(shared).await;
+        return values_of_any_shard(db).await;
     }
-    let (mark, known) = shared.process.config.of_shards.load();
-    let asking = Arc::clone(shared);
+    let (mark, known) = db.process.config.of_shards.load();
+    let asking = Arc::clone(db);
     let asked = tokio::spawn(async move {
         let values = values_of_any_shard(&asking).await;
         if let Ok(values) = &values {
@@ -142,23 +146,23 @@ async fn values_of_shards(shared: &Arc<Shared>) -> Result<Values, ReplyError> {
         values
     });
     let Some(known) = known else { return asked.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)) };
-    match tokio::time::timeout(PATIENCE, asked).await {
+    match tokio::time::timeout(SHARD_TIMEOUT, asked).await {
         Ok(Ok(Ok(values))) => Ok(values),
         _ => Ok(known),
     }
 }
 
 /// Names and values of the replicated settings. All shards have the same: the others are asked if the first is slow.
-async fn values_of_any_shard(shared: &Shared) -> Result<Values, ReplyError> {
-    let table = shared.process.router.table();
+async fn values_of_any_shard(db: &DatabaseState) -> Result<SettingValues, ReplyError> {
+    let table = db.process.router.table();
     let mut asked = Vec::new();
-    for (place, link) in table.owners(shared.id).enumerate() {
+    for (place, link) in table.owners(db.id).enumerate() {
         let link = Arc::clone(table.link(link));
         asked.push(Box::pin(async move {
             if place > 0 {
-                tokio::time::sleep(SLOW).await;
+                tokio::time::sleep(HEDGE_DELAY).await;
             }
-            values_of_shard(shared, &link).await
+            values_of_shard(db, &link).await
         }));
     }
     if asked.is_empty() {
@@ -168,9 +172,9 @@ async fn values_of_any_shard(shared: &Shared) -> Result<Values, ReplyError> {
     Ok(values)
 }
 
-async fn values_of_shard(shared: &Shared, link: &Link) -> Result<Values, ReplyError> {
-    let call = ShardCall::of(shared.id, EngineCommand::Settings, std::iter::empty()).logged(false);
-    let replies = shared.process.router.execute(link, call).await?;
+async fn values_of_shard(db: &DatabaseState, link: &Link) -> Result<SettingValues, ReplyError> {
+    let call = ShardCall::of(db.id, EngineCommand::Settings, std::iter::empty()).logged(false);
+    let replies = db.process.router.execute(link, call).await?;
     let text = std::str::from_utf8(replies.first()?).unwrap_or_default();
     if let Some(error) = text.strip_prefix('-') {
         return Err(ReplyError::from_text(error));
@@ -182,13 +186,13 @@ async fn values_of_shard(shared: &Shared, link: &Link) -> Result<Values, ReplyEr
 
 /// Sets all of the named settings, or none. Those of this process come last: the others may have to wait for somebody.
 pub(super) fn set(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     let (pairs, []) = args.as_slice().as_chunks::<2>() else { return Err(ReplyError::SYNTAX) };
     let is_own = |name: &[u8]| name.eq_ignore_ascii_case(EVENTS);
-    if let Some([name, _]) = pairs.iter().find(|[name, _]| !context.shared.is_first() && !is_own(name)) {
+    if let Some([name, _]) = pairs.iter().find(|[name, _]| !context.db.is_first() && !is_own(name)) {
         return Err(ReplyError::setting_refused(name, "only users of the database default may set it"));
     }
     let (mut own, mut replicated) = (Vec::new(), Vec::<(&'static Setting, &[u8])>::new());
@@ -196,7 +200,7 @@ pub(super) fn set(
     let mut names = Vec::<Vec<u8>>::new();
     for [name, value] in pairs {
         if name.eq_ignore_ascii_case(PORT)
-            && told_by_listener(context, name).is_some_and(|told| told.as_bytes() == *value)
+            && listener_override(context, name).is_some_and(|told| told.as_bytes() == *value)
         {
             // It is that already.
             continue;
@@ -208,7 +212,7 @@ pub(super) fn set(
         if names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
             return Err(ReplyError::setting_refused(name, "duplicate parameter"));
         }
-        if context.shared.process.config.has(name) {
+        if context.db.process.config.has(name) {
             own.push((*name, *value));
         } else {
             setting.set(&mut checked, value).map_err(|reason| ReplyError::setting_refused(name, &reason))?;
@@ -219,11 +223,11 @@ pub(super) fn set(
     let password = own.iter().find(|(name, _)| name.eq_ignore_ascii_case(PASSWORD));
     let password = password.map(|(_, password)| password.to_vec());
     if replicated.is_empty() && password.is_none() {
-        set_here(context.shared, &own)?;
+        set_here(context.db, &own)?;
         reply.ok();
-        return Ok(Outcome::Done);
+        return Ok(HandlerOutcome::Done);
     }
-    context.shared.process.config.changed(&own)?;
+    context.db.process.config.changed(&own)?;
     let own: Vec<(Vec<u8>, Vec<u8>)> =
         own.into_iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
     let mut calls = Vec::new();
@@ -231,22 +235,22 @@ pub(super) fn set(
         calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[setting.name.as_bytes(), value]));
     }
     let (calls, count) = (Bytes::from(calls), replicated.len() as u32);
-    let (shared, protocol) = (Arc::clone(context.shared), reply.protocol());
-    Ok(Outcome::Async(Box::pin(async move {
+    let (db, protocol) = (Arc::clone(context.db), reply.protocol());
+    Ok(HandlerOutcome::Async(Box::pin(async move {
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         let set = async {
             if let Some(password) = &password {
-                set_password(&shared, password).await?;
+                set_password(&db, password).await?;
             }
-            let set = if count > 0 { set_on_all_shards(&shared, calls, count).await } else { Ok(()) };
+            let set = if count > 0 { set_on_all_shards(&db, calls, count).await } else { Ok(()) };
             if let Err(error) = &set
                 && error.is_not_applied()
             {
                 return Err(if password.is_some() { ReplyError::partly_set(error) } else { error.clone() });
             }
             let own: Vec<(&[u8], &[u8])> = own.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-            set_here(&shared, &own)?;
+            set_here(&db, &own)?;
             set
         };
         match set.await {
@@ -258,8 +262,8 @@ pub(super) fn set(
 }
 
 /// Gives the user `default` this password instead of all others; none if it is empty.
-async fn set_password(shared: &Arc<Shared>, password: &[u8]) -> Result<(), ReplyError> {
-    let set = change(shared, |accounts| {
+async fn set_password(db: &Arc<DatabaseState>, password: &[u8]) -> Result<(), ReplyError> {
+    let set = change(db, |accounts| {
         let before = &accounts.default_account().rules;
         let mut user = before.clone();
         user.set_password(Some(password).filter(|password| !password.is_empty()));
@@ -270,26 +274,26 @@ async fn set_password(shared: &Arc<Shared>, password: &[u8]) -> Result<(), Reply
 }
 
 /// Sets what is this process' own.
-fn set_here(shared: &Shared, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
-    shared.process.config.set(own)?;
-    let tracks = shared.process.config.load().latency_tracking;
-    shared.stats.tracks_latency.store(tracks, std::sync::atomic::Ordering::Relaxed);
-    shared.tracking.limit();
+fn set_here(db: &DatabaseState, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
+    db.process.config.set(own)?;
+    let tracks = db.process.config.load().latency_tracking;
+    db.stats.tracks_latency.store(tracks, std::sync::atomic::Ordering::Relaxed);
+    db.tracking.limit();
     Ok(())
 }
 
-async fn set_on_all_shards(shared: &Shared, commands: Bytes, count: u32) -> Result<(), ReplyError> {
-    let set = try_set_on_all_shards(shared, commands, count).await;
+async fn set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> Result<(), ReplyError> {
+    let set = try_set_on_all_shards(db, commands, count).await;
     // Also if it has failed: some shards may have the change.
-    shared.process.config.of_shards.forget();
+    db.process.config.of_shards.forget();
     set
 }
 
-async fn try_set_on_all_shards(shared: &Shared, commands: Bytes, count: u32) -> Result<(), ReplyError> {
+async fn try_set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> Result<(), ReplyError> {
     // Shards without data of the first database have the settings too.
-    let everywhere = shared.is_first();
-    let call = ForAll { database: shared.id, everywhere, client: 0, count, commands };
-    for replies in Arc::clone(&shared.process.router).call_all(call).await? {
+    let everywhere = db.is_first();
+    let call = ForAll { database: db.id, everywhere, client: 0, count, commands };
+    for replies in Arc::clone(&db.process.router).call_all(call).await? {
         for reply in wire::Replies::new(&replies) {
             if let Some(error) = reply.strip_prefix(b"-") {
                 return Err(ReplyError::from_bytes(error.to_vec()));
@@ -301,19 +305,19 @@ async fn try_set_on_all_shards(shared: &Shared, commands: Bytes, count: u32) -> 
 
 /// Gives shards that were made for other databases the settings that those of the first have. Goes on until both are equal: they
 /// may be changed meanwhile.
-pub(crate) async fn bring_settings(shared: Arc<Shared>, links: Vec<Arc<Link>>) {
+pub(crate) async fn bring_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>) {
     for link in links {
         loop {
-            match bring_to(&shared, &link).await {
+            match bring_to(&db, &link).await {
                 Ok(true) => break,
                 Ok(false) => {}
                 // It has no leader yet, or the first database has none.
                 Err(error) => {
                     tracing::debug!(shard = %link.shard(), error = %error.text(), "settings are not there yet");
-                    if !shared.process.router.map().shards.contains_key(&link.shard()) {
+                    if !db.process.router.map().shards.contains_key(&link.shard()) {
                         break;
                     }
-                    tokio::time::sleep(PATIENCE).await;
+                    tokio::time::sleep(SHARD_TIMEOUT).await;
                 }
             }
         }
@@ -321,8 +325,8 @@ pub(crate) async fn bring_settings(shared: Arc<Shared>, links: Vec<Arc<Link>>) {
 }
 
 /// Whether the shard had them already.
-async fn bring_to(shared: &Arc<Shared>, link: &Link) -> Result<bool, ReplyError> {
-    let (wanted, there) = (values_of_any_shard(shared).await?, values_of_shard(shared, link).await?);
+async fn bring_to(db: &Arc<DatabaseState>, link: &Link) -> Result<bool, ReplyError> {
+    let (wanted, there) = (values_of_any_shard(db).await?, values_of_shard(db, link).await?);
     let missing: Vec<_> = wanted.into_iter().filter(|pair| !there.contains(pair)).collect();
     if missing.is_empty() {
         return Ok(true);
@@ -331,26 +335,22 @@ async fn bring_to(shared: &Arc<Shared>, link: &Link) -> Result<bool, ReplyError>
     for (name, value) in &missing {
         calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()]));
     }
-    shared
-        .process
-        .router
-        .execute(link, ShardCall::encoded(shared.id, true, missing.len() as u32, calls))
-        .await?;
+    db.process.router.execute(link, ShardCall::encoded(db.id, true, missing.len() as u32, calls)).await?;
     Ok(false)
 }
 
-pub(super) fn reset_statistics(context: &Context<'_>) -> Outcome {
-    let shared = Arc::clone(context.shared);
-    Outcome::Async(Box::pin(async move {
-        shared.stats.reset(shared.cluster.contents(None).await.counted);
-        if shared.is_first() {
-            shared.process.router.cross_slot().reset();
+pub(super) fn reset_statistics(context: &HandlerContext<'_>) -> HandlerOutcome {
+    let db = Arc::clone(context.db);
+    HandlerOutcome::Async(Box::pin(async move {
+        db.stats.reset(db.cluster.contents(None).await.counted);
+        if db.is_first() {
+            db.process.router.cross_slot().reset();
         }
         b"+OK\r\n".to_vec()
     }))
 }
 
 /// What was set at run time is this process' and is gone with it: no file is written.
-pub(super) fn rewrite() -> Answer {
+pub(super) fn rewrite() -> ImmediateHandler {
     Err(ReplyError::NO_CONFIG_FILE)
 }

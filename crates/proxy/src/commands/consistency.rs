@@ -6,26 +6,26 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_topology::ReadLevel;
 
-use super::{Answer, Context, Outcome};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
 use crate::{
     clients::ClientFlags,
-    follower_read::{level::Seen, session_token::Scope},
+    follower_read::{level::SharedPositions, session_token::TokenScope},
 };
 
 /// How old a read may be of a client that knows the cluster, in milliseconds: what it has seen elsewhere is not known here.
 const REPLICA_AGE_MS: u32 = 1000;
 
-fn choose(context: &mut Context<'_>, level: ReadLevel) {
+fn choose(context: &mut HandlerContext<'_>, level: ReadLevel) {
     context.session.reads_mut().choose(Some(level));
     let modest = level != ReadLevel::Linearizable;
     context.session.client().set(ClientFlags::READONLY, modest);
 }
 
 /// READONLY: replicas may answer, as new as user or database say, if they say anything.
-pub(super) fn read_only(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let default = context.shared.read_level();
+pub(super) fn read_only(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let default = context.db.read_level();
     let level = match context.session.account().reads.unwrap_or(default) {
-        ReadLevel::Linearizable if context.session.entrance().is_cluster() => {
+        ReadLevel::Linearizable if context.session.listener().is_cluster() => {
             ReadLevel::Bounded { age_ms: REPLICA_AGE_MS }
         }
         ReadLevel::Linearizable => ReadLevel::Session,
@@ -37,7 +37,7 @@ pub(super) fn read_only(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) 
 }
 
 /// READWRITE: the leaders answer.
-pub(super) fn read_write(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn read_write(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     choose(context, ReadLevel::Linearizable);
     reply.ok();
     Ok(())
@@ -45,10 +45,10 @@ pub(super) fn read_write(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>)
 
 /// CLIENT CONSISTENCY.
 pub(super) fn consistency(
-    context: &mut Context<'_>,
+    context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     let word = args.get(0).unwrap_or_default().to_ascii_lowercase();
     let level = match (&word[..], args.from(1).as_slice()) {
         (b"get", []) => return Ok(show(context, reply)),
@@ -73,31 +73,31 @@ pub(super) fn consistency(
     };
     choose(context, level);
     reply.ok();
-    Ok(Outcome::Done)
+    Ok(HandlerOutcome::Done)
 }
 
-fn scope(context: &Context<'_>) -> Scope {
-    context.shared.scope()
+fn scope(context: &HandlerContext<'_>) -> TokenScope {
+    context.db.scope()
 }
 
 /// What the client has seen. If that was not noted so far, whatever this process was answered.
-fn seen(context: &mut Context<'_>) -> Seen {
+fn seen(context: &mut HandlerContext<'_>) -> SharedPositions {
     if let Some(seen) = context.session.reads().seen() {
         return Arc::clone(seen);
     }
-    let table = context.shared.process.router.table();
-    let links = table.owners(context.shared.id).map(|link| table.link(link));
+    let table = context.db.process.router.table();
+    let links = table.owners(context.db.id).map(|link| table.link(link));
     let seen = context.session.reads_mut().begin();
     seen.lock().touch_answered(links);
     Arc::clone(seen)
 }
 
 /// Once all commands before it are answered.
-fn show(context: &mut Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
+fn show(context: &mut HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
     let (scope, seen, client) = (scope(context), seen(context), context.session.id());
-    let level = context.session.read_level(context.shared.read_level());
+    let level = context.session.read_level(context.db.read_level());
     let protocol = reply.protocol();
-    Outcome::Async(Box::pin(async move {
+    HandlerOutcome::Async(Box::pin(async move {
         let (age, token) = {
             let mut seen = seen.lock();
             (seen.age(), URL_SAFE_NO_PAD.encode(seen.token(scope, client)))

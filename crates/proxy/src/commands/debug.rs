@@ -9,10 +9,10 @@ use meridian_resp::{Value, decode};
 use meridian_router::{Router, ShardCall};
 use meridian_topology::{DatabaseId, slot_of};
 
-use super::{Context, Outcome};
+use super::{HandlerContext, HandlerOutcome};
 
 /// Nobody sleeps longer.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);
 
 const BIG_NUMBER: &str = "1234567999999999999999999999999999999";
 
@@ -41,29 +41,29 @@ const HELP: &[&str] = &[
 const DUMP_FRAME: usize = 11;
 
 pub(super) fn debug(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     let sub = &args[0];
     match args.from(1).as_slice() {
         [seconds] if sub.eq_ignore_ascii_case(b"SLEEP") => {
             // As C reads numbers: what is none counts as zero.
             let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok()).unwrap_or(0.0);
-            let pause = Duration::try_from_secs_f64(seconds).unwrap_or_default().min(LONGEST);
-            Ok(Outcome::Async(Box::pin(async move {
+            let pause = Duration::try_from_secs_f64(seconds).unwrap_or_default().min(SLEEP_MAX);
+            Ok(HandlerOutcome::Async(Box::pin(async move {
                 tokio::time::sleep(pause).await;
                 b"+OK\r\n".to_vec()
             })))
         }
         [key] if sub.eq_ignore_ascii_case(b"OBJECT") => {
-            let (router, numbered) = (Arc::clone(&context.shared.process.router), context.session.numbered());
+            let (router, db_index) = (Arc::clone(&context.db.process.router), context.session.db_index());
             let key = key.to_vec();
-            Ok(Outcome::Async(Box::pin(async move {
+            Ok(HandlerOutcome::Async(Box::pin(async move {
                 let mut bytes = Vec::new();
                 // A simple string and an error look alike in both protocols.
                 let mut reply = ReplyWriter::new(&mut bytes, Protocol::Resp2);
-                match describe(&router, numbered, &key).await {
+                match describe(&router, db_index, &key).await {
                     Ok(text) => reply.simple(&text),
                     Err(error) => reply.error(&error),
                 }
@@ -73,28 +73,31 @@ pub(super) fn debug(
         [text] if sub.eq_ignore_ascii_case(b"ERROR") => Err(ReplyError::from_bytes(text.to_vec())),
         [kind] if sub.eq_ignore_ascii_case(b"PROTOCOL") => {
             sample(&kind.to_ascii_lowercase(), reply)?;
-            Ok(Outcome::Done)
+            Ok(HandlerOutcome::Done)
         }
         [] if sub.eq_ignore_ascii_case(b"HELP") => {
             reply.array(HELP.len());
             for line in HELP {
                 reply.simple(line);
             }
-            Ok(Outcome::Done)
+            Ok(HandlerOutcome::Done)
         }
         _ => Err(ReplyError::subcommand_syntax(sub, "DEBUG")),
     }
 }
 
 /// The line of DEBUG OBJECT. There is no address to tell: the value is in several processes.
-async fn describe(router: &Router, numbered: u8, key: &[u8]) -> Result<String, ReplyError> {
+async fn describe(router: &Router, db_index: u8, key: &[u8]) -> Result<String, ReplyError> {
     let table = router.table();
     let link = table.owner(DatabaseId::DEFAULT, slot_of(key)).ok_or(ReplyError::INTERNAL_MALFORMED)?;
     let link = table.link(link);
     let mut call =
         ShardCall::new(DatabaseId::DEFAULT).planned_at(table.version_on(DatabaseId::DEFAULT, link.shard()));
     for command in [EngineCommand::ObjectEncoding, EngineCommand::Dump, EngineCommand::ObjectIdletime] {
-        call.push(wire::Head { command, protocol: Protocol::Resp2, numbered }, std::iter::once(key));
+        call.push(
+            wire::Head { command, protocol: Protocol::Resp2, numbered: db_index },
+            std::iter::once(key),
+        );
     }
     let replies = router.execute(link, call.logged(false)).await?;
     let mut replies = replies.iter();

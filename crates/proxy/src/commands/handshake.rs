@@ -4,20 +4,24 @@ use std::sync::Arc;
 
 use meridian_command::{Args, Protocol, REDIS_VERSION, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{Answer, Context, Outcome, administration::modules};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler, administration::modules};
 use crate::{
-    Shared,
+    DatabaseState,
     auth::{
-        acl_log::{Place, Reason, Subject},
+        acl_log::{AclLogContext, AclLogKey, AclLogReason},
         throttle,
-        users::{DEFAULT_USER, Login, Rejected},
+        users::{DEFAULT_USER, Login, LoginError},
     },
-    cluster::nodes::Told,
+    cluster::nodes::ClusterNodes,
     session::NUMBERED_DATABASES,
     transaction::unwatch,
 };
 
-pub(super) fn ping(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn ping(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     match args.as_slice() {
         [] | [_] if context.session.only_subscribes() => {
             reply.array(2);
@@ -31,38 +35,42 @@ pub(super) fn ping(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWrit
     Ok(())
 }
 
-pub(super) fn echo(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn echo(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.bulk(&args[0]);
     Ok(())
 }
 
-pub(super) fn select(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn select(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let number = parse_i64(&args[0]).ok_or(ReplyError::NOT_AN_INTEGER)?;
     if i32::try_from(number).is_err() {
         return Err(ReplyError::new(
             "ERR value is out of range, value must between -2147483648 and 2147483647",
         ));
     }
-    if number != 0 && context.session.entrance().is_cluster() {
+    if number != 0 && context.session.listener().is_cluster() {
         return Err(ReplyError::new("ERR SELECT is not allowed in cluster mode"));
     }
-    let numbered = u8::try_from(number).ok().filter(|numbered| *numbered < NUMBERED_DATABASES);
-    context.session.select(numbered.ok_or(ReplyError::DB_OUT_OF_RANGE)?);
+    let db_index = u8::try_from(number).ok().filter(|db_index| *db_index < NUMBERED_DATABASES);
+    context.session.select(db_index.ok_or(ReplyError::DB_OUT_OF_RANGE)?);
     reply.ok();
     Ok(())
 }
 
-pub(super) fn quit(reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(super) fn quit(reply: &mut ReplyWriter<'_>) -> HandlerOutcome {
     reply.ok();
-    Outcome::Close
+    HandlerOutcome::Close
 }
 
-pub(super) fn reset(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let first = context.shared.process.databases.first().ok_or(ReplyError::NO_MAP)?;
+pub(super) fn reset(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let first = context.db.process.databases.first().ok_or(ReplyError::NO_MAP)?;
     let accounts = first.users.load();
     context.session.reset();
-    unwatch(context.session.take_watched(), context.shared);
-    if context.shared.is_first() {
+    unwatch(context.session.take_watched(), context.db);
+    if context.db.is_first() {
         context.session.log_in(accounts.newcomer(context.session.client().address.ip()))
     } else {
         // Even where `default` needs no password: a pool that resets its connections must not write there by mistake.
@@ -72,7 +80,11 @@ pub(super) fn reset(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> A
     Ok(())
 }
 
-pub(super) fn auth(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn auth(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     match args.as_slice() {
         [_] if takes_any_password(context) => return Err(ReplyError::NO_PASSWORD_SET),
         [password] => authenticate(context, DEFAULT_USER, password)?,
@@ -84,26 +96,22 @@ pub(super) fn auth(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply
 }
 
 /// Whether the user `default` needs no password.
-fn takes_any_password(context: &Context<'_>) -> bool {
-    let first = context.shared.process.databases.first();
+fn takes_any_password(context: &HandlerContext<'_>) -> bool {
+    let first = context.db.process.databases.first();
     first.is_some_and(|first| first.users.load().default_account().rules.takes_any_password())
 }
 
 /// Makes the connection the user, if the password is right. A user without a password takes any. A user of another database
 /// takes the connection there.
-fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Answer {
+fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) -> ImmediateHandler {
     let client = Arc::clone(context.session.client());
-    let is_here = context.shared.users.load().get(user).is_some();
-    let home = if is_here {
-        Some(Arc::clone(context.shared))
-    } else {
-        context.shared.process.databases.of_user(user)
-    };
+    let is_here = context.db.users.load().get(user).is_some();
+    let home =
+        if is_here { Some(Arc::clone(context.db)) } else { context.db.process.databases.of_user(user) };
     let verify =
-        |home: Arc<Shared>| Ok((home.users.load().verify(user, password, client.address.ip())?, home));
-    let verified = home.ok_or(Rejected::Credentials).and_then(verify);
-    context.late =
-        throttle::hold_back(context.shared, &client, user, password, verified.is_ok(), context.called);
+        |home: Arc<DatabaseState>| Ok((home.users.load().verify(user, password, client.address.ip())?, home));
+    let verified = home.ok_or(LoginError::Credentials).and_then(verify);
+    context.late = throttle::hold_back(context.db, &client, user, password, verified.is_ok(), context.called);
     let error = match verified {
         Ok((proof, _)) if is_here => {
             context.session.log_in(Login::Proven(proof));
@@ -117,15 +125,15 @@ fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Answ
             context.session.move_to(home, Login::Proven(proof));
             return Ok(());
         }
-        Err(Rejected::Credentials) => ReplyError::WRONG_PASS,
-        Err(Rejected::Address) => Rejected::ADDRESS,
+        Err(LoginError::Credentials) => ReplyError::WRONG_PASS,
+        Err(LoginError::Address) => LoginError::ADDRESS,
     };
     tracing::info!(client = context.session.id(), "authentication failed");
-    let place = if context.session.executes() { Place::Multi } else { Place::TopLevel };
+    let place = if context.session.executes() { AclLogContext::Multi } else { AclLogContext::TopLevel };
     let (object, user) = (context.called.to_vec(), user.to_vec());
-    let subject = Subject { reason: Reason::Auth, place, object, user };
-    let settings = context.shared.process.config.load();
-    context.shared.acl_log.add(&settings, context.session.client(), subject, 1);
+    let subject = AclLogKey { reason: AclLogReason::Auth, place, object, user };
+    let settings = context.db.process.config.load();
+    context.db.acl_log.add(&settings, context.session.client(), subject, 1);
     Err(error)
 }
 
@@ -135,10 +143,10 @@ pub(super) fn is_printable_word(text: &[u8]) -> bool {
 }
 
 pub(super) fn hello(
-    context: &mut Context<'_>,
+    context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     let protocol = match args.get(0).map(parse_i64) {
         None => None,
         Some(None) => return Err(ReplyError::PROTO_NOT_AN_INTEGER),
@@ -180,21 +188,21 @@ pub(super) fn hello(
     }
     let before = context.session.protocol();
     let protocol = protocol.unwrap_or(before);
-    if protocol == before || !context.session.hears() {
+    if protocol == before || !context.session.receives_pushes() {
         context.session.set_protocol(protocol);
         greet(context, reply);
-        return Ok(Outcome::Done);
+        return Ok(HandlerOutcome::Done);
     }
     // Replies before this one are still to come, and messages between them would be in the new protocol already.
     context.output.hold();
     context.session.set_protocol(protocol);
     let mut bytes = Vec::new();
     greet(context, &mut ReplyWriter::new(&mut bytes, protocol));
-    Ok(Outcome::Async(Box::pin(std::future::ready(bytes))))
+    Ok(HandlerOutcome::Async(Box::pin(std::future::ready(bytes))))
 }
 
 /// The reply is already in the protocol that was chosen.
-fn greet(context: &Context<'_>, reply: &mut ReplyWriter<'_>) {
+fn greet(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) {
     let protocol = context.session.protocol();
     let mut bytes = Vec::with_capacity(160);
     let mut writer = ReplyWriter::new(&mut bytes, protocol);
@@ -208,11 +216,12 @@ fn greet(context: &Context<'_>, reply: &mut ReplyWriter<'_>) {
     writer.bulk(b"id");
     writer.integer(context.session.id() as i64);
     writer.bulk(b"mode");
-    let entrance = context.session.entrance();
-    writer.bulk(if entrance.is_cluster() { b"cluster".as_slice() } else { b"standalone" });
-    let is_replica = || Told::of(context.shared, entrance, context.session.client()).own_master().is_some();
+    let listener = context.session.listener();
+    writer.bulk(if listener.is_cluster() { b"cluster".as_slice() } else { b"standalone" });
+    let is_replica =
+        || ClusterNodes::of(context.db, listener, context.session.client()).own_master().is_some();
     writer.bulk(b"role");
-    writer.bulk(if entrance.is_cluster() && is_replica() { b"replica".as_slice() } else { b"master" });
+    writer.bulk(if listener.is_cluster() && is_replica() { b"replica".as_slice() } else { b"master" });
     writer.bulk(b"modules");
     modules(&mut writer);
     reply.raw(&bytes);

@@ -7,11 +7,11 @@ use meridian_command::{Args, Protocol, ReplyError, ReplyWriter, number::parse_i6
 use meridian_router::{HotKeysOrder, HotKeysReport, HotKeysRequest, HotKeysUse, HotKeysWanted};
 use meridian_topology::SLOT_COUNT;
 
-use super::{Context, Outcome};
-use crate::Shared;
+use super::{HandlerContext, HandlerOutcome};
+use crate::DatabaseState;
 
 /// Keys in each list, unless the client says how many.
-const COUNT: u32 = 10;
+const DEFAULT_COUNT: u32 = 10;
 const COUNT_MAX: u32 = 64;
 const DURATION_MAX_S: u64 = 1_000_000;
 const METRICS_MAX: usize = 3;
@@ -37,58 +37,58 @@ const SLOT_RANGE: ReplyError = ReplyError::new("ERR Invalid or out of range slot
 const SLOT_TWICE: ReplyError = ReplyError::new("ERR duplicate slot number");
 
 pub(super) fn start(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
-    let wanted = parse(args, context.session.entrance().is_cluster())?;
-    Ok(later(context, reply, |shared, protocol| async move {
+) -> Result<HandlerOutcome, ReplyError> {
+    let wanted = parse(args, context.session.listener().is_cluster())?;
+    Ok(later(context, reply, |db, protocol| async move {
         // Nobody begins while others count.
-        if is_active(&order(&shared, HotKeysOrder::Unspecified, None).await?) {
+        if is_active(&order(&db, HotKeysOrder::Unspecified, None).await?) {
             return Err(ACTIVE);
         }
-        match is_active(&order(&shared, HotKeysOrder::Start, Some(wanted)).await?) {
+        match is_active(&order(&db, HotKeysOrder::Start, Some(wanted)).await?) {
             true => Err(ACTIVE),
             false => Ok(ok(protocol)),
         }
     }))
 }
 
-pub(super) fn stop(context: &Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
-    later(context, reply, |shared, protocol| async move {
-        let was_active = is_active(&order(&shared, HotKeysOrder::Stop, None).await?);
+pub(super) fn stop(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    later(context, reply, |db, protocol| async move {
+        let was_active = is_active(&order(&db, HotKeysOrder::Stop, None).await?);
         Ok(if was_active { ok(protocol) } else { null(protocol) })
     })
 }
 
-pub(super) fn reset(context: &Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
-    later(context, reply, |shared, protocol| async move {
-        if is_active(&order(&shared, HotKeysOrder::Unspecified, None).await?) {
+pub(super) fn reset(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    later(context, reply, |db, protocol| async move {
+        if is_active(&order(&db, HotKeysOrder::Unspecified, None).await?) {
             return Err(STILL_ACTIVE);
         }
-        order(&shared, HotKeysOrder::Reset, None).await?;
+        order(&db, HotKeysOrder::Reset, None).await?;
         Ok(ok(protocol))
     })
 }
 
-pub(super) fn get(context: &Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
-    later(context, reply, |shared, protocol| async move {
-        let reports = order(&shared, HotKeysOrder::Unspecified, None).await?;
-        Ok(Found::of(reports).map_or_else(|| null(protocol), |found| found.told(protocol)))
+pub(super) fn get(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    later(context, reply, |db, protocol| async move {
+        let reports = order(&db, HotKeysOrder::Unspecified, None).await?;
+        Ok(HotKeyTotals::of(reports).map_or_else(|| null(protocol), |found| found.encoded(protocol)))
     })
 }
 
 /// Answers when all nodes have.
 fn later<F>(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     reply: &ReplyWriter<'_>,
-    answer: impl FnOnce(Arc<Shared>, Protocol) -> F,
-) -> Outcome
+    answer: impl FnOnce(Arc<DatabaseState>, Protocol) -> F,
+) -> HandlerOutcome
 where
     F: Future<Output = Result<Vec<u8>, ReplyError>> + Send + 'static,
 {
-    let answer = answer(Arc::clone(context.shared), reply.protocol());
-    Outcome::Async(Box::pin(async move {
+    let answer = answer(Arc::clone(context.db), reply.protocol());
+    HandlerOutcome::Async(Box::pin(async move {
         answer.await.unwrap_or_else(|error| {
             let mut bytes = Vec::new();
             error.write(&mut bytes);
@@ -98,12 +98,12 @@ where
 }
 
 async fn order(
-    shared: &Shared,
+    db: &DatabaseState,
     order: HotKeysOrder,
     wanted: Option<HotKeysWanted>,
 ) -> Result<Vec<HotKeysReport>, ReplyError> {
-    let request = HotKeysRequest { database: shared.id.0, order: order.into(), wanted };
-    shared.process.router.hot_keys(request).await.map_err(|node| {
+    let request = HotKeysRequest { database: db.id.0, order: order.into(), wanted };
+    db.process.router.hot_keys(request).await.map_err(|node| {
         ReplyError::from_text(format!("ERR HOTKEYS is not known to node {node}: upgrade it first"))
     })
 }
@@ -133,7 +133,7 @@ fn parse(args: &Args<'_>, is_cluster: bool) -> Result<HotKeysWanted, ReplyError>
     }
     let count = number(count).filter(|count| (1..=METRICS_MAX).contains(count)).ok_or(METRICS_COUNT)?;
     let (metrics, mut rest) = rest.split_at_checked(count).ok_or(METRICS_MISMATCH)?;
-    let mut wanted = HotKeysWanted { count: COUNT, sample_ratio: 1, ..HotKeysWanted::default() };
+    let mut wanted = HotKeysWanted { count: DEFAULT_COUNT, sample_ratio: 1, ..HotKeysWanted::default() };
     for metric in metrics {
         let (flag, name) = match metric.to_ascii_uppercase().as_slice() {
             b"CPU" => (&mut wanted.cpu, "CPU"),
@@ -190,11 +190,11 @@ fn number<T: TryFrom<i64>>(word: &[u8]) -> Option<T> {
     parse_i64(word).and_then(|number| T::try_from(number).ok())
 }
 
-type Measure = fn(&HotKeysUse) -> u64;
+type HotKeyMetric = fn(&HotKeysUse) -> u64;
 
 /// What all nodes have counted.
 #[derive(Debug, Default)]
-struct Found {
+struct HotKeyTotals {
     wanted: HotKeysWanted,
     is_active: bool,
     started_ms: u64,
@@ -213,12 +213,13 @@ fn add(sum: &mut HotKeysUse, more: Option<HotKeysUse>) {
     sum.calls += more.calls;
 }
 
-impl Found {
-    fn of(reports: Vec<HotKeysReport>) -> Option<Found> {
+impl HotKeyTotals {
+    fn of(reports: Vec<HotKeysReport>) -> Option<HotKeyTotals> {
         // One that has missed an order tells of an earlier time.
         let newest = reports.iter().max_by_key(|report| report.started_ms)?;
         let wanted = newest.wanted.clone();
-        let mut found = Found { wanted: wanted.clone()?, started_ms: u64::MAX, ..Found::default() };
+        let mut found =
+            HotKeyTotals { wanted: wanted.clone()?, started_ms: u64::MAX, ..HotKeyTotals::default() };
         for report in reports.into_iter().filter(|report| report.wanted == wanted) {
             found.is_active |= report.active;
             found.started_ms = found.started_ms.min(report.started_ms);
@@ -236,18 +237,18 @@ impl Found {
     }
 
     /// The keys that are ahead in something.
-    fn ahead(&self, measure: Measure) -> Vec<(&Bytes, u64)> {
+    fn ahead(&self, measure: HotKeyMetric) -> Vec<(&Bytes, u64)> {
         let mut keys: Vec<(&Bytes, u64)> = self.keys.iter().map(|(key, used)| (key, measure(used))).collect();
         keys.sort_by_key(|(_, used)| Reverse(*used));
         keys.truncate(self.wanted.count as usize);
         keys
     }
 
-    fn told(&self, protocol: Protocol) -> Vec<u8> {
+    fn encoded(&self, protocol: Protocol) -> Vec<u8> {
         let micros = |used: &HotKeysUse| used.nanos / 1000;
         let is_part = !self.wanted.slots.is_empty();
         let is_sampled = is_part && self.wanted.sample_ratio > 1;
-        let mut fields = Fields { count: 0, protocol, bytes: Vec::new() };
+        let mut fields = MapFields { count: 0, protocol, bytes: Vec::new() };
         fields.number("tracking-active", u64::from(self.is_active));
         fields.number("sample-ratio", self.wanted.sample_ratio);
         fields.add("selected-slots", |reply| self.slots(reply));
@@ -263,7 +264,7 @@ impl Found {
         fields.number_if(self.wanted.cpu, "total-cpu-time-sys-ms", self.cpu_ms[1]);
         fields.number_if(self.wanted.net, "total-net-bytes", self.sampled.bytes);
         fields.number_if(self.wanted.calls, "total-calls", self.sampled.calls);
-        let lists: [(bool, &str, Measure); 3] = [
+        let lists: [(bool, &str, HotKeyMetric); 3] = [
             (self.wanted.cpu, "by-cpu-time-us", |used| used.nanos / 1000),
             (self.wanted.net, "by-net-bytes", |used| used.bytes),
             (self.wanted.calls, "by-calls", |used| used.calls),
@@ -309,13 +310,13 @@ impl Found {
 }
 
 /// A map that is being written.
-struct Fields {
+struct MapFields {
     count: usize,
     protocol: Protocol,
     bytes: Vec<u8>,
 }
 
-impl Fields {
+impl MapFields {
     fn add(&mut self, name: &str, write: impl FnOnce(&mut ReplyWriter<'_>)) {
         let mut reply = ReplyWriter::new(&mut self.bytes, self.protocol);
         reply.bulk(name.as_bytes());
@@ -414,11 +415,11 @@ mod tests {
             report(&[("c", 3), ("b", 4)], true, &wanted),
             HotKeysReport { started_ms: 1, ..report(&[("old", 50)], false, &HotKeysWanted::default()) },
         ];
-        let told = Found::of(reports).expect("something was counted").told(Protocol::Resp3);
-        let told = String::from_utf8(told).expect("text").replace("\r\n", " ");
-        assert!(told.starts_with("*1 %11 $15 tracking-active :1 $12 sample-ratio :1 "), "{told}");
-        assert!(told.contains(" $14 selected-slots *2 *2 :5 :6 *1 :9 "), "{told}");
-        assert!(told.contains(" $25 all-commands-all-slots-us :10 "), "{told}");
-        assert!(told.ends_with(" $12 by-net-bytes *4 $1 b :8 $1 a :5 "), "{told}");
+        let encoded = HotKeyTotals::of(reports).expect("something was counted").encoded(Protocol::Resp3);
+        let encoded = String::from_utf8(encoded).expect("text").replace("\r\n", " ");
+        assert!(encoded.starts_with("*1 %11 $15 tracking-active :1 $12 sample-ratio :1 "), "{encoded}");
+        assert!(encoded.contains(" $14 selected-slots *2 *2 :5 :6 *1 :9 "), "{encoded}");
+        assert!(encoded.contains(" $25 all-commands-all-slots-us :10 "), "{encoded}");
+        assert!(encoded.ends_with(" $12 by-net-bytes *4 $1 b :8 $1 a :5 "), "{encoded}");
     }
 }

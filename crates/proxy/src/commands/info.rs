@@ -1,4 +1,4 @@
-//! INFO: sections are rows, each written by a small function from one [`Report`].
+//! INFO: sections are rows, each written by a small function from one [`InfoReport`].
 //!
 //! Fields have Redis' names and order. Those that describe parts which do not exist here (RDB files, forks, Redis' own
 //! replication) are shown as a Redis shows them that has the part and never used it, because dashboards read them; a
@@ -13,34 +13,34 @@ use std::{collections::BTreeSet, sync::Arc};
 use meridian_command::{Args, ReplyWriter};
 use meridian_rt::clock::Instant;
 
-use super::{Context, Outcome};
+use super::{HandlerContext, HandlerOutcome};
 use crate::{
-    Shared,
+    DatabaseState,
     cluster::{
-        nodes::Told,
-        view::{Contents, Summary},
+        nodes::ClusterNodes,
+        view::{ClusterSummary, KeyspaceContents},
     },
 };
-pub(crate) use process::Process;
+pub(crate) use process::ProcessStats;
 pub(super) use sections::Excess;
 use sections::SECTIONS;
 
 /// What the sections are written from.
-struct Report {
-    shared: Arc<Shared>,
-    summary: Summary,
-    process: Process,
-    contents: Contents,
+struct InfoReport {
+    db: Arc<DatabaseState>,
+    summary: ClusterSummary,
+    process: ProcessStats,
+    contents: KeyspaceContents,
     now: Instant,
     /// The port that the client has come to.
     port: u16,
     /// What clients that know the cluster are told of it.
-    told: Option<Told>,
+    advertised: Option<ClusterNodes>,
 }
 
 /// When a section is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shown {
+enum SectionVisibility {
     /// Without being asked for.
     Default,
     /// With `all`.
@@ -50,61 +50,72 @@ enum Shown {
 /// The sections that tell what shards know.
 const ASKS_SHARDS: [&str; 6] = ["memory", "persistence", "stats", "replication", "commandstats", "keyspace"];
 
-struct Section {
+struct InfoSection {
     /// As it is asked for.
     name: &'static str,
     title: &'static str,
-    shown: Shown,
-    write: fn(&Report, &mut String),
+    shown: SectionVisibility,
+    write: fn(&InfoReport, &mut String),
 }
 
-pub(super) fn info(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(super) fn info(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> HandlerOutcome {
     let wanted = wanted(args);
-    let shared = Arc::clone(context.shared);
-    let told = Told::of_cluster(&shared, context.session);
-    let port = match told {
+    let db = Arc::clone(context.db);
+    let advertised = ClusterNodes::of_cluster(&db, context.session);
+    let port = match advertised {
         Some(_) => context.session.client().local_address.port(),
-        None => shared.process.identity.address.port(),
+        None => db.process.identity.address.port(),
     };
     if !ASKS_SHARDS.iter().any(|section| wanted.contains(section)) {
-        let report = report(shared, Contents::default(), port, told);
+        let report = report(db, KeyspaceContents::default(), port, advertised);
         reply.verbatim("txt", render(&report, &wanted).as_bytes());
-        return Outcome::Done;
+        return HandlerOutcome::Done;
     }
     let protocol = context.session.protocol();
-    Outcome::Async(Box::pin(async move {
-        let contents = shared.cluster.contents(told.as_ref().map(Told::own_shards)).await;
+    HandlerOutcome::Async(Box::pin(async move {
+        let contents = db.cluster.contents(advertised.as_ref().map(ClusterNodes::own_shards)).await;
         let mut bytes = Vec::new();
-        let text = render(&report(shared, contents, port, told), &wanted);
+        let text = render(&report(db, contents, port, advertised), &wanted);
         ReplyWriter::new(&mut bytes, protocol).verbatim("txt", text.as_bytes());
         bytes
     }))
 }
 
-fn report(shared: Arc<Shared>, mut contents: Contents, port: u16, told: Option<Told>) -> Report {
-    if let Some(told) = &told {
-        told.address(&mut contents.replication);
+fn report(
+    db: Arc<DatabaseState>,
+    mut contents: KeyspaceContents,
+    port: u16,
+    advertised: Option<ClusterNodes>,
+) -> InfoReport {
+    if let Some(advertised) = &advertised {
+        advertised.address(&mut contents.replication);
     }
-    shared.stats.since_reset(&mut contents.counted);
-    let summary = shared.cluster.summary();
-    let process = match shared.is_first() {
-        true => Process::read(),
+    db.stats.since_reset(&mut contents.counted);
+    let summary = db.cluster.summary();
+    let process = match db.is_first() {
+        true => ProcessStats::read(),
         // What others use is nobody else's business: to these users the process is their data.
-        false => Process { resident: contents.memory.used, ..Process::default() },
+        false => ProcessStats { resident: contents.memory.used, ..ProcessStats::default() },
     };
-    Report { shared, summary, process, contents, now: Instant::now(), port, told }
+    InfoReport { db, summary, process, contents, now: Instant::now(), port, advertised }
 }
 
 /// The names of the sections that the arguments ask for; unknown ones are nobody's.
 fn wanted(args: &Args<'_>) -> BTreeSet<&'static str> {
-    let of = |shown: &dyn Fn(Shown) -> bool| SECTIONS.iter().filter(|section| shown(section.shown)).collect();
+    let of = |shown: &dyn Fn(SectionVisibility) -> bool| {
+        SECTIONS.iter().filter(|section| shown(section.shown)).collect()
+    };
     if args.is_empty() {
-        let sections: Vec<&Section> = of(&|shown| shown == Shown::Default);
+        let sections: Vec<&InfoSection> = of(&|shown| shown == SectionVisibility::Default);
         return sections.iter().map(|section| section.name).collect();
     }
     let sections = args.iter().flat_map(|arg| {
-        let found: Vec<&Section> = match arg.to_ascii_lowercase().as_slice() {
-            b"default" => of(&|shown| shown == Shown::Default),
+        let found: Vec<&InfoSection> = match arg.to_ascii_lowercase().as_slice() {
+            b"default" => of(&|shown| shown == SectionVisibility::Default),
             b"all" | b"everything" => of(&|_| true),
             name => SECTIONS.iter().filter(|section| section.name.as_bytes() == name).collect(),
         };
@@ -113,7 +124,7 @@ fn wanted(args: &Args<'_>) -> BTreeSet<&'static str> {
     sections.map(|section| section.name).collect()
 }
 
-fn render(report: &Report, wanted: &BTreeSet<&str>) -> String {
+fn render(report: &InfoReport, wanted: &BTreeSet<&str>) -> String {
     let mut text = String::with_capacity(4096);
     for section in SECTIONS.iter().filter(|section| wanted.contains(section.name)) {
         if !text.is_empty() {

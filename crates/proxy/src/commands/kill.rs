@@ -5,15 +5,15 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{Context, Outcome, client::unknown_kind};
+use super::{HandlerContext, HandlerOutcome, client::unknown_kind};
 use crate::{
     auth::users::Users,
-    clients::{Client, ClientFlags, Filter, Kind, Registry, Unblock},
+    clients::{Client, ClientFilter, ClientFlags, ClientKind, ClientRegistry, UnblockMode},
 };
 
 /// What CLIENT KILL has begun.
 #[derive(Debug, Default)]
-pub(super) struct Killing {
+pub(super) struct PendingKill {
     killed: i64,
     /// The client that has sent the command is among them: it gets the reply first.
     is_own: bool,
@@ -21,10 +21,10 @@ pub(super) struct Killing {
     waiting: Vec<Arc<Client>>,
 }
 
-impl Killing {
+impl PendingKill {
     /// Has the clients of this process closed that match; `own` is the one that wants it.
-    pub(super) fn begin(registry: &Registry, filter: &Filter, own: u64) -> Killing {
-        let mut killing = Killing::default();
+    pub(super) fn begin(registry: &ClientRegistry, filter: &ClientFilter, own: u64) -> PendingKill {
+        let mut killing = PendingKill::default();
         for client in registry.list().into_iter().filter(|client| filter.matches(client)) {
             killing.killed += 1;
             if client.id == own {
@@ -41,40 +41,40 @@ impl Killing {
 
     /// How many were killed, once they are.
     pub(super) async fn finish(self) -> i64 {
-        join_all(self.waiting.iter().map(|client| client.unblock(Unblock::Kill))).await;
+        join_all(self.waiting.iter().map(|client| client.unblock(UnblockMode::Kill))).await;
         self.waiting.iter().for_each(|client| client.kill());
         self.killed
     }
 }
 
 pub(super) fn kill(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     let by_address = args.len() == 1;
     let own = context.session.id();
     let filter = match args.as_slice() {
-        [address] => Filter { address: Some(address.to_vec()), ..Filter::default() },
-        options => parse(&context.shared.users, own, options)?,
+        [address] => ClientFilter { address: Some(address.to_vec()), ..ClientFilter::default() },
+        options => parse(&context.db.users, own, options)?,
     };
-    let killing = Killing::begin(&context.shared.clients, &filter, own);
-    let elsewhere = filter.id.filter(|id| killing.killed == 0 && !context.shared.clients.has_given_out(*id));
+    let killing = PendingKill::begin(&context.db.clients, &filter, own);
+    let remote_clients = filter.id.filter(|id| killing.killed == 0 && !context.db.clients.has_given_out(*id));
     let protocol = reply.protocol();
     let answer = move |killed: i64, reply: &mut ReplyWriter<'_>| match (by_address, killed) {
         (false, _) => reply.integer(killed),
         (true, 0) => reply.error(&ReplyError::NO_SUCH_CLIENT),
         (true, _) => reply.ok(),
     };
-    if killing.waiting.is_empty() && elsewhere.is_none() {
+    if killing.waiting.is_empty() && remote_clients.is_none() {
         answer(killing.killed, reply);
-        return Ok(if killing.is_own { Outcome::Close } else { Outcome::Done });
+        return Ok(if killing.is_own { HandlerOutcome::Close } else { HandlerOutcome::Done });
     }
-    let there = elsewhere.map(|id| {
+    let there = remote_clients.map(|id| {
         let question: Vec<&[u8]> = [&b"KILL"[..]].into_iter().chain(args.iter()).collect();
-        context.shared.elsewhere.inquire(id, &question)
+        context.db.remote_clients.inquire(id, &question)
     });
-    Ok(Outcome::Async(Box::pin(async move {
+    Ok(HandlerOutcome::Async(Box::pin(async move {
         let killed = match there {
             Some(there) => {
                 there.await.map(|killed| killed.and_then(|killed| parse_i64(&killed)).unwrap_or(0))
@@ -92,8 +92,8 @@ pub(super) fn kill(
 }
 
 /// What the words behind CLIENT KILL mean; `own` is the client that has sent them.
-pub(super) fn parse(users: &Users, own: u64, options: &[&[u8]]) -> Result<Filter, ReplyError> {
-    let mut filter = Filter { except: Some(own), ..Filter::default() };
+pub(super) fn parse(users: &Users, own: u64, options: &[&[u8]]) -> Result<ClientFilter, ReplyError> {
+    let mut filter = ClientFilter { except: Some(own), ..ClientFilter::default() };
     let (pairs, rest) = options.as_chunks::<2>();
     for [option, value] in pairs {
         match option.to_ascii_lowercase().as_slice() {
@@ -107,7 +107,7 @@ pub(super) fn parse(users: &Users, own: u64, options: &[&[u8]]) -> Result<Filter
                 let age = u64::try_from(age).ok().filter(|age| *age > 0);
                 filter.least_age = Some(age.ok_or(ReplyError::new("ERR maxage should be greater than 0"))?);
             }
-            b"type" => filter.kind = Some(Kind::named(value).ok_or_else(|| unknown_kind(value))?),
+            b"type" => filter.kind = Some(ClientKind::named(value).ok_or_else(|| unknown_kind(value))?),
             b"addr" => filter.address = Some(value.to_vec()),
             b"laddr" => filter.local_address = Some(value.to_vec()),
             b"user" if users.load().get(value).is_some() => filter.user = Some(value.to_vec()),

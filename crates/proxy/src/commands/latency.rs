@@ -5,11 +5,11 @@ use std::fmt::Write;
 use meridian_command::{Args, Command, ReplyError, ReplyWriter, lookup};
 use meridian_rt::clock::wall_micros;
 
-use super::{Answer, Context};
-use crate::stats::{histogram::Histogram, latency::Series};
+use super::{HandlerContext, ImmediateHandler};
+use crate::stats::{histogram::Histogram, latency::LatencySeries};
 
-pub(super) fn latest(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let events = context.shared.observed.latency.all();
+pub(super) fn latest(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let events = context.db.diagnostics.latency.all();
     reply.array(events.len());
     for (event, series) in events {
         let (at, millis) = series.samples.back().copied().unwrap_or_default();
@@ -22,8 +22,12 @@ pub(super) fn latest(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
     Ok(())
 }
 
-pub(super) fn history(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let series = context.shared.observed.latency.of(&args[0]).unwrap_or_default();
+pub(super) fn history(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let series = context.db.diagnostics.latency.of(&args[0]).unwrap_or_default();
     reply.array(series.samples.len());
     for (at, millis) in series.samples {
         reply.array(2);
@@ -33,13 +37,21 @@ pub(super) fn history(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-pub(super) fn reset(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    reply.integer(context.shared.observed.latency.reset(args.as_slice()) as i64);
+pub(super) fn reset(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    reply.integer(context.db.diagnostics.latency.reset(args.as_slice()) as i64);
     Ok(())
 }
 
-pub(super) fn graph(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let Some(series) = context.shared.observed.latency.of(&args[0]) else {
+pub(super) fn graph(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let Some(series) = context.db.diagnostics.latency.of(&args[0]) else {
         let text = [b"ERR No samples available for event '", &args[0][..], b"'"].concat();
         return Err(ReplyError::from_bytes(text));
     };
@@ -49,17 +61,17 @@ pub(super) fn graph(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWri
 }
 
 /// Rows of the drawing.
-const HEIGHT: u64 = 4;
+const GRAPH_ROWS: u64 = 4;
 
 /// One column a sample: its height is the latency, its age stands below.
-fn draw(event: &str, series: &Series) -> String {
+fn draw(event: &str, series: &LatencySeries) -> String {
     let latencies = series.samples.iter().map(|(_, millis)| *millis);
     let (low, high) = (latencies.clone().min().unwrap_or(0), latencies.max().unwrap_or(0));
     let mut text = format!("{event} - high {high} ms, low {low} ms (all time high {} ms)\n", series.longest);
     text.push_str(&"-".repeat(80));
     text.push('\n');
-    let level = |millis: u64| (millis - low) * (HEIGHT - 1) / (high - low).max(1);
-    for row in (0..HEIGHT).rev() {
+    let level = |millis: u64| (millis - low) * (GRAPH_ROWS - 1) / (high - low).max(1);
+    for row in (0..GRAPH_ROWS).rev() {
         for (_, millis) in &series.samples {
             text.push(match level(*millis) {
                 top if top == row => '#',
@@ -89,9 +101,9 @@ fn age(seconds: u64) -> String {
     }
 }
 
-pub(super) fn doctor(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let events = context.shared.observed.latency.all();
-    let threshold = context.shared.process.config.load().latency_threshold_ms;
+pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let events = context.db.diagnostics.latency.all();
+    let threshold = context.db.process.config.load().latency_threshold_ms;
     let mut text = String::new();
     if threshold == 0 {
         text.push_str(
@@ -121,8 +133,12 @@ pub(super) fn doctor(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
     Ok(())
 }
 
-pub(super) fn histogram(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let all = context.shared.stats.histograms();
+pub(super) fn histogram(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let all = context.db.stats.histograms();
     let wanted: Vec<(Command, &Histogram)> = match args.is_empty() {
         true => all,
         false => {

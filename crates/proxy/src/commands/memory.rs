@@ -5,10 +5,10 @@ use std::{borrow::Cow, sync::Arc};
 use meridian_command::ReplyWriter;
 
 use super::{
-    Answer, Context, Outcome,
-    info::{Excess, Process},
+    HandlerContext, HandlerOutcome, ImmediateHandler,
+    info::{Excess, ProcessStats},
 };
-use crate::{Contents, KeyspaceStats, cluster::nodes::Told};
+use crate::{KeyspaceContents, KeyspaceStats, cluster::nodes::ClusterNodes};
 
 /// What a process may need besides its data: the program, the newest entries of its logs, buffers of clients and of other
 /// nodes.
@@ -21,8 +21,8 @@ pub(super) fn in_use(resident: u64, data: u64) -> u64 {
     data + resident.saturating_sub(data).min(BESIDE_DATA)
 }
 
-pub(super) fn doctor(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    let process = if context.shared.is_first() { Process::read() } else { Process::default() };
+pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let process = if context.db.is_first() { ProcessStats::read() } else { ProcessStats::default() };
     let share = process.resident as f64 * 100.0 / process.machine_memory.max(1) as f64;
     let text = if share > 90.0 {
         format!("This process has {share:.0} % of the machine's memory: it may be ended by the system.\n")
@@ -34,49 +34,49 @@ pub(super) fn doctor(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answ
 }
 
 /// The allocator gives memory back by itself.
-pub(super) fn purge(reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn purge(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.ok();
     Ok(())
 }
 
-pub(super) fn allocator(reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn allocator(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.verbatim("txt", b"Stats not supported for the current allocator");
     Ok(())
 }
 
 /// What takes how much, of the node that holds the most data; keys are the cluster's, counted once.
-pub(super) fn stats(context: &Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
-    let (shared, protocol) = (Arc::clone(context.shared), reply.protocol());
-    let only = Told::of_cluster(&shared, context.session).map(|told| told.own_shards());
-    Outcome::Async(Box::pin(async move {
-        let Contents { numbered, memory, scripts, .. } = shared.cluster.contents(only).await;
-        let sum = |of: fn(&KeyspaceStats) -> u64| numbered.iter().map(of).sum::<u64>();
-        let keys = sum(|numbered| numbered.keys);
-        let (resident, allocated) = match shared.is_first() {
+pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    let (db, protocol) = (Arc::clone(context.db), reply.protocol());
+    let only = ClusterNodes::of_cluster(&db, context.session).map(|told| told.own_shards());
+    HandlerOutcome::Async(Box::pin(async move {
+        let KeyspaceContents { db_index, memory, scripts, .. } = db.cluster.contents(only).await;
+        let sum = |of: fn(&KeyspaceStats) -> u64| db_index.iter().map(of).sum::<u64>();
+        let keys = sum(|db_index| db_index.keys);
+        let (resident, allocated) = match db.is_first() {
             true => {
-                let resident = Process::read().resident;
-                (resident, in_use(resident, shared.process.router.data_bytes()))
+                let resident = ProcessStats::read().resident;
+                (resident, in_use(resident, db.process.router.data_bytes()))
             }
             false => (memory.used, memory.used),
         };
         let fragmented = Excess::new(resident, allocated);
         let nothing = Excess::new(resident, resident);
         let mut bytes = Vec::new();
-        let mut out = Pairs::default();
+        let mut out = StatPairs::default();
         out.number("peak.allocated", memory.peak);
         out.number("total.allocated", memory.used);
         out.number("startup.allocated", 0);
         out.number("replication.backlog", 0);
         out.number("clients.slaves", 0);
-        out.number("clients.normal", shared.clients.buffered());
+        out.number("clients.normal", db.clients.buffered());
         out.number("cluster.links", 0);
         out.number("aof.buffer", 0);
         out.number("lua.caches", scripts.script_bytes);
         out.number("functions.caches", scripts.library_bytes);
-        for numbered in &numbered {
-            out.database(numbered);
+        for db_index in &db_index {
+            out.database(db_index);
         }
-        out.number("overhead.db.hashtable.lut", sum(|numbered| numbered.table_bytes));
+        out.number("overhead.db.hashtable.lut", sum(|db_index| db_index.table_bytes));
         // No table is in two places for a while.
         out.number("overhead.db.hashtable.rehashing", 0);
         out.number("overhead.total", memory.overhead);
@@ -101,33 +101,33 @@ pub(super) fn stats(context: &Context<'_>, reply: &ReplyWriter<'_>) -> Outcome {
 
 /// Names and values of a map whose length is known once all are there.
 #[derive(Default)]
-struct Pairs(Vec<(Cow<'static, str>, Value)>);
+struct StatPairs(Vec<(Cow<'static, str>, StatValue)>);
 
-enum Value {
+enum StatValue {
     Number(i64),
     Share(f64),
-    Pairs(Pairs),
+    Pairs(StatPairs),
 }
 
-impl Pairs {
+impl StatPairs {
     fn number(&mut self, name: &'static str, value: u64) {
-        self.0.push((name.into(), Value::Number(value.cast_signed())));
+        self.0.push((name.into(), StatValue::Number(value.cast_signed())));
     }
 
     fn share(&mut self, name: &'static str, value: f64) {
-        self.0.push((name.into(), Value::Share(value)));
+        self.0.push((name.into(), StatValue::Share(value)));
     }
 
     fn excess(&mut self, ratio: &'static str, bytes: &'static str, excess: &Excess) {
         self.share(ratio, excess.ratio);
-        self.0.push((bytes.into(), Value::Number(excess.bytes)));
+        self.0.push((bytes.into(), StatValue::Number(excess.bytes)));
     }
 
     fn database(&mut self, stats: &KeyspaceStats) {
-        let mut own = Pairs::default();
+        let mut own = StatPairs::default();
         own.number("overhead.hashtable.main", stats.table_bytes);
         own.number("overhead.hashtable.expires", stats.expiry_bytes);
-        self.0.push((format!("db.{}", stats.numbered).into(), Value::Pairs(own)));
+        self.0.push((format!("db.{}", stats.db_index).into(), StatValue::Pairs(own)));
     }
 
     fn write(self, reply: &mut ReplyWriter<'_>) {
@@ -135,9 +135,9 @@ impl Pairs {
         for (name, value) in self.0 {
             reply.bulk(name.as_bytes());
             match value {
-                Value::Number(number) => reply.integer(number),
-                Value::Share(share) => reply.double_text(&share.to_string()),
-                Value::Pairs(pairs) => pairs.write(reply),
+                StatValue::Number(number) => reply.integer(number),
+                StatValue::Share(share) => reply.double_text(&share.to_string()),
+                StatValue::Pairs(pairs) => pairs.write(reply),
             }
         }
     }

@@ -5,12 +5,16 @@ use std::time::Duration;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_rt::clock::{Instant, wall_ms};
 
-use super::{Answer, Context};
+use super::{HandlerContext, ImmediateHandler};
 
 /// Nobody is held up longer.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-pub(super) fn pause(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn pause(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let all = match args.from(1).as_slice() {
         [] => true,
         [mode] if mode.eq_ignore_ascii_case(b"all") => true,
@@ -23,14 +27,14 @@ pub(super) fn pause(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWri
     if wall_ms().checked_add(millis).is_none_or(|end| end > i64::MAX as u64) {
         return Err(ReplyError::TIMEOUT_OUT_OF_RANGE);
     }
-    let length = Duration::from_millis(millis).min(LONGEST);
-    context.shared.pause.begin(Instant::now() + length, all);
+    let length = Duration::from_millis(millis).min(PAUSE_MAX);
+    context.db.pause.begin(Instant::now() + length, all);
     reply.ok();
     Ok(())
 }
 
-pub(super) fn unpause(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    context.shared.pause.end();
+pub(super) fn unpause(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    context.db.pause.end();
     reply.ok();
     Ok(())
 }

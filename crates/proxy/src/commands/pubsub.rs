@@ -7,17 +7,22 @@ use futures_util::future::{BoxFuture, join_all};
 use meridian_command::{Args, ReplyError, ReplyWriter, Steps};
 use meridian_router::pubsub::{Message, Space};
 
-use super::{Context, Outcome};
+use super::{HandlerContext, HandlerOutcome};
 use crate::{
-    Shared,
-    pubsub::{Own, leaders::other_leader},
+    DatabaseState,
+    pubsub::{ClientSubscriptions, leaders::other_leader},
     session::Session,
 };
 
-fn own<'c>(context: &'c mut Context<'_>) -> &'c mut Own {
-    let (shared, output) = (context.shared, context.output);
+fn own<'c>(context: &'c mut HandlerContext<'_>) -> &'c mut ClientSubscriptions {
+    let (db, output) = (context.db, context.output);
     context.session.subscriptions(|client| {
-        Own::new(Arc::clone(&shared.pubsub), client, Arc::clone(output), shared.stats.pools.requests.lease())
+        ClientSubscriptions::new(
+            Arc::clone(&db.pubsub),
+            client,
+            Arc::clone(output),
+            db.stats.pools.requests.lease(),
+        )
     })
 }
 
@@ -45,17 +50,17 @@ fn confirm(reply: &mut ReplyWriter<'_>, word: &[u8], name: Option<&[u8]>, count:
 /// # Errors
 /// For shard channels in a transaction: Redis allows only the others there, as it always has.
 pub(super) fn subscribe(
-    context: &mut Context<'_>,
+    context: &mut HandlerContext<'_>,
     space: Space,
     args: &Args<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     if space == Space::ShardChannels && context.session.executes() {
         return Err(ReplyError::new("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
     let protocol = context.session.protocol();
-    let (shared, entrance) = (context.shared, context.session.entrance());
+    let (db, listener) = (context.db, context.session.listener());
     let cluster_listener =
-        (space == Space::ShardChannels && entrance.is_cluster()).then(|| entrance.name.clone());
+        (space == Space::ShardChannels && listener.is_cluster()).then(|| listener.name.clone());
     let own = own(context);
     own.reserve(args)?;
     let (mut bytes, mut new) = (Vec::new(), Vec::new());
@@ -66,13 +71,13 @@ pub(super) fn subscribe(
             new.push(name.clone());
         }
         if let Some(listener) = &cluster_listener {
-            own.note_leader(name.clone(), other_leader(shared, listener, &name));
+            own.note_leader(name.clone(), other_leader(db, listener, &name));
         }
         confirm(&mut reply, word(space, true), Some(&name), own.shown_count(space));
     }
     let subscriber = Arc::clone(own.subscriber());
-    let pubsub = Arc::clone(&context.shared.pubsub);
-    Ok(Outcome::Push(Box::pin(async move {
+    let pubsub = Arc::clone(&context.db.pubsub);
+    Ok(HandlerOutcome::Push(Box::pin(async move {
         if !new.is_empty() {
             pubsub.follower.known().await;
             // Messages come behind the confirmation.
@@ -84,7 +89,7 @@ pub(super) fn subscribe(
 }
 
 /// Unsubscribes from the names given, or from all.
-pub(super) fn unsubscribe(context: &mut Context<'_>, space: Space, args: &Args<'_>) -> Outcome {
+pub(super) fn unsubscribe(context: &mut HandlerContext<'_>, space: Space, args: &Args<'_>) -> HandlerOutcome {
     let protocol = context.session.protocol();
     let own = own(context);
     let mut bytes = Vec::new();
@@ -100,16 +105,16 @@ pub(super) fn unsubscribe(context: &mut Context<'_>, space: Space, args: &Args<'
     if names.is_empty() {
         confirm(&mut reply, word(space, false), None, own.shown_count(space));
     }
-    Outcome::Push(Box::pin(std::future::ready(bytes)))
+    HandlerOutcome::Push(Box::pin(std::future::ready(bytes)))
 }
 
 /// Ends the subscriptions to shard channels whose slot another node has taken over. Returns what the client is to be sent.
-pub(crate) fn unsubscribe_moved(session: &mut Session, shared: &Shared) -> Vec<u8> {
-    let (protocol, listener) = (session.protocol(), session.entrance().name.clone());
+pub(crate) fn unsubscribe_moved(session: &mut Session, db: &DatabaseState) -> Vec<u8> {
+    let (protocol, listener) = (session.protocol(), session.listener().name.clone());
     let (space, mut bytes) = (Space::ShardChannels, Vec::new());
     let Some(own) = session.subscriptions_by_leader() else { return bytes };
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
-    for name in own.moved(|name| other_leader(shared, &listener, name)) {
+    for name in own.moved(|name| other_leader(db, &listener, name)) {
         own.remove(space, &name);
         confirm(&mut reply, word(space, false), Some(&name), own.shown_count(space));
     }
@@ -117,33 +122,35 @@ pub(crate) fn unsubscribe_moved(session: &mut Session, shared: &Shared) -> Vec<u
 }
 
 pub(super) fn publish(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     space: Space,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Outcome {
+) -> HandlerOutcome {
     let message = Message {
-        database: context.shared.id,
+        database: context.db.id,
         space,
         channel: Bytes::copy_from_slice(&args[0]),
         payload: Bytes::copy_from_slice(&args[1]),
     };
-    let counting = context.shared.pubsub.follower.publish(message, context.session.id());
+    let counting = context.db.pubsub.follower.publish(message, context.session.id());
     match counting.now() {
         Some(count) => {
             reply.integer(count as i64);
-            Outcome::Done
+            HandlerOutcome::Done
         }
         None => {
-            Outcome::Async(Box::pin(async move { format!(":{}\r\n", counting.count().await).into_bytes() }))
+            HandlerOutcome::Async(Box::pin(
+                async move { format!(":{}\r\n", counting.count().await).into_bytes() },
+            ))
         }
     }
 }
 
 /// The names that have subscribers: in the whole cluster, but for clients that know the cluster and ask every node.
-fn names(context: &Context<'_>, space: Space) -> BoxFuture<'static, Vec<Bytes>> {
-    let pubsub = Arc::clone(&context.shared.pubsub);
-    if context.session.entrance().is_cluster() {
+fn names(context: &HandlerContext<'_>, space: Space) -> BoxFuture<'static, Vec<Bytes>> {
+    let pubsub = Arc::clone(&context.db.pubsub);
+    if context.session.listener().is_cluster() {
         return Box::pin(std::future::ready(pubsub.table.all_names(space)));
     }
     Box::pin(async move { pubsub.follower.names(pubsub.database, space).await.into_iter().collect() })
@@ -151,11 +158,11 @@ fn names(context: &Context<'_>, space: Space) -> BoxFuture<'static, Vec<Bytes>> 
 
 /// The names that have subscribers.
 pub(super) fn channels(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     space: Space,
     args: &Args<'_>,
     reply: &ReplyWriter<'_>,
-) -> Result<Outcome, ReplyError> {
+) -> Result<HandlerOutcome, ReplyError> {
     let pattern = match args.as_slice() {
         [] => b"*".to_vec(),
         [pattern] => pattern.to_vec(),
@@ -165,7 +172,7 @@ pub(super) fn channels(
         }
     };
     let (names, protocol) = (names(context, space), reply.protocol());
-    Ok(Outcome::Async(Box::pin(async move {
+    Ok(HandlerOutcome::Async(Box::pin(async move {
         let names = names.await;
         let mut steps = Steps::for_patterns(names.len());
         let found: Vec<&Bytes> = names.iter().filter(|name| steps.glob(&pattern, name, false)).collect();
@@ -182,22 +189,22 @@ pub(super) fn channels(
 }
 
 /// How many patterns have subscribers.
-pub(super) fn pattern_count(context: &Context<'_>) -> Outcome {
+pub(super) fn pattern_count(context: &HandlerContext<'_>) -> HandlerOutcome {
     let names = names(context, Space::Patterns);
-    Outcome::Async(Box::pin(async move { format!(":{}\r\n", names.await.len()).into_bytes() }))
+    HandlerOutcome::Async(Box::pin(async move { format!(":{}\r\n", names.await.len()).into_bytes() }))
 }
 
 /// How many subscribers channels have.
 pub(super) fn subscriber_counts(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     space: Space,
     args: &Args<'_>,
     reply: &ReplyWriter<'_>,
-) -> Outcome {
+) -> HandlerOutcome {
     let names: Vec<Bytes> = args.iter().map(Bytes::copy_from_slice).collect();
-    let (pubsub, protocol) = (Arc::clone(&context.shared.pubsub), reply.protocol());
-    let is_cluster = context.session.entrance().is_cluster();
-    Outcome::Async(Box::pin(async move {
+    let (pubsub, protocol) = (Arc::clone(&context.db.pubsub), reply.protocol());
+    let is_cluster = context.session.listener().is_cluster();
+    HandlerOutcome::Async(Box::pin(async move {
         let counts: Vec<u64> = match is_cluster {
             true => names.iter().map(|name| pubsub.table.census(space, name)).collect(),
             false => {

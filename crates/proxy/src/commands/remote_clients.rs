@@ -14,16 +14,16 @@ use meridian_topology::DatabaseId;
 
 use super::{
     client::line,
-    kill::{Killing, parse},
+    kill::{PendingKill, parse},
 };
 use crate::{
-    Shared,
-    clients::{OF_DATABASE, Unblock, words_of},
+    DatabaseState,
+    clients::{OF_DATABASE, UnblockMode, words_of},
 };
 
 const YES: Bytes = Bytes::from_static(b"1");
 
-impl Answers for Shared {
+impl Answers for DatabaseState {
     fn answer(&self, question: Bytes) -> BoxFuture<'static, Bytes> {
         let words = words_of(&question);
         let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
@@ -38,14 +38,14 @@ impl Answers for Shared {
     }
 }
 
-impl Shared {
+impl DatabaseState {
     fn answer_words(&self, words: &[&[u8]]) -> BoxFuture<'static, Bytes> {
         let client = |id: &[u8]| parse_i64(id).and_then(|id| self.clients.get(u64::try_from(id).ok()?));
         match words {
             [b"LIST", id] => answer(client(id).map(|client| line(&client).into())),
             [b"KILL", options @ ..] => match parse(&self.users, 0, options) {
                 Ok(filter) if filter.id.is_some_and(|id| self.clients.get(id).is_some()) => {
-                    let killing = Killing::begin(&self.clients, &filter, 0);
+                    let killing = PendingKill::begin(&self.clients, &filter, 0);
                     killing.finish().map(|killed| killed.to_string().into()).boxed()
                 }
                 Ok(_) => answer(None),
@@ -56,19 +56,20 @@ impl Shared {
                 }
             },
             [b"UNBLOCK", id, how] => {
-                let how = if *how == b"ERROR" { Unblock::Error } else { Unblock::TimeOut };
+                let how = if *how == b"ERROR" { UnblockMode::Error } else { UnblockMode::TimeOut };
                 let Some(client) = client(id) else { return answer(None) };
                 client.unblock(how).map(|ended| u8::from(ended).to_string().into()).boxed()
             }
             [b"INVALIDATE", id, keys @ ..] => {
                 let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
                 answer(
-                    client(id)
-                        .and_then(|client| self.tracking.tell_for_other(&client, Some(keys)).then_some(YES)),
+                    client(id).and_then(|client| {
+                        self.tracking.deliver_redirected(&client, Some(keys)).then_some(YES)
+                    }),
                 )
             }
             [b"INVALIDATE-ALL", id] => answer(
-                client(id).and_then(|client| self.tracking.tell_for_other(&client, None).then_some(YES)),
+                client(id).and_then(|client| self.tracking.deliver_redirected(&client, None).then_some(YES)),
             ),
             _ => {
                 tracing::debug!("a question of another process is not understood");

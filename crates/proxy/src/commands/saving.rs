@@ -6,9 +6,9 @@ use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter};
 use meridian_router::DatabasePart;
 use meridian_rt::random;
 
-use super::{Answer, Context, Outcome, administration};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler, administration};
 use crate::{
-    Shared,
+    DatabaseState,
     connection::Output,
     saving::{FILE, Snapshot},
 };
@@ -16,11 +16,11 @@ use crate::{
 /// So much may wait for the client to read it.
 const WAITING_BYTES: usize = 4 << 20;
 
-const UNDER_WAY: ReplyError = ReplyError::new("ERR Background save already in progress");
+const SAVE_IN_PROGRESS: ReplyError = ReplyError::new("ERR Background save already in progress");
 
 /// What a program has said with REPLCONF that wants a snapshot file.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wish {
+pub(crate) struct SyncOptions {
     /// It understands a file whose length is not known before.
     until_mark: bool,
     /// It wants no keys.
@@ -31,7 +31,7 @@ pub(crate) struct Wish {
     part: Option<Box<DatabasePart>>,
 }
 
-impl Wish {
+impl SyncOptions {
     /// The client has asked a cluster listener for CLUSTER NODES. `redis-cli --cluster backup` does that before SYNC, and
     /// understands the end mark without saying so.
     pub(super) fn note_cluster_tool(&mut self, part: DatabasePart) {
@@ -41,12 +41,12 @@ impl Wish {
 }
 
 /// Writes the file before it answers.
-pub(super) fn save(context: &Context<'_>) -> Result<Outcome, ReplyError> {
+pub(super) fn save(context: &HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
     check(context)?;
-    let shared = Arc::clone(context.shared);
-    let under_way = shared.process.saving.begin().ok_or(UNDER_WAY)?;
-    Ok(Outcome::Async(Box::pin(async move {
-        match under_way.write(&shared.process.router, &shared.process.config.load().directory).await {
+    let db = Arc::clone(context.db);
+    let save = db.process.saving.begin().ok_or(SAVE_IN_PROGRESS)?;
+    Ok(HandlerOutcome::Async(Box::pin(async move {
+        match save.write(&db.process.router, &db.process.config.load().directory).await {
             Ok(()) => b"+OK\r\n".to_vec(),
             Err(error) => format!("-ERR {FILE} was not written: {error}\r\n").into_bytes(),
         }
@@ -54,28 +54,26 @@ pub(super) fn save(context: &Context<'_>) -> Result<Outcome, ReplyError> {
 }
 
 pub(super) fn save_in_background(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> Answer {
+) -> ImmediateHandler {
     if !matches!(args.as_slice(), [] | [_]) || !args.iter().all(|word| word.eq_ignore_ascii_case(b"schedule"))
     {
         return Err(ReplyError::SYNTAX);
     }
     check(context)?;
-    let shared = Arc::clone(context.shared);
-    let under_way = shared.process.saving.begin().ok_or(UNDER_WAY)?;
+    let db = Arc::clone(context.db);
+    let save = db.process.saving.begin().ok_or(SAVE_IN_PROGRESS)?;
     // What became of it stands in the log and in INFO.
-    tokio::spawn(async move {
-        under_way.write(&shared.process.router, &shared.process.config.load().directory).await
-    });
+    tokio::spawn(async move { save.write(&db.process.router, &db.process.config.load().directory).await });
     reply.simple("Background saving started");
     Ok(())
 }
 
 /// The file is on a disk of the cluster's, whose room is not for all.
-fn check(context: &Context<'_>) -> Result<(), ReplyError> {
-    if context.shared.is_first() {
+fn check(context: &HandlerContext<'_>) -> Result<(), ReplyError> {
+    if context.db.is_first() {
         return Ok(());
     }
     Err(ReplyError::new(
@@ -83,13 +81,17 @@ fn check(context: &Context<'_>) -> Result<(), ReplyError> {
     ))
 }
 
-pub(super) fn last_save(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    reply.integer(context.shared.process.saving.saved().at_s.cast_signed());
+pub(super) fn last_save(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.integer(context.db.process.saving.saved().at_s.cast_signed());
     Ok(())
 }
 
 /// Notes what a program says of itself before SYNC.
-pub(super) fn configure(context: &mut Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn configure(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let words = args.as_slice();
     if !words.len().is_multiple_of(2) {
         return Err(ReplyError::SYNTAX);
@@ -103,7 +105,7 @@ pub(super) fn configure(context: &mut Context<'_>, args: &Args<'_>, reply: &mut 
             (b"rdb-filter-only", what) => wish.functions_only = what == b"functions",
             _ => {
                 wish.replicates = true;
-                return Err(administration::elsewhere(ProxyCommand::Replconf));
+                return Err(administration::remote_clients(ProxyCommand::Replconf));
             }
         }
     }
@@ -113,28 +115,28 @@ pub(super) fn configure(context: &mut Context<'_>, args: &Args<'_>, reply: &mut 
 
 /// Sends a snapshot file, and closes the connection. A tool for clusters gets the slots of this member alone; any other
 /// client gets the whole database, since it would take a part for all of it.
-pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
+pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
     let wish = context.session.wish().clone();
     if wish.replicates {
-        return Err(administration::elsewhere(ProxyCommand::Sync));
+        return Err(administration::remote_clients(ProxyCommand::Sync));
     }
     if !wish.until_mark {
         return Err(ReplyError::new(
             "ERR snapshots are sent to programs that say REPLCONF capa eof before, as redis-cli does since 6.2",
         ));
     }
-    let (shared, output) = (Arc::clone(context.shared), Arc::clone(context.output));
+    let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
     let client = Arc::clone(context.session.client());
     // What is sent comes behind the reply.
     output.hold();
-    Ok(Outcome::Push(Box::pin(async move {
-        match Snapshot::of_shards(&shared.process.router, shared.id, wish.part.as_deref()).await {
+    Ok(HandlerOutcome::Push(Box::pin(async move {
+        match Snapshot::of_shards(&db.process.router, db.id, wish.part.as_deref()).await {
             Err(error) => format!("-ERR {error}\r\n").into_bytes(),
             Ok(snapshot) => {
                 let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);
                 let head = format!("$EOF:{mark}\r\n").into_bytes();
                 tokio::spawn(async move {
-                    if let Err(error) = send(snapshot, wish, &mark, &output, &shared).await {
+                    if let Err(error) = send(snapshot, wish, &mark, &output, &db).await {
                         tracing::warn!(%error, client = client.id, "a snapshot was not sent to its end");
                     }
                     // Whoever asked sees by the mark whether the file is whole.
@@ -148,10 +150,10 @@ pub(super) fn sync(context: &mut Context<'_>) -> Result<Outcome, ReplyError> {
 
 async fn send(
     mut snapshot: Snapshot,
-    wish: Wish,
+    wish: SyncOptions,
     mark: &str,
     output: &Output,
-    shared: &Shared,
+    db: &DatabaseState,
 ) -> Result<(), meridian_router::CopyError> {
     if wish.functions_only {
         snapshot.leave_keys_out();
@@ -163,7 +165,7 @@ async fn send(
     }
     output.send_message(mark.as_bytes());
     if output.drained().await {
-        tracing::info!(keys = snapshot.keys, database = %shared.id, "snapshot sent to a client");
+        tracing::info!(keys = snapshot.keys, database = %db.id, "snapshot sent to a client");
     }
     Ok(())
 }

@@ -2,9 +2,9 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
-use super::Answer;
+use super::ImmediateHandler;
 
-pub(super) fn debug(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn debug(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     let mode = &args[0];
     if mode.eq_ignore_ascii_case(b"NO") {
         reply.ok();

@@ -6,8 +6,8 @@ use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, n
 use meridian_router::ShardCall;
 use meridian_topology::{SLOT_COUNT, ShardId, Slot};
 
-use super::{Context, Outcome};
-use crate::{Shared, cluster::nodes::Told};
+use super::{HandlerContext, HandlerOutcome};
+use crate::{DatabaseState, cluster::nodes::ClusterNodes};
 
 /// Slots that a shard counts in one batch, so that other commands come in between.
 const BATCH_SLOTS: usize = 1024;
@@ -19,16 +19,16 @@ const INVALID_LIMIT: ReplyError =
 const REPEATED: ReplyError = ReplyError::new("ERR Multiple filters of the same type are disallowed.");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
+enum SlotOrder {
     Slot,
     Ascending,
     Descending,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Query {
+struct SlotStatsQuery {
     slots: RangeInclusive<u16>,
-    order: Order,
+    order: SlotOrder,
     limit: usize,
 }
 
@@ -36,8 +36,8 @@ fn number_in(word: &[u8], range: RangeInclusive<u16>) -> Option<u16> {
     u16::try_from(parse_i64(word)?).ok().filter(|number| range.contains(number))
 }
 
-impl Query {
-    fn parse(words: &[&[u8]]) -> Result<Query, ReplyError> {
+impl SlotStatsQuery {
+    fn parse(words: &[&[u8]]) -> Result<SlotStatsQuery, ReplyError> {
         match words {
             [filter, first, last] if filter.eq_ignore_ascii_case(b"SLOTSRANGE") => {
                 let slot = |word| number_in(word, 0..=SLOT_COUNT - 1).ok_or(INVALID_SLOT);
@@ -47,24 +47,24 @@ impl Query {
                         format!("ERR Start slot number {first} is greater than end slot number {last}");
                     return Err(ReplyError::from_text(line));
                 }
-                Ok(Query { slots: first..=last, order: Order::Slot, limit: usize::MAX })
+                Ok(SlotStatsQuery { slots: first..=last, order: SlotOrder::Slot, limit: usize::MAX })
             }
             [filter, metric, options @ ..] if filter.eq_ignore_ascii_case(b"ORDERBY") => {
                 if !metric.eq_ignore_ascii_case(b"key-count") {
                     return Err(INVALID_METRIC);
                 }
-                Query::ordered(options)
+                SlotStatsQuery::ordered(options)
             }
             _ => Err(ReplyError::subcommand_syntax(b"SLOT-STATS", "CLUSTER")),
         }
     }
 
-    fn ordered(options: &[&[u8]]) -> Result<Query, ReplyError> {
+    fn ordered(options: &[&[u8]]) -> Result<SlotStatsQuery, ReplyError> {
         let (mut options, mut order, mut limit) = (options.iter(), None, None);
         while let Some(option) = options.next() {
             let is_repeated = match option.to_ascii_uppercase().as_slice() {
-                b"ASC" => order.replace(Order::Ascending).is_some(),
-                b"DESC" => order.replace(Order::Descending).is_some(),
+                b"ASC" => order.replace(SlotOrder::Ascending).is_some(),
+                b"DESC" => order.replace(SlotOrder::Descending).is_some(),
                 b"LIMIT" => {
                     let count = number_in(options.next().ok_or(ReplyError::SYNTAX)?, 1..=SLOT_COUNT);
                     limit.replace(count.ok_or(INVALID_LIMIT)?).is_some()
@@ -75,16 +75,16 @@ impl Query {
                 return Err(REPEATED);
             }
         }
-        let (order, limit) = (order.unwrap_or(Order::Descending), limit.map_or(usize::MAX, usize::from));
-        Ok(Query { slots: 0..=SLOT_COUNT - 1, order, limit })
+        let (order, limit) = (order.unwrap_or(SlotOrder::Descending), limit.map_or(usize::MAX, usize::from));
+        Ok(SlotStatsQuery { slots: 0..=SLOT_COUNT - 1, order, limit })
     }
 
     /// Writes pairs of slot and number of keys. Slots with equally many keys are in ascending order.
     fn write(&self, mut counts: Vec<(u16, i64)>, reply: &mut ReplyWriter<'_>) {
         match self.order {
-            Order::Slot => counts.sort_unstable(),
-            Order::Ascending => counts.sort_unstable_by_key(|(slot, keys)| (*keys, *slot)),
-            Order::Descending => counts.sort_unstable_by_key(|(slot, keys)| (Reverse(*keys), *slot)),
+            SlotOrder::Slot => counts.sort_unstable(),
+            SlotOrder::Ascending => counts.sort_unstable_by_key(|(slot, keys)| (*keys, *slot)),
+            SlotOrder::Descending => counts.sort_unstable_by_key(|(slot, keys)| (Reverse(*keys), *slot)),
         }
         counts.truncate(self.limit);
         reply.array(counts.len());
@@ -98,18 +98,21 @@ impl Query {
     }
 }
 
-pub(super) fn slot_stats(context: &Context<'_>, args: &Args<'_>) -> Result<Outcome, ReplyError> {
-    let query = Query::parse(args.as_slice())?;
-    let only = Told::of_cluster(context.shared, context.session).map(|told| told.own_shards());
-    let shared = Arc::clone(context.shared);
-    let (protocol, numbered) = (context.session.protocol(), context.session.numbered());
-    Ok(Outcome::Async(Box::pin(async move {
+pub(super) fn slot_stats(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
+    let query = SlotStatsQuery::parse(args.as_slice())?;
+    let only = ClusterNodes::of_cluster(context.db, context.session).map(|told| told.own_shards());
+    let db = Arc::clone(context.db);
+    let (protocol, db_index) = (context.session.protocol(), context.session.db_index());
+    Ok(HandlerOutcome::Async(Box::pin(async move {
         let head = wire::Head {
             command: EngineCommand::ClusterCountkeysinslot,
             protocol: Protocol::Resp2,
-            numbered,
+            numbered: db_index,
         };
-        let counted = count(&shared, head, query.slots.clone(), only).await;
+        let counted = count(&db, head, query.slots.clone(), only).await;
         let mut bytes = Vec::new();
         match counted {
             Ok(counts) => query.write(counts, &mut ReplyWriter::new(&mut bytes, protocol)),
@@ -121,12 +124,12 @@ pub(super) fn slot_stats(context: &Context<'_>, args: &Args<'_>) -> Result<Outco
 
 /// Asks the shards, or `only` these, for the number of keys in their slots of the range.
 async fn count(
-    shared: &Shared,
+    db: &DatabaseState,
     head: wire::Head,
     range: RangeInclusive<u16>,
     only: Option<Vec<ShardId>>,
 ) -> Result<Vec<(u16, i64)>, ReplyError> {
-    let (table, database) = (shared.process.router.table(), shared.id);
+    let (table, database) = (db.process.router.table(), db.id);
     let mut by_link: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
     for slot in range.filter_map(Slot::new) {
         by_link
@@ -143,7 +146,7 @@ async fn count(
             for slot in batch {
                 call.push(head, std::iter::once(slot.to_string().as_bytes()));
             }
-            let replies = shared.process.router.execute(link, call.logged(false)).await?;
+            let replies = db.process.router.execute(link, call.logged(false)).await?;
             let mut replies = replies.iter();
             for slot in batch {
                 let reply = replies.next().ok_or(ReplyError::INTERNAL_MALFORMED)?;
@@ -167,8 +170,8 @@ fn integer(reply: &[u8]) -> Result<i64, ReplyError> {
 mod tests {
     use super::*;
 
-    fn parse(call: &str) -> Result<Query, ReplyError> {
-        Query::parse(&call.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    fn parse(call: &str) -> Result<SlotStatsQuery, ReplyError> {
+        SlotStatsQuery::parse(&call.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     }
 
     #[test]

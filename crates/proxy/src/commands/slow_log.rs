@@ -2,14 +2,18 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{Answer, Context};
+use super::{HandlerContext, ImmediateHandler};
 
 /// Entries that GET answers when it is not told how many.
-const SHOWN: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 
-pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn get(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let count = match args.as_slice() {
-        [] => SHOWN,
+        [] => DEFAULT_COUNT,
         [count] => match parse_i64(count) {
             Some(-1) => usize::MAX,
             count => count
@@ -18,7 +22,7 @@ pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWrite
         },
         _ => return Err(ReplyError::subcommand_syntax(b"GET", "SLOWLOG")),
     };
-    let entries = context.shared.observed.slow_log.newest(count);
+    let entries = context.db.diagnostics.slow_log.newest(count);
     reply.array(entries.len());
     for entry in entries {
         reply.array(6);
@@ -33,13 +37,13 @@ pub(super) fn get(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWrite
     Ok(())
 }
 
-pub(super) fn len(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    reply.integer(context.shared.observed.slow_log.len() as i64);
+pub(super) fn len(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.integer(context.db.diagnostics.slow_log.len() as i64);
     Ok(())
 }
 
-pub(super) fn reset(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    context.shared.observed.slow_log.clear();
+pub(super) fn reset(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    context.db.diagnostics.slow_log.clear();
     reply.ok();
     Ok(())
 }

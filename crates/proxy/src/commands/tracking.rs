@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{Answer, Context, Outcome, on_or_off};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler, on_or_off};
 use crate::{
     clients::ClientFlags,
-    tracking::{Mode, Own},
+    tracking::{TrackingGuard, TrackingMode},
 };
 
 const SWITCHES_BCAST: ReplyError = ReplyError::new(
@@ -23,17 +23,21 @@ const NO_SUCH_TARGET: ReplyError = ReplyError::new("ERR The client ID you want r
 
 /// What the words behind ON or OFF say.
 #[derive(Debug)]
-struct Asked {
-    mode: Mode,
+struct TrackingOptions {
+    mode: TrackingMode,
     /// 0: to itself.
     redirect: u64,
     prefixes: Vec<Bytes>,
 }
 
-/// `elsewhere` becomes the client to redirect to, if that is one of another process. Whether it exists is to be found out
+/// `remote_target` becomes the client to redirect to, if that is one of another process. Whether it exists is to be found out
 /// before anything that is wrong behind it is told.
-fn parse(context: &Context<'_>, words: &[&[u8]], elsewhere: &mut Option<u64>) -> Result<Asked, ReplyError> {
-    let mut asked = Asked { mode: Mode::empty(), redirect: 0, prefixes: Vec::new() };
+fn parse(
+    context: &HandlerContext<'_>,
+    words: &[&[u8]],
+    remote_target: &mut Option<u64>,
+) -> Result<TrackingOptions, ReplyError> {
+    let mut asked = TrackingOptions { mode: TrackingMode::empty(), redirect: 0, prefixes: Vec::new() };
     let mut rest = words;
     loop {
         rest = match rest {
@@ -44,9 +48,9 @@ fn parse(context: &Context<'_>, words: &[&[u8]], elsewhere: &mut Option<u64>) ->
                 }
                 let id = parse_i64(id).ok_or(ReplyError::NOT_AN_INTEGER)?;
                 asked.redirect = u64::try_from(id).ok().filter(|id| *id > 0).ok_or(NO_SUCH_TARGET)?;
-                if !context.shared.clients.has_given_out(asked.redirect) {
-                    *elsewhere = Some(asked.redirect);
-                } else if context.shared.clients.get(asked.redirect).is_none() {
+                if !context.db.clients.has_given_out(asked.redirect) {
+                    *remote_target = Some(asked.redirect);
+                } else if context.db.clients.get(asked.redirect).is_none() {
                     return Err(NO_SUCH_TARGET);
                 }
                 tail
@@ -57,10 +61,10 @@ fn parse(context: &Context<'_>, words: &[&[u8]], elsewhere: &mut Option<u64>) ->
             }
             [option, tail @ ..] => {
                 let known = [
-                    (&b"bcast"[..], Mode::BCAST),
-                    (b"optin", Mode::OPTIN),
-                    (b"optout", Mode::OPTOUT),
-                    (b"noloop", Mode::NOLOOP),
+                    (&b"bcast"[..], TrackingMode::BCAST),
+                    (b"optin", TrackingMode::OPTIN),
+                    (b"optout", TrackingMode::OPTOUT),
+                    (b"noloop", TrackingMode::NOLOOP),
                 ];
                 let mode = known.iter().find(|(name, _)| option.eq_ignore_ascii_case(name));
                 asked.mode |= mode.ok_or(ReplyError::SYNTAX)?.1;
@@ -71,24 +75,28 @@ fn parse(context: &Context<'_>, words: &[&[u8]], elsewhere: &mut Option<u64>) ->
 }
 
 /// Whether what is asked fits together, and with what is (`now`).
-fn check(asked: &Asked, now: Mode) -> Result<(), ReplyError> {
-    let has = |mode: Mode| asked.mode.contains(mode);
+fn check(asked: &TrackingOptions, now: TrackingMode) -> Result<(), ReplyError> {
+    let has = |mode: TrackingMode| asked.mode.contains(mode);
     let refusals = [
         (
-            !has(Mode::BCAST) && !asked.prefixes.is_empty(),
+            !has(TrackingMode::BCAST) && !asked.prefixes.is_empty(),
             ReplyError::new("ERR PREFIX option requires BCAST mode to be enabled"),
         ),
-        (now.contains(Mode::ON) && has(Mode::BCAST) != now.contains(Mode::BCAST), SWITCHES_BCAST),
         (
-            has(Mode::BCAST) && asked.mode.intersects(Mode::OPTIN | Mode::OPTOUT),
+            now.contains(TrackingMode::ON) && has(TrackingMode::BCAST) != now.contains(TrackingMode::BCAST),
+            SWITCHES_BCAST,
+        ),
+        (
+            has(TrackingMode::BCAST) && asked.mode.intersects(TrackingMode::OPTIN | TrackingMode::OPTOUT),
             ReplyError::new("ERR OPTIN and OPTOUT are not compatible with BCAST"),
         ),
         (
-            has(Mode::OPTIN | Mode::OPTOUT),
+            has(TrackingMode::OPTIN | TrackingMode::OPTOUT),
             ReplyError::new("ERR You can't specify both OPTIN mode and OPTOUT mode"),
         ),
         (
-            has(Mode::OPTIN) && now.contains(Mode::OPTOUT) || has(Mode::OPTOUT) && now.contains(Mode::OPTIN),
+            has(TrackingMode::OPTIN) && now.contains(TrackingMode::OPTOUT)
+                || has(TrackingMode::OPTOUT) && now.contains(TrackingMode::OPTIN),
             SWITCHES_OPT,
         ),
     ];
@@ -116,17 +124,17 @@ fn overlaps(prefix: &[u8], which: &[u8], other: &[u8]) -> ReplyError {
 
 /// What a call asks for, if it may; `None` is the end of tracking.
 fn understand(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     args: &Args<'_>,
-    elsewhere: &mut Option<u64>,
-) -> Result<Option<Asked>, ReplyError> {
-    let mut asked = parse(context, args.from(1).as_slice(), elsewhere)?;
+    remote_target: &mut Option<u64>,
+) -> Result<Option<TrackingOptions>, ReplyError> {
+    let mut asked = parse(context, args.from(1).as_slice(), remote_target)?;
     if !on_or_off(&args[0])? {
         return Ok(None);
     }
     let now = context.session.tracked();
-    check(&asked, now.map_or(Mode::empty(), |tracked| tracked.mode()))?;
-    if asked.mode.contains(Mode::BCAST) {
+    check(&asked, now.map_or(TrackingMode::empty(), |tracked| tracked.mode()))?;
+    if asked.mode.contains(TrackingMode::BCAST) {
         check_overlaps(&asked.prefixes, &now.map(|tracked| tracked.prefixes()).unwrap_or_default())?;
         if asked.prefixes.is_empty() {
             asked.prefixes.push(Bytes::new());
@@ -136,19 +144,23 @@ fn understand(
 }
 
 /// CLIENT TRACKING. ON is answered once no change can be missed.
-pub(super) fn tracking(context: &mut Context<'_>, args: &Args<'_>) -> Result<Outcome, ReplyError> {
-    let mut elsewhere = None;
-    let asked = understand(context, args, &mut elsewhere);
-    if elsewhere.is_none()
+pub(super) fn tracking(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
+    let mut remote_target = None;
+    let asked = understand(context, args, &mut remote_target);
+    if remote_target.is_none()
         && let Err(error) = asked
     {
         return Err(error);
     }
     let target =
-        elsewhere.map(|id| context.shared.elsewhere.inquire(id, &[b"LIST", id.to_string().as_bytes()]));
-    let tracking = Arc::clone(&context.shared.tracking);
+        remote_target.map(|id| context.db.remote_clients.inquire(id, &[b"LIST", id.to_string().as_bytes()]));
+    let tracking = Arc::clone(&context.db.tracking);
     let (own, output) = (Arc::clone(&tracking), Arc::clone(context.output));
-    let tracked = Arc::clone(context.session.begin_tracking(|client| Own::new(own, client, output)));
+    let tracked =
+        Arc::clone(context.session.begin_tracking(|client| TrackingGuard::new(own, client, output)));
     let switched = async move {
         if let Some(target) = target {
             target.await?.ok_or(NO_SUCH_TARGET)?;
@@ -161,7 +173,7 @@ pub(super) fn tracking(context: &mut Context<'_>, args: &Args<'_>) -> Result<Out
         let begun = tracking.router().tracked().await;
         begun.inspect_err(|_| tracking.disable(&tracked))
     };
-    Ok(Outcome::Async(Box::pin(async move {
+    Ok(HandlerOutcome::Async(Box::pin(async move {
         let mut reply = Vec::new();
         match switched.await {
             Ok(()) => reply.extend_from_slice(b"+OK\r\n"),
@@ -171,17 +183,23 @@ pub(super) fn tracking(context: &mut Context<'_>, args: &Args<'_>) -> Result<Out
     })))
 }
 
-pub(super) fn caching(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn caching(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
     let tracked = context.session.tracked().ok_or(ReplyError::new(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
     ))?;
     let (mode, error) = match args[0].to_ascii_lowercase().as_slice() {
-        b"yes" => {
-            (Mode::OPTIN, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
-        }
-        b"no" => {
-            (Mode::OPTOUT, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
-        }
+        b"yes" => (
+            TrackingMode::OPTIN,
+            "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
+        ),
+        b"no" => (
+            TrackingMode::OPTOUT,
+            "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
+        ),
         _ => return Err(ReplyError::SYNTAX),
     };
     if !tracked.mode().contains(mode) {
@@ -193,25 +211,25 @@ pub(super) fn caching(context: &Context<'_>, args: &Args<'_>, reply: &mut ReplyW
 }
 
 /// CLIENT GETREDIR.
-pub(super) fn redirection(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn redirection(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.integer(context.session.client().redirect());
     Ok(())
 }
 
 /// CLIENT TRACKINGINFO.
-pub(super) fn info(context: &Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     let tracked = context.session.tracked();
-    let mode = tracked.map_or(Mode::empty(), |tracked| tracked.mode());
+    let mode = tracked.map_or(TrackingMode::empty(), |tracked| tracked.mode());
     let client = context.session.client();
-    let has = |what: Mode| mode.contains(what);
+    let has = |what: TrackingMode| mode.contains(what);
     let flags = [
-        (true, if has(Mode::ON) { "on" } else { "off" }),
-        (has(Mode::BCAST), "bcast"),
-        (has(Mode::OPTIN), "optin"),
-        (has(Mode::OPTIN | Mode::CACHING), "caching-yes"),
-        (has(Mode::OPTOUT), "optout"),
-        (has(Mode::OPTOUT | Mode::CACHING), "caching-no"),
-        (has(Mode::NOLOOP), "noloop"),
+        (true, if has(TrackingMode::ON) { "on" } else { "off" }),
+        (has(TrackingMode::BCAST), "bcast"),
+        (has(TrackingMode::OPTIN), "optin"),
+        (has(TrackingMode::OPTIN | TrackingMode::CACHING), "caching-yes"),
+        (has(TrackingMode::OPTOUT), "optout"),
+        (has(TrackingMode::OPTOUT | TrackingMode::CACHING), "caching-no"),
+        (has(TrackingMode::NOLOOP), "noloop"),
         (client.flags().contains(ClientFlags::BROKEN_REDIRECT), "broken_redirect"),
     ];
     let flags: Vec<&str> = flags.into_iter().filter(|(set, _)| *set).map(|(_, name)| name).collect();
@@ -258,12 +276,12 @@ mod tests {
 
     #[test]
     fn a_mode_is_left_by_off_only() {
-        let asked = |mode| Asked { mode, redirect: 0, prefixes: Vec::new() };
-        assert!(check(&asked(Mode::OPTIN), Mode::ON).is_ok());
-        assert!(check(&asked(Mode::OPTIN), Mode::ON | Mode::OPTOUT).is_err());
-        assert!(check(&asked(Mode::BCAST), Mode::ON).is_err());
-        assert!(check(&asked(Mode::BCAST), Mode::empty()).is_ok());
-        assert!(check(&asked(Mode::BCAST | Mode::OPTIN), Mode::empty()).is_err());
-        assert!(check(&asked(Mode::OPTIN | Mode::OPTOUT), Mode::empty()).is_err());
+        let asked = |mode| TrackingOptions { mode, redirect: 0, prefixes: Vec::new() };
+        assert!(check(&asked(TrackingMode::OPTIN), TrackingMode::ON).is_ok());
+        assert!(check(&asked(TrackingMode::OPTIN), TrackingMode::ON | TrackingMode::OPTOUT).is_err());
+        assert!(check(&asked(TrackingMode::BCAST), TrackingMode::ON).is_err());
+        assert!(check(&asked(TrackingMode::BCAST), TrackingMode::empty()).is_ok());
+        assert!(check(&asked(TrackingMode::BCAST | TrackingMode::OPTIN), TrackingMode::empty()).is_err());
+        assert!(check(&asked(TrackingMode::OPTIN | TrackingMode::OPTOUT), TrackingMode::empty()).is_err());
     }
 }

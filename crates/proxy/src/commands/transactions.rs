@@ -2,10 +2,10 @@
 
 use meridian_command::{ReplyError, ReplyWriter};
 
-use super::{Answer, Context};
+use super::{HandlerContext, ImmediateHandler};
 use crate::transaction::unwatch;
 
-pub(super) fn multi(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn multi(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     if !context.session.begin_transaction() {
         return Err(ReplyError::new("ERR MULTI calls can not be nested"));
     }
@@ -13,17 +13,20 @@ pub(super) fn multi(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> A
     Ok(())
 }
 
-pub(super) fn discard(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
+pub(super) fn discard(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     if context.session.take_transaction().is_none() {
         return Err(ReplyError::new("ERR DISCARD without MULTI"));
     }
-    unwatch(context.session.take_watched(), context.shared);
+    unwatch(context.session.take_watched(), context.db);
     reply.ok();
     Ok(())
 }
 
-pub(super) fn forget_watched(context: &mut Context<'_>, reply: &mut ReplyWriter<'_>) -> Answer {
-    unwatch(context.session.take_watched(), context.shared);
+pub(super) fn forget_watched(
+    context: &mut HandlerContext<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    unwatch(context.session.take_watched(), context.db);
     reply.ok();
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use meridian_command::settings;
 
 use super::{
-    Listens, Settings,
+    ListenInfo, Settings,
     no_effect::NO_EFFECT,
     table::{SETTINGS, Setting},
 };
@@ -44,7 +44,7 @@ that can only be what they are.
 
 /// The whole page.
 pub fn page() -> String {
-    let (own, listens) = (Settings::default(), Listens::USUAL);
+    let (own, listens) = (Settings::default(), ListenInfo::USUAL);
     let shown = |setting: &Setting| setting.value(&own, listens);
     let mut page = String::from(HEADER);
     for setting in SETTINGS {

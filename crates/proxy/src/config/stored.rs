@@ -15,7 +15,7 @@ pub struct StoredSettings(BTreeMap<&'static str, String>);
 
 /// What values a stored setting takes.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Shape {
+pub(super) enum ValueShape {
     Bool,
     Number {
         least: i64,
@@ -44,17 +44,17 @@ pub(super) enum Shape {
 
 /// One stored setting.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Row {
+pub(super) struct StoredSetting {
     /// The name that the value is stored under: an older name shares that of the newer one.
     key: &'static str,
     default: &'static str,
-    shape: Shape,
+    shape: ValueShape,
 }
 
-impl Row {
+impl StoredSetting {
     /// `key` is the name of the setting, or the newer name of the same.
-    pub(super) const fn new(key: &'static str, default: &'static str, shape: Shape) -> Row {
-        Row { key, default, shape }
+    pub(super) const fn new(key: &'static str, default: &'static str, shape: ValueShape) -> StoredSetting {
+        StoredSetting { key, default, shape }
     }
 
     pub(super) fn value(&self, stored: &StoredSettings) -> String {
@@ -77,31 +77,31 @@ impl Row {
     }
 }
 
-impl Shape {
+impl ValueShape {
     /// The value as it is shown again, or what is wrong with it.
     fn normalised(self, value: &[u8]) -> Result<String, String> {
         let number = || parse_i64(value).ok_or("argument couldn't be parsed into an integer");
         let memory = || text(value).and_then(parse_memory).and_then(|bytes| i64::try_from(bytes).ok());
         Ok(match self {
-            Shape::Bool => match value.to_ascii_lowercase().as_slice() {
+            ValueShape::Bool => match value.to_ascii_lowercase().as_slice() {
                 b"yes" => "yes".to_owned(),
                 b"no" => "no".to_owned(),
                 _ => return Err("argument must be 'yes' or 'no'".to_owned()),
             },
-            Shape::Number { least, most } => within(number()?, least, most)?.to_string(),
-            Shape::Clamped { least, most } => number()?.clamp(least, most).to_string(),
-            Shape::Memory { least } => {
+            ValueShape::Number { least, most } => within(number()?, least, most)?.to_string(),
+            ValueShape::Clamped { least, most } => number()?.clamp(least, most).to_string(),
+            ValueShape::Memory { least } => {
                 within(memory().ok_or("argument must be a memory value")?, least, i64::MAX)?.to_string()
             }
-            Shape::MemoryOrShare => memory_or_share(value, memory())?,
-            Shape::Word(words) => {
+            ValueShape::MemoryOrShare => memory_or_share(value, memory())?,
+            ValueShape::Word(words) => {
                 let word = words.iter().find(|word| value.eq_ignore_ascii_case(word.as_bytes()));
                 (*word.ok_or_else(|| one_of(words))?).to_owned()
             }
-            Shape::ShutdownWords => shutdown_words(value)?,
-            Shape::SavePoints => save_points(value)?,
-            Shape::OomScores => oom_scores(value)?,
-            Shape::Text => text(value).ok_or("argument must be UTF-8")?.to_owned(),
+            ValueShape::ShutdownWords => shutdown_words(value)?,
+            ValueShape::SavePoints => save_points(value)?,
+            ValueShape::OomScores => oom_scores(value)?,
+            ValueShape::Text => text(value).ok_or("argument must be UTF-8")?.to_owned(),
         })
     }
 }
@@ -168,42 +168,42 @@ fn oom_scores(value: &[u8]) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{Listens, table::find},
+        super::{ListenInfo, table::find},
         *,
     };
 
-    fn shown(shape: Shape, value: &str) -> Result<String, String> {
+    fn shown(shape: ValueShape, value: &str) -> Result<String, String> {
         shape.normalised(value.as_bytes())
     }
 
     #[test]
     fn values_are_shown_as_redis_shows_them() {
-        assert_eq!(shown(Shape::Bool, "YES").as_deref(), Ok("yes"));
-        assert_eq!(shown(Shape::Clamped { least: 1, most: 500 }, "100000").as_deref(), Ok("500"));
-        assert_eq!(shown(Shape::Memory { least: 0 }, "10mb").as_deref(), Ok("10485760"));
-        assert_eq!(shown(Shape::MemoryOrShare, "5%").as_deref(), Ok("5%"));
-        assert_eq!(shown(Shape::ShutdownWords, "NOW nosave").as_deref(), Ok("nosave now"));
-        assert_eq!(shown(Shape::SavePoints, "3600 1 300 100").as_deref(), Ok("3600 1 300 100"));
-        assert_eq!(shown(Shape::SavePoints, "").as_deref(), Ok(""));
-        assert_eq!(shown(Shape::OomScores, "10 5 3").as_deref(), Ok("10 5 3"));
+        assert_eq!(shown(ValueShape::Bool, "YES").as_deref(), Ok("yes"));
+        assert_eq!(shown(ValueShape::Clamped { least: 1, most: 500 }, "100000").as_deref(), Ok("500"));
+        assert_eq!(shown(ValueShape::Memory { least: 0 }, "10mb").as_deref(), Ok("10485760"));
+        assert_eq!(shown(ValueShape::MemoryOrShare, "5%").as_deref(), Ok("5%"));
+        assert_eq!(shown(ValueShape::ShutdownWords, "NOW nosave").as_deref(), Ok("nosave now"));
+        assert_eq!(shown(ValueShape::SavePoints, "3600 1 300 100").as_deref(), Ok("3600 1 300 100"));
+        assert_eq!(shown(ValueShape::SavePoints, "").as_deref(), Ok(""));
+        assert_eq!(shown(ValueShape::OomScores, "10 5 3").as_deref(), Ok("10 5 3"));
     }
 
     #[test]
     fn what_does_not_fit_is_refused() {
-        let too_much = shown(Shape::MemoryOrShare, "200%").expect_err("more than all");
+        let too_much = shown(ValueShape::MemoryOrShare, "200%").expect_err("more than all");
         assert_eq!(too_much, "percentage argument must be less or equal to 100");
         for (shape, value) in [
-            (Shape::Bool, "maybe"),
-            (Shape::Memory { least: 0 }, "-1"),
-            (Shape::MemoryOrShare, "-1"),
-            (Shape::MemoryOrShare, "x%"),
-            (Shape::ShutdownWords, ""),
-            (Shape::ShutdownWords, "save nosave"),
-            (Shape::SavePoints, "0 1"),
-            (Shape::SavePoints, "3600"),
-            (Shape::SavePoints, "  "),
-            (Shape::OomScores, "1 2"),
-            (Shape::OomScores, "1 2 3000"),
+            (ValueShape::Bool, "maybe"),
+            (ValueShape::Memory { least: 0 }, "-1"),
+            (ValueShape::MemoryOrShare, "-1"),
+            (ValueShape::MemoryOrShare, "x%"),
+            (ValueShape::ShutdownWords, ""),
+            (ValueShape::ShutdownWords, "save nosave"),
+            (ValueShape::SavePoints, "0 1"),
+            (ValueShape::SavePoints, "3600"),
+            (ValueShape::SavePoints, "  "),
+            (ValueShape::OomScores, "1 2"),
+            (ValueShape::OomScores, "1 2 3000"),
         ] {
             shown(shape, value).expect_err(value);
         }
@@ -214,6 +214,6 @@ mod tests {
         let find = |name: &[u8]| find(name).expect("stored");
         let mut settings = crate::Settings::default();
         find(b"lua-time-limit").set(&mut settings, b"100").expect("a number");
-        assert_eq!(find(b"busy-reply-threshold").value(&settings, Listens::USUAL), "100");
+        assert_eq!(find(b"busy-reply-threshold").value(&settings, ListenInfo::USUAL), "100");
     }
 }

@@ -2,7 +2,7 @@
 
 use meridian_command::number::{parse_i64, parse_memory};
 
-use super::{Listens, OutputLimit, OutputLimits, Settings, no_effect::NO_EFFECT, stored::Row};
+use super::{ListenInfo, OutputLimit, OutputLimits, Settings, no_effect::NO_EFFECT, stored::StoredSetting};
 use crate::session::NUMBERED_DATABASES;
 
 /// One setting.
@@ -10,10 +10,10 @@ pub(super) struct Setting {
     pub(super) name: &'static str,
     /// What it does, for people; empty where its group in [`NO_EFFECT`] says why it does nothing.
     pub(super) summary: &'static str,
-    kind: Kind,
+    kind: SettingKind,
 }
 
-enum Kind {
+enum SettingKind {
     /// A number within bounds.
     Number { least: i64, most: i64, field: fn(&mut Settings) -> &mut u64 },
     /// A number that may be -1, which stands for none.
@@ -33,7 +33,7 @@ enum Kind {
     /// The limits of output buffers.
     OutputLimits,
     /// Stored, without effect.
-    Stored(Row),
+    Stored(StoredSetting),
     /// True here whatever is said. It can be set to what it is, as tools do that put all settings back, unless Redis lets
     /// nobody set it.
     Fixed { value: &'static str, immutable: bool },
@@ -42,12 +42,12 @@ enum Kind {
     /// The same, but found out about this process.
     Found(fn(&Settings) -> String),
     /// Given when the process starts: it can be set to what it is, as tools do that put all settings back.
-    AtStart(fn(listens: Listens) -> String),
+    AtStart(fn(listens: ListenInfo) -> String),
 }
 
-/// What is wrong with another value of a [`Kind::Fixed`].
+/// What is wrong with another value of a [`SettingKind::Fixed`].
 const ONLY_THIS: &str = "it can only be what it is here";
-/// What is wrong with another value of a [`Kind::AtStart`].
+/// What is wrong with another value of a [`SettingKind::AtStart`].
 pub(super) const SET_AT_START: &str = "it is set when the process starts";
 
 pub(super) const INT_MAX: i64 = i32::MAX as i64;
@@ -58,7 +58,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "acl-pubsub-default",
         summary: "Whether a new user may use all channels or none.",
-        kind: Kind::Either {
+        kind: SettingKind::Either {
             off: "resetchannels",
             on: "allchannels",
             field: |settings| &mut settings.new_users_have_channels,
@@ -67,53 +67,57 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "aclfile",
         summary: "None: the cluster keeps its users.",
-        kind: Kind::Constant(String::new),
+        kind: SettingKind::Constant(String::new),
     },
     Setting {
         name: "acllog-max-len",
         summary: "Refusals that `ACL LOG` keeps.",
-        kind: Kind::Number { least: 0, most: i64::MAX, field: |settings| &mut settings.refusals_length },
+        kind: SettingKind::Number {
+            least: 0,
+            most: i64::MAX,
+            field: |settings| &mut settings.refusals_length,
+        },
     },
     Setting {
         name: "bind",
         summary: "The address that clients connect to.",
-        kind: Kind::AtStart(|listens| listens.ip.to_string()),
+        kind: SettingKind::AtStart(|listens| listens.ip.to_string()),
     },
     Setting {
         name: "client-output-buffer-limit",
         summary: "Unsent replies and messages with which a client is closed, by its kind.",
-        kind: Kind::OutputLimits,
+        kind: SettingKind::OutputLimits,
     },
     Setting {
         name: "client-query-buffer-limit",
         summary: "Bytes that a request may have.",
-        kind: Kind::Memory { least: MIB, field: |settings| &mut settings.query_buffer_limit },
+        kind: SettingKind::Memory { least: MIB, field: |settings| &mut settings.query_buffer_limit },
     },
     Setting {
         name: "cluster-enabled",
         summary: "Whether the client has connected to a listener for clients of Redis Cluster.",
-        kind: Kind::Constant(|| "no".to_owned()),
+        kind: SettingKind::Constant(|| "no".to_owned()),
     },
     Setting {
         name: "daemonize",
         summary: "Always no: whatever supervises the process starts it.",
-        kind: Kind::Constant(|| "no".to_owned()),
+        kind: SettingKind::Constant(|| "no".to_owned()),
     },
     Setting {
         name: "databases",
         summary: "Numbered databases, for `SELECT`.",
-        kind: Kind::Constant(|| NUMBERED_DATABASES.to_string()),
+        kind: SettingKind::Constant(|| NUMBERED_DATABASES.to_string()),
     },
     Setting {
         name: "dir",
         summary: "Where `SAVE` and `BGSAVE` write their file: the data directory of `meridian start`, the working directory of \
                   `meridian dev`.",
-        kind: Kind::Found(directory),
+        kind: SettingKind::Found(directory),
     },
     Setting {
         name: "idempotency-window",
         summary: "Seconds for which a write under an idempotency key is answered as the first time.",
-        kind: Kind::Number {
+        kind: SettingKind::Number {
             least: 1,
             most: 7 * 24 * 3600,
             field: |settings| &mut settings.idempotency_seconds,
@@ -122,113 +126,135 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "io-threads",
         summary: "The threads that serve clients.",
-        kind: Kind::Found(|_| threads().to_string()),
+        kind: SettingKind::Found(|_| threads().to_string()),
     },
     Setting {
         name: "io-threads-do-reads",
         summary: "Whether these threads also read and parse requests.",
-        kind: Kind::Constant(|| "yes".to_owned()),
+        kind: SettingKind::Constant(|| "yes".to_owned()),
     },
     Setting {
         name: "latency-monitor-threshold",
         summary: "Milliseconds from which `LATENCY` notes a command; 0 is never.",
-        kind: Kind::Number { least: 0, most: i64::MAX, field: |settings| &mut settings.latency_threshold_ms },
+        kind: SettingKind::Number {
+            least: 0,
+            most: i64::MAX,
+            field: |settings| &mut settings.latency_threshold_ms,
+        },
     },
     Setting {
         name: "latency-tracking",
         summary: "Whether the latency of every command is counted.",
-        kind: Kind::Bool { field: |settings| &mut settings.latency_tracking },
+        kind: SettingKind::Bool { field: |settings| &mut settings.latency_tracking },
     },
     Setting {
         name: "latency-tracking-info-percentiles",
         summary: "The percentiles that `INFO latencystats` shows.",
-        kind: Kind::Percentiles { field: |settings| &mut settings.latency_percentiles },
+        kind: SettingKind::Percentiles { field: |settings| &mut settings.latency_percentiles },
     },
     Setting {
         name: "logfile",
         summary: "None: the log goes to standard error.",
-        kind: Kind::Constant(String::new),
+        kind: SettingKind::Constant(String::new),
     },
     Setting {
         name: "maxclients",
         summary: "Clients that may be connected at the same time.",
-        kind: Kind::Number { least: 1, most: u32::MAX as i64, field: |settings| &mut settings.max_clients },
+        kind: SettingKind::Number {
+            least: 1,
+            most: u32::MAX as i64,
+            field: |settings| &mut settings.max_clients,
+        },
     },
     Setting {
         name: "port",
         summary: "The port that clients without TLS connect to; 0: there is none.",
-        kind: Kind::AtStart(|listens| listens.port.to_string()),
+        kind: SettingKind::AtStart(|listens| listens.port.to_string()),
     },
     Setting {
         name: "protected-mode",
         summary: "Whether clients of other machines are refused while the user `default` needs no password. `no` in a cluster \
                   that a version without it made.",
-        kind: Kind::Choice { field: |settings| &mut settings.protected_mode },
+        kind: SettingKind::Choice { field: |settings| &mut settings.protected_mode },
     },
     Setting {
         name: "proto-max-bulk-len",
         summary: "Bytes that one argument may have.",
-        kind: Kind::Memory { least: MIB, field: |settings| &mut settings.max_bulk },
+        kind: SettingKind::Memory { least: MIB, field: |settings| &mut settings.max_bulk },
     },
     Setting {
         name: "replicaof",
         summary: "None: no process as a whole is a replica of another.",
-        kind: Kind::Constant(String::new),
+        kind: SettingKind::Constant(String::new),
     },
     Setting {
         name: "requirepass",
         summary: "The password of the user `default`, in the whole cluster.",
-        kind: Kind::Text { field: |settings| &mut settings.password },
+        kind: SettingKind::Text { field: |settings| &mut settings.password },
     },
     Setting {
         name: "shutdown-timeout",
         summary: "Seconds that clients get to finish when the process stops.",
-        kind: Kind::Number {
+        kind: SettingKind::Number {
             least: 0,
             most: INT_MAX,
             field: |settings| &mut settings.shutdown_timeout_seconds,
         },
     },
-    Setting { name: "slaveof", summary: "None, as `replicaof`.", kind: Kind::Constant(String::new) },
+    Setting { name: "slaveof", summary: "None, as `replicaof`.", kind: SettingKind::Constant(String::new) },
     Setting {
         name: "slowlog-log-slower-than",
         summary: "Microseconds from which `SLOWLOG` has a call; -1: it has none.",
-        kind: Kind::Signed { field: |settings| &mut settings.slow_log_slower_than },
+        kind: SettingKind::Signed { field: |settings| &mut settings.slow_log_slower_than },
     },
     Setting {
         name: "slowlog-max-len",
         summary: "Calls that `SLOWLOG` keeps.",
-        kind: Kind::Number { least: 0, most: i64::MAX, field: |settings| &mut settings.slow_log_length },
+        kind: SettingKind::Number {
+            least: 0,
+            most: i64::MAX,
+            field: |settings| &mut settings.slow_log_length,
+        },
     },
     Setting {
         name: "tcp-backlog",
         summary: "Connections that may wait to be accepted.",
-        kind: Kind::Constant(|| "128".to_owned()),
+        kind: SettingKind::Constant(|| "128".to_owned()),
     },
     Setting {
         name: "tcp-keepalive",
         summary: "Seconds after which a silent client is asked whether it is there; 0 is never.",
-        kind: Kind::Number { least: 0, most: INT_MAX, field: |settings| &mut settings.tcp_keepalive_seconds },
+        kind: SettingKind::Number {
+            least: 0,
+            most: INT_MAX,
+            field: |settings| &mut settings.tcp_keepalive_seconds,
+        },
     },
     Setting {
         name: "timeout",
         summary: "Seconds after which an idle client is closed; 0 is never.",
-        kind: Kind::Number { least: 0, most: INT_MAX, field: |settings| &mut settings.timeout_seconds },
+        kind: SettingKind::Number {
+            least: 0,
+            most: INT_MAX,
+            field: |settings| &mut settings.timeout_seconds,
+        },
     },
     Setting {
         name: "tls-auth-clients",
         summary: "Whether clients with TLS have to show a certificate.",
-        kind: Kind::AtStart(|listens| if listens.asks_for_certificates { "yes" } else { "no" }.to_owned()),
+        kind: SettingKind::AtStart(|listens| {
+            if listens.asks_for_certificates { "yes" } else { "no" }.to_owned()
+        }),
     },
     Setting {
         name: "tls-port",
         summary: "The port that clients with TLS connect to; 0: there is none.",
-        kind: Kind::AtStart(|listens| listens.tls_port.to_string()),
+        kind: SettingKind::AtStart(|listens| listens.tls_port.to_string()),
     },
     Setting {
         name: "tracking-table-max-keys",
         summary: "Keys of which the process remembers who has cached them; 0 is no limit.",
-        kind: Kind::Number {
+        kind: SettingKind::Number {
             least: 0,
             most: i64::MAX,
             field: |settings| &mut settings.tracking_table_max_keys,
@@ -258,97 +284,106 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Setting> {
 }
 
 impl Setting {
-    pub(super) const fn stored(name: &'static str, row: Row) -> Setting {
-        Setting { name, summary: "", kind: Kind::Stored(row) }
+    pub(super) const fn stored(name: &'static str, row: StoredSetting) -> Setting {
+        Setting { name, summary: "", kind: SettingKind::Stored(row) }
     }
 
     pub(super) const fn fixed(name: &'static str, value: &'static str, immutable: bool) -> Setting {
-        Setting { name, summary: "", kind: Kind::Fixed { value, immutable } }
+        Setting { name, summary: "", kind: SettingKind::Fixed { value, immutable } }
     }
 
     /// The name that its value belongs to: names of one setting share it.
     pub(super) fn key(&self) -> &'static str {
-        if let Kind::Stored(row) = &self.kind { row.key() } else { self.name }
+        if let SettingKind::Stored(row) = &self.kind { row.key() } else { self.name }
     }
 
     pub(super) fn is_constant(&self) -> bool {
-        matches!(self.kind, Kind::Constant(_) | Kind::Found(_) | Kind::Fixed { immutable: true, .. })
+        matches!(
+            self.kind,
+            SettingKind::Constant(_) | SettingKind::Found(_) | SettingKind::Fixed { immutable: true, .. }
+        )
     }
 
     /// Whether it is the same in every process.
     pub(super) fn is_fixed(&self) -> bool {
-        matches!(self.kind, Kind::Fixed { .. })
+        matches!(self.kind, SettingKind::Fixed { .. })
     }
 
     /// Whether its value depends on the machine and on how the process is run.
     pub(super) fn is_found(&self) -> bool {
-        matches!(self.kind, Kind::Found(_))
+        matches!(self.kind, SettingKind::Found(_))
     }
 
     /// The value that it keeps while the process runs, if it does so.
-    pub(super) fn at_start(&self, listens: Listens) -> Option<String> {
+    pub(super) fn at_start(&self, listens: ListenInfo) -> Option<String> {
         match self.kind {
-            Kind::AtStart(value) => Some(value(listens)),
-            Kind::Fixed { value, immutable: false } => Some(value.to_owned()),
+            SettingKind::AtStart(value) => Some(value(listens)),
+            SettingKind::Fixed { value, immutable: false } => Some(value.to_owned()),
             _ => None,
         }
     }
 
-    pub(super) fn value(&self, settings: &Settings, listens: Listens) -> String {
+    pub(super) fn value(&self, settings: &Settings, listens: ListenInfo) -> String {
         let mut settings = settings.clone();
         match self.kind {
-            Kind::Number { field, .. } | Kind::Memory { field, .. } => field(&mut settings).to_string(),
-            Kind::Signed { field } => field(&mut settings).to_string(),
-            Kind::Either { off, on, field } => if *field(&mut settings) { on } else { off }.to_owned(),
-            Kind::Bool { field } => yes_or_no(*field(&mut settings)).to_owned(),
-            Kind::Choice { field } => field(&mut settings).map_or("", yes_or_no).to_owned(),
-            Kind::Text { field } | Kind::Percentiles { field } => field(&mut settings).clone(),
-            Kind::Stored(row) => row.value(&settings.stored),
-            Kind::OutputLimits => format_limits(&settings.output_limits),
-            Kind::Fixed { value, .. } => value.to_owned(),
-            Kind::Constant(value) => value(),
-            Kind::Found(value) => value(&settings),
-            Kind::AtStart(value) => value(listens),
+            SettingKind::Number { field, .. } | SettingKind::Memory { field, .. } => {
+                field(&mut settings).to_string()
+            }
+            SettingKind::Signed { field } => field(&mut settings).to_string(),
+            SettingKind::Either { off, on, field } => if *field(&mut settings) { on } else { off }.to_owned(),
+            SettingKind::Bool { field } => yes_or_no(*field(&mut settings)).to_owned(),
+            SettingKind::Choice { field } => field(&mut settings).map_or("", yes_or_no).to_owned(),
+            SettingKind::Text { field } | SettingKind::Percentiles { field } => field(&mut settings).clone(),
+            SettingKind::Stored(row) => row.value(&settings.stored),
+            SettingKind::OutputLimits => format_limits(&settings.output_limits),
+            SettingKind::Fixed { value, .. } => value.to_owned(),
+            SettingKind::Constant(value) => value(),
+            SettingKind::Found(value) => value(&settings),
+            SettingKind::AtStart(value) => value(listens),
         }
     }
 
     /// Sets the value from its text, or says what is wrong with it.
     pub(super) fn set(&self, settings: &mut Settings, value: &[u8]) -> Result<(), String> {
         match self.kind {
-            Kind::Number { least, most, field } => {
+            SettingKind::Number { least, most, field } => {
                 let number = parse_i64(value).ok_or("argument couldn't be parsed into an integer")?;
                 *field(settings) = within(number, least, most)?;
             }
-            Kind::Signed { field } => {
+            SettingKind::Signed { field } => {
                 let number = parse_i64(value).ok_or("argument couldn't be parsed into an integer")?;
                 if number < -1 {
                     return Err(format!("argument must be between -1 and {} inclusive", i64::MAX));
                 }
                 *field(settings) = number;
             }
-            Kind::Bool { field } => *field(settings) = says_yes(value)?,
-            Kind::Choice { field } => *field(settings) = Some(says_yes(value)?),
-            Kind::Either { off, on, field } => {
+            SettingKind::Bool { field } => *field(settings) = says_yes(value)?,
+            SettingKind::Choice { field } => *field(settings) = Some(says_yes(value)?),
+            SettingKind::Either { off, on, field } => {
                 *field(settings) = match std::str::from_utf8(value).unwrap_or_default() {
                     word if word.eq_ignore_ascii_case(on) => true,
                     word if word.eq_ignore_ascii_case(off) => false,
                     _ => return Err(format!("argument(s) must be one of the following: {on}, {off}")),
                 };
             }
-            Kind::Percentiles { field } => *field(settings) = percentiles(value)?,
-            Kind::Memory { least, field } => {
+            SettingKind::Percentiles { field } => *field(settings) = percentiles(value)?,
+            SettingKind::Memory { least, field } => {
                 let bytes = text(value).and_then(parse_memory).ok_or("argument must be a memory value")?;
                 // Redis counts in signed 64 bits: what exceeds them counts as negative.
                 *field(settings) = within(i64::try_from(bytes).unwrap_or(-1), least, i64::MAX)?;
             }
-            Kind::Text { field } => {
+            SettingKind::Text { field } => {
                 *field(settings) = text(value).ok_or("argument must be UTF-8")?.to_owned();
             }
-            Kind::Stored(row) => row.set(&mut settings.stored, value)?,
-            Kind::OutputLimits => settings.output_limits = parse_limits(value, settings.output_limits)?,
-            Kind::Constant(_) | Kind::Found(_) => return Err("can't set immutable config".to_owned()),
-            Kind::Fixed { .. } => return Err(ONLY_THIS.to_owned()),
-            Kind::AtStart(_) => return Err(SET_AT_START.to_owned()),
+            SettingKind::Stored(row) => row.set(&mut settings.stored, value)?,
+            SettingKind::OutputLimits => {
+                settings.output_limits = parse_limits(value, settings.output_limits)?
+            }
+            SettingKind::Constant(_) | SettingKind::Found(_) => {
+                return Err("can't set immutable config".to_owned());
+            }
+            SettingKind::Fixed { .. } => return Err(ONLY_THIS.to_owned()),
+            SettingKind::AtStart(_) => return Err(SET_AT_START.to_owned()),
         }
         Ok(())
     }

@@ -12,16 +12,16 @@ use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
 use super::{
-    batch::{Merged, PartResult, Slot, Source, name_as_sent},
+    batch::{MergedReply, PartResult, PendingReply, ReplySource, name_as_sent},
     script_report,
 };
 use crate::{
-    Settings, Shared,
+    DatabaseState, Settings,
     admission::audit,
     clients::Client,
     stats::{
-        counters::{Stats, Tally},
-        diagnostics::Observed,
+        counters::{BatchTally, Stats},
+        diagnostics::Diagnostics,
     },
 };
 
@@ -29,8 +29,9 @@ use crate::{
 const MOVED_BYTES: usize = 1 << 20;
 
 /// Makes the buffer in which a large reply came that of the client, if there is no other reply.
-fn take_over(slots: &[Slot], results: &mut [Option<PartResult>], out: &mut Vec<u8>) -> bool {
-    let [Slot { command: Some(command), source: Source::Part(0), silent: false, .. }] = slots else {
+fn take_over(slots: &[PendingReply], results: &mut [Option<PartResult>], out: &mut Vec<u8>) -> bool {
+    let [PendingReply { command: Some(command), source: ReplySource::Part(0), silent: false, .. }] = slots
+    else {
         return false;
     };
     let [Some(Ok(replies))] = results else { return false };
@@ -62,10 +63,10 @@ fn append(out: &mut Vec<u8>, reply: &[u8]) {
 
 /// Appends the replies of complete commands in their order.
 pub(super) fn assemble(
-    slots: &[Slot],
+    slots: &[PendingReply],
     here: &[u8],
     results: &mut [Option<PartResult>],
-    shared: &Shared,
+    db: &DatabaseState,
     client: &Client,
     started: Instant,
     out: &mut Vec<u8>,
@@ -73,14 +74,15 @@ pub(super) fn assemble(
     // The commands of a batch share the time it took.
     let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
     let taken_over = take_over(slots, results, out);
-    let mut readers: Vec<Reader<'_>> = results.iter().map(|result| Reader::new(&[], result)).collect();
-    write(Completed { slots, here, took, taken_over }, &mut readers, shared, client, out);
+    let mut readers: Vec<PartReader<'_>> =
+        results.iter().map(|result| PartReader::new(&[], result)).collect();
+    write(CompletedCommands { slots, here, took, taken_over }, &mut readers, db, client, out);
 }
 
 /// Consecutive commands of a batch whose replies have all arrived.
 #[derive(Clone, Copy)]
-pub(super) struct Completed<'a> {
-    pub(super) slots: &'a [Slot],
+pub(super) struct CompletedCommands<'a> {
+    pub(super) slots: &'a [PendingReply],
     /// The replies that this process has made itself.
     pub(super) here: &'a [u8],
     /// The latency that is counted for each command.
@@ -91,40 +93,40 @@ pub(super) struct Completed<'a> {
 
 /// Appends the replies of `commands` to `out`, and counts them.
 pub(super) fn write(
-    commands: Completed<'_>,
-    readers: &mut [Reader<'_>],
-    shared: &Shared,
+    commands: CompletedCommands<'_>,
+    readers: &mut [PartReader<'_>],
+    db: &DatabaseState,
     client: &Client,
 
     out: &mut Vec<u8>,
 ) {
-    let Completed { slots, here, took, taken_over } = commands;
-    let (stats, mut tally) = (&shared.stats, Tally::default());
+    let CompletedCommands { slots, here, took, taken_over } = commands;
+    let (stats, mut tally) = (&db.stats, BatchTally::default());
     for slot in slots {
         let start = if taken_over { 0 } else { out.len() };
         match &slot.source {
-            Source::Part(_) if taken_over => {}
-            Source::Here(range) => append(out, &here[range.clone()]),
-            Source::Part(part) => {
+            ReplySource::Part(_) if taken_over => {}
+            ReplySource::Here(range) => append(out, &here[range.clone()]),
+            ReplySource::Part(part) => {
                 append(out, without_mark(&readers[*part].next()));
                 if slot.command.is_some_and(|command| command.spec().route == Route::Script) {
-                    script_report::hear(out, start, shared, client);
+                    script_report::extract(out, start, db, client);
                 }
             }
-            Source::Exec(exec) => {
+            ReplySource::Exec(exec) => {
                 append(out, &readers[exec.part].next());
-                script_report::hear(out, start, shared, client);
+                script_report::extract(out, start, db, client);
                 let replies = elements(&out[start..]).into_iter().flatten();
                 for ((command, _), reply) in exec.commands.iter().zip(replies) {
                     tally.add(stats, *command, took, stats.reply(reply));
-                    audit::outcome(shared, client, *command, reply);
+                    audit::outcome(db, client, *command, reply);
                 }
             }
-            Source::Merged(merged) => merge_next(merged, readers, out),
+            ReplySource::Merged(merged) => merge_next(merged, readers, out),
         }
         if let Some(command) = slot.command {
             let failed = stats.reply(&out[start..]);
-            audit::outcome(shared, client, command, &out[start..]);
+            audit::outcome(db, client, command, &out[start..]);
             if failed && Stats::is_rejection(&out[start..]) {
                 stats.rejected(Some(command));
             } else {
@@ -140,35 +142,35 @@ pub(super) fn write(
 
 /// Notes the commands of a batch that took long. `texts` are the records of its parts.
 pub(super) fn note_slow<'a>(
-    slots: &[Slot],
+    slots: &[PendingReply],
     texts: &dyn Fn(usize) -> &'a [u8],
-    shared: &Shared,
+    db: &DatabaseState,
     client: &Client,
     started: Instant,
 ) {
     let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
-    let settings = shared.process.config.load();
-    if !Observed::is_slow(&settings, took) {
+    let settings = db.process.config.load();
+    if !Diagnostics::is_slow(&settings, took) {
         return;
     }
     let mut records: BTreeMap<usize, Records<'_>> = BTreeMap::new();
     for slot in slots {
         let parts = match &slot.source {
-            Source::Here(_) => continue,
-            Source::Exec(exec) => {
+            ReplySource::Here(_) => continue,
+            ReplySource::Exec(exec) => {
                 let whole = records.entry(exec.part).or_insert_with(|| Records::new(texts(exec.part))).next();
                 if let Some(Ok(whole)) = whole.map(|whole| whole.map(without_key)) {
                     let inner = whole.args().iter().nth(1).unwrap_or_default();
                     let share = took / u32::try_from(exec.commands.len().max(1)).unwrap_or(u32::MAX);
                     for ((command, capitals), record) in exec.commands.iter().zip(Records::new(inner)) {
                         let Ok(record) = record else { break };
-                        note(shared, &settings, client, share, *command, *capitals, &record.args());
+                        note(db, &settings, client, share, *command, *capitals, &record.args());
                     }
                 }
                 continue;
             }
-            Source::Part(part) => std::slice::from_ref(part),
-            Source::Merged(merged) => &merged.parts[..],
+            ReplySource::Part(part) => std::slice::from_ref(part),
+            ReplySource::Merged(merged) => &merged.parts[..],
         };
         // Of a command that went to several shards the words that the first one got.
         let mut first = None;
@@ -178,13 +180,13 @@ pub(super) fn note_slow<'a>(
             first = first.or(next);
         }
         let (Some(command), Some(Ok(record))) = (slot.command, first) else { continue };
-        note(shared, &settings, client, took, command, slot.capitals, &record.args());
+        note(db, &settings, client, took, command, slot.capitals, &record.args());
     }
 }
 
 /// Notes one command by its record.
 fn note(
-    shared: &Shared,
+    db: &DatabaseState,
     settings: &Settings,
     client: &Client,
     took: Duration,
@@ -192,17 +194,17 @@ fn note(
     capitals: u64,
     args: &Args<'_>,
 ) {
-    if !Observed::is_slow(settings, took) {
+    if !Diagnostics::is_slow(settings, took) {
         return;
     }
     let name = name_as_sent(command, capitals);
     let mut words: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
     let from = usize::from(matches!(command.spec().route, Route::Cursor | Route::Script));
     words.extend(args.from(from).iter());
-    shared.observed.note_slow(settings, client, command, took, words.into_iter());
+    db.diagnostics.note_slow(settings, client, command, took, words.into_iter());
 }
 
-fn merge_next(merged: &Merged, readers: &mut [Reader<'_>], out: &mut Vec<u8>) {
+fn merge_next(merged: &MergedReply, readers: &mut [PartReader<'_>], out: &mut Vec<u8>) {
     let answers: SmallVec<[Answer<'_>; 8]> =
         merged.parts.iter().map(|part| readers[*part].answer()).collect();
     merge(merged.how, merged.writes, merged.protocol, &answers, &merged.by_key, out);
@@ -210,20 +212,20 @@ fn merge_next(merged: &Merged, readers: &mut [Reader<'_>], out: &mut Vec<u8>) {
 
 /// Reads the replies of a part one by one.
 #[derive(Clone)]
-pub(super) struct Reader<'a> {
+pub(super) struct PartReader<'a> {
     /// Replies that came before the part's end, because the shard deferred the rest.
     pub(super) early: Replies<'a>,
     pub(super) rest: Result<Replies<'a>, &'a ReplyError>,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(early: &'a [u8], result: &'a Option<PartResult>) -> Reader<'a> {
+impl<'a> PartReader<'a> {
+    pub(super) fn new(early: &'a [u8], result: &'a Option<PartResult>) -> PartReader<'a> {
         let rest = match result {
             Some(Ok(replies)) => Ok(&replies[..]),
             Some(Err(error)) => Err(error),
             None => Ok(&[][..]),
         };
-        Reader { early: Replies::new(early), rest: rest.map(Replies::new) }
+        PartReader { early: Replies::new(early), rest: rest.map(Replies::new) }
     }
 
     /// The reply to the next command. A part with too few replies answers with an error rather than shifting them.

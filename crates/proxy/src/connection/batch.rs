@@ -21,44 +21,44 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::{
-    assembly::{self, Completed, Reader, assemble, note_slow},
-    backlog::{Backlog, Verdict},
+    assembly::{self, CompletedCommands, PartReader, assemble, note_slow},
+    backlog::{Backlog, BacklogVerdict},
     output::{NOTABLE_BYTES, Output},
 };
 use crate::{
-    Shared,
+    DatabaseState,
     clients::Client,
-    follower_read::level::Seen,
-    script_sync::{self, BySha},
-    state::buffer_pool::Lease,
-    tracking::{Flying, is_script},
+    follower_read::level::SharedPositions,
+    script_sync::{self, ScriptCall},
+    state::buffer_pool::BufferLease,
+    tracking::{InFlightGuard, is_script},
 };
 
 /// Bytes that may wait for the socket, and as many for earlier replies, before further large replies are put off.
 pub(super) const AHEAD_BYTES: usize = 16 << 20;
 /// A part that waits for earlier ones goes on after so long: after a move of slots they may be queued behind it.
-const OUT_OF_TURN_AFTER: Duration = Duration::from_secs(1);
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The commands of a batch count against the buffers of their database from this many bytes on.
 const UNCOUNTED_BYTES: usize = 512;
 /// Pause between two looks at earlier parts.
-const LOOK: Duration = Duration::from_millis(1);
+const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Where the reply of one command comes from.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum ReplySource {
     /// It was answered here: a range of the batch's own bytes.
     Here(Range<usize>),
     /// The next reply of a part.
     Part(usize),
     /// The next reply of a part: that to a whole transaction.
-    Exec(Box<Exec>),
+    Exec(Box<ExecReply>),
     /// The next replies of several parts, made one.
-    Merged(Box<Merged>),
+    Merged(Box<MergedReply>),
 }
 
 /// A transaction that a shard executes.
 #[derive(Debug)]
-pub(super) struct Exec {
+pub(super) struct ExecReply {
     pub(super) part: usize,
     /// Its commands, each of which is counted, with the [`capitals`] of their names.
     pub(super) commands: Vec<(Command, u64)>,
@@ -66,7 +66,7 @@ pub(super) struct Exec {
 
 /// A command that several shards answer.
 #[derive(Debug)]
-pub(super) struct Merged {
+pub(super) struct MergedReply {
     pub(super) how: Merge,
     /// It may have changed something wherever it was executed.
     pub(super) writes: bool,
@@ -79,31 +79,31 @@ pub(super) struct Merged {
 
 /// One command of a batch.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct PendingReply {
     /// What is counted; nothing for a reply that was counted already.
     pub(super) command: Option<Command>,
-    pub(super) source: Source,
+    pub(super) source: ReplySource,
     /// The client has asked for no reply.
     pub(super) silent: bool,
     /// The [`capitals`] of the command's name.
     pub(super) capitals: u64,
 }
 
-impl Slot {
+impl PendingReply {
     /// The parts that each give one reply to it.
     fn parts(&self) -> &[usize] {
         match &self.source {
-            Source::Here(_) => &[],
-            Source::Part(part) => std::slice::from_ref(part),
-            Source::Exec(exec) => std::slice::from_ref(&exec.part),
-            Source::Merged(merged) => &merged.parts,
+            ReplySource::Here(_) => &[],
+            ReplySource::Part(part) => std::slice::from_ref(part),
+            ReplySource::Exec(exec) => std::slice::from_ref(&exec.part),
+            ReplySource::Merged(merged) => &merged.parts,
         }
     }
 
     fn calls_script(&self) -> bool {
         let is_one = |command: Command| matches!(command, Command::Engine(command) if is_script(command));
         match &self.source {
-            Source::Exec(exec) => exec.commands.iter().any(|(command, _)| is_one(*command)),
+            ReplySource::Exec(exec) => exec.commands.iter().any(|(command, _)| is_one(*command)),
             _ => self.command.is_some_and(is_one),
         }
     }
@@ -137,16 +137,16 @@ pub(super) fn name_as_sent(command: Command, capitals: u64) -> String {
 ///
 /// Low half: parts that go through the log; high half: parts that do not.
 #[derive(Debug, Default)]
-pub(super) struct UnderWay {
+pub(super) struct InFlight {
     links: Box<[AtomicU64]>,
 }
 
 const LOGGED: u64 = 1;
 const READS: u64 = 1 << 32;
 
-impl UnderWay {
-    pub(super) fn new(links: usize) -> Arc<UnderWay> {
-        Arc::new(UnderWay { links: (0..links).map(|_| AtomicU64::new(0)).collect() })
+impl InFlight {
+    pub(super) fn new(links: usize) -> Arc<InFlight> {
+        Arc::new(InFlight { links: (0..links).map(|_| AtomicU64::new(0)).collect() })
     }
 
     fn weight(logged: bool) -> u64 {
@@ -174,7 +174,7 @@ impl UnderWay {
 
 /// What a part is, for the books.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PartOf {
+pub(super) struct PartRoute {
     pub(super) link: usize,
     pub(super) logged: bool,
 }
@@ -184,7 +184,7 @@ pub(super) type PartResult = Result<Bytes, ReplyError>;
 
 /// The progress of a batch whose replies go out before it is complete, because a shard has deferred commands.
 #[derive(Debug, Default)]
-struct Stream {
+struct StreamProgress {
     /// By part, the replies that came before its end and are not written yet.
     early: Vec<Bytes>,
     /// How many commands have their replies written.
@@ -195,18 +195,18 @@ struct Stream {
 #[derive(Debug)]
 pub(crate) struct Batch {
     output: Arc<Output>,
-    under_way: Arc<UnderWay>,
-    shared: Arc<Shared>,
+    in_flight: Arc<InFlight>,
+    db: Arc<DatabaseState>,
     started: Instant,
-    slots: Vec<Slot>,
+    slots: Vec<PendingReply>,
     here: Vec<u8>,
-    parts: Vec<PartOf>,
+    parts: Vec<PartRoute>,
     /// What every part holds, for the log of slow calls.
     texts: Vec<Bytes>,
     client: Arc<Client>,
     results: Mutex<Vec<Option<PartResult>>>,
     /// Locked after `results`.
-    stream: Mutex<Stream>,
+    stream: Mutex<StreamProgress>,
     streams: AtomicBool,
     /// While it is the first of its connection, the part whose reply comes next.
     awaited: AtomicUsize,
@@ -217,40 +217,40 @@ pub(crate) struct Batch {
     /// The links' indexes mean those of this table, if scripts are called by their SHA-1.
     by_sha: Option<Arc<Table>>,
     /// Ends once the replies are put out.
-    flight: Mutex<Option<Flying>>,
-    seen: Option<(Seen, Arc<Table>)>,
+    flight: Mutex<Option<InFlightGuard>>,
+    seen: Option<(SharedPositions, Arc<Table>)>,
     calls_scripts: bool,
     /// Counts `texts` against the buffers of the database, unless they are tiny.
-    _running: Option<Lease>,
+    _running: Option<BufferLease>,
 }
 
 /// Whose commands a batch holds.
 #[derive(Debug)]
-pub(super) struct Owner {
+pub(super) struct BatchOwner {
     pub(super) output: Arc<Output>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) db: Arc<DatabaseState>,
     pub(super) client: Arc<Client>,
     /// There if the client is told of changed keys.
-    pub(super) flight: Option<Flying>,
+    pub(super) flight: Option<InFlightGuard>,
     /// What the client has seen, if that is noted, and the table that the links' indexes mean.
-    pub(super) seen: Option<(Seen, Arc<Table>)>,
+    pub(super) seen: Option<(SharedPositions, Arc<Table>)>,
 }
 
 impl Batch {
     pub(super) fn new(
-        owner: Owner,
-        under_way: Arc<UnderWay>,
-        slots: Vec<Slot>,
+        owner: BatchOwner,
+        in_flight: Arc<InFlight>,
+        slots: Vec<PendingReply>,
         here: Vec<u8>,
-        parts: Vec<(PartOf, Bytes)>,
+        parts: Vec<(PartRoute, Bytes)>,
         results: Vec<Option<PartResult>>,
         table: &Arc<Table>,
     ) -> Arc<Batch> {
-        let Owner { output, shared, client, flight, seen } = owner;
+        let BatchOwner { output, db, client, flight, seen } = owner;
         let (parts, texts): (_, Vec<Bytes>) = parts.into_iter().unzip();
         let bytes: usize = texts.iter().map(Bytes::len).sum();
-        let running = (bytes >= UNCOUNTED_BYTES && !shared.is_first()).then(|| {
-            let mut lease = shared.stats.pools.running.lease();
+        let running = (bytes >= UNCOUNTED_BYTES && !db.is_first()).then(|| {
+            let mut lease = db.stats.pools.running.lease();
             lease.set(bytes);
             lease
         });
@@ -260,14 +260,14 @@ impl Batch {
         if parked > 0 {
             output.parked().fetch_add(parked, Ordering::Relaxed);
         }
-        let by_sha = (missing > 0 && slots.iter().any(is_by_sha) && table.owners(shared.id).len() > 1)
+        let by_sha = (missing > 0 && slots.iter().any(is_by_sha) && table.owners(db.id).len() > 1)
             .then(|| Arc::clone(table));
         let missing = missing + usize::from(by_sha.is_some());
-        let calls_scripts = slots.iter().any(Slot::calls_script);
+        let calls_scripts = slots.iter().any(PendingReply::calls_script);
         Arc::new(Batch {
             output,
-            under_way,
-            shared,
+            in_flight,
+            db,
             started: Instant::now(),
             slots,
             here,
@@ -304,7 +304,7 @@ impl Batch {
     }
 
     /// Takes what ends once the replies are put out.
-    pub(super) fn take_flight(&self) -> Option<Flying> {
+    pub(super) fn take_flight(&self) -> Option<InFlightGuard> {
         self.flight.lock().take()
     }
 
@@ -314,10 +314,10 @@ impl Batch {
             self.stream_to(out);
         } else {
             let mut results = std::mem::take(&mut *self.results.lock());
-            assemble(&self.slots, &self.here, &mut results, &self.shared, &self.client, self.started, out);
+            assemble(&self.slots, &self.here, &mut results, &self.db, &self.client, self.started, out);
         }
         self.set_parked(0);
-        note_slow(&self.slots, &|part| &self.texts[part][..], &self.shared, &self.client, self.started);
+        note_slow(&self.slots, &|part| &self.texts[part][..], &self.db, &self.client, self.started);
     }
 
     /// Appends the first replies of a batch that is not complete, if it streams. Whether there were any.
@@ -328,8 +328,9 @@ impl Batch {
     fn stream_to(&self, out: &mut Vec<u8>) -> bool {
         let (mut results, mut stream) = (self.results.lock(), self.stream.lock());
         stream.early.resize(results.len(), Bytes::new());
-        let readers = stream.early.iter().zip(&*results).map(|(early, result)| Reader::new(early, result));
-        let mut readers: Vec<Reader<'_>> = readers.collect();
+        let readers =
+            stream.early.iter().zip(&*results).map(|(early, result)| PartReader::new(early, result));
+        let mut readers: Vec<PartReader<'_>> = readers.collect();
         let (slots, mut ahead) = (&self.slots[stream.written..], readers.clone());
         let ready = slots.iter().take_while(|slot| {
             let is_missing =
@@ -341,8 +342,8 @@ impl Batch {
         });
         let slots = &slots[..ready.count()];
         let took = self.started.elapsed() / u32::try_from(self.slots.len().max(1)).unwrap_or(u32::MAX);
-        let completed = Completed { slots, here: &self.here, took, taken_over: false };
-        assembly::write(completed, &mut readers, &self.shared, &self.client, out);
+        let completed = CompletedCommands { slots, here: &self.here, took, taken_over: false };
+        assembly::write(completed, &mut readers, &self.db, &self.client, out);
         let left = readers
             .iter()
             .map(|reader| (reader.early.rest().len(), reader.rest.map_or(0, |rest| rest.rest().len())));
@@ -384,17 +385,17 @@ impl Batch {
         self.output.batch_done();
         let (output, mut backlog, mut idle_since) = (&self.output, Backlog::new(), (Instant::now(), 0));
         while !output.is_broken() {
-            let then = match backlog.look(output, &self.shared) {
-                Verdict::Close => return,
-                Verdict::WaitUntil(then) => then,
-                Verdict::Execute if self.is_in_turn(part) => return,
-                Verdict::Execute => {
+            let then = match backlog.check(output, &self.db) {
+                BacklogVerdict::Close => return,
+                BacklogVerdict::WaitUntil(then) => then,
+                BacklogVerdict::Execute if self.is_in_turn(part) => return,
+                BacklogVerdict::Execute => {
                     if idle_since.1 != output.taken() {
                         idle_since = (Instant::now(), output.taken());
-                    } else if idle_since.0.elapsed() >= OUT_OF_TURN_AFTER {
+                    } else if idle_since.0.elapsed() >= TURN_TIMEOUT {
                         return;
                     }
-                    Instant::now() + LOOK
+                    Instant::now() + TURN_POLL_INTERVAL
                 }
             };
             tokio::select! {
@@ -429,7 +430,7 @@ impl WaitFor for Batch {
         !self.output.is_broken()
             && self.output.waiting_bytes() < AHEAD_BYTES
             && self.is_in_turn(part)
-            && !self.shared.stats.pools.replies.is_crowded(self.output.leased_bytes())
+            && !self.db.stats.pools.replies.is_crowded(self.output.leased_bytes())
     }
 
     fn room(self: Arc<Self>, part: usize) -> BoxFuture<'static, ()> {
@@ -441,7 +442,7 @@ impl WaitFor for Batch {
     }
 
     fn part_done(self: Arc<Self>, part: usize, result: PartResult) {
-        let PartOf { link, logged } = self.parts[part];
+        let PartRoute { link, logged } = self.parts[part];
         if result.is_ok() {
             self.note_seen(link);
         }
@@ -450,7 +451,7 @@ impl WaitFor for Batch {
             self.park(result.as_ref().map_or(0, Bytes::len));
             results[part] = Some(result);
         }
-        self.under_way.end(link, logged);
+        self.in_flight.end(link, logged);
         match (self.missing.fetch_sub(1, Ordering::AcqRel), &self.by_sha) {
             (1, None) => self.put_out(),
             (2, Some(table)) => {
@@ -460,7 +461,7 @@ impl WaitFor for Batch {
                 if found_missing.is_empty() {
                     return self.whole();
                 }
-                tokio::spawn(Arc::clone(&self).heal(Arc::clone(table), found_missing));
+                tokio::spawn(Arc::clone(&self).sync_script(Arc::clone(table), found_missing));
             }
             _ if self.streams.load(Ordering::Acquire) => self.output.batch_done(),
             _ => {}
@@ -469,13 +470,13 @@ impl WaitFor for Batch {
 }
 
 /// Whether a script is called by its SHA-1.
-fn is_by_sha(slot: &Slot) -> bool {
+fn is_by_sha(slot: &PendingReply) -> bool {
     matches!(slot.command, Some(Command::Engine(EngineCommand::Evalsha | EngineCommand::EvalshaRo)))
 }
 
 /// A call whose shard did not know the script: its part, and where in that.
 #[derive(Clone, Copy, Debug)]
-struct Missing {
+struct MissingScript {
     part: usize,
     /// The how manieth record of the part.
     record: usize,
@@ -501,11 +502,11 @@ impl Batch {
 
     fn put_out(&self) {
         self.output.batch_done();
-        self.shared.observed.monitors.show_scripts();
+        self.db.diagnostics.monitors.show_scripts();
     }
 
     /// The calls that were answered with NOSCRIPT. It was known that the shard has the script, so this is rare.
-    fn missing_scripts(&self) -> Vec<Missing> {
+    fn missing_scripts(&self) -> Vec<MissingScript> {
         let results = self.results.lock();
         let mut found = Vec::new();
         for (part, (result, text)) in results.iter().zip(&self.texts).enumerate() {
@@ -518,7 +519,7 @@ impl Batch {
                     matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo)
                 });
                 if by_sha && script_sync::is_missing(reply) {
-                    found.push(Missing { part, record, start, end });
+                    found.push(MissingScript { part, record, start, end });
                 }
                 start = end;
             }
@@ -527,17 +528,21 @@ impl Batch {
     }
 
     /// Calls those again whose scripts other shards know.
-    async fn heal(self: Arc<Self>, table: Arc<Table>, all: Vec<Missing>) {
+    async fn sync_script(self: Arc<Self>, table: Arc<Table>, all: Vec<MissingScript>) {
         // From the last: replies in front keep their places.
         for missing in all.into_iter().rev() {
             let text = &self.texts[missing.part];
             let Some(Ok(call)) = Records::new(text).nth(missing.record) else { continue };
             let args = call.args();
-            let PartOf { link, logged } = self.parts[missing.part];
-            let by_sha =
-                BySha { table: &table, database: self.shared.id, link, sha: args.get(1).unwrap_or_default() };
+            let PartRoute { link, logged } = self.parts[missing.part];
+            let by_sha = ScriptCall {
+                table: &table,
+                database: self.db.id,
+                link,
+                sha: args.get(1).unwrap_or_default(),
+            };
             let record = call.bytes.to_vec();
-            let (router, known) = (&self.shared.process.router, &self.shared.known_scripts);
+            let (router, known) = (&self.db.process.router, &self.db.known_scripts);
             let reply = script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await;
             self.note_seen(link);
             let mut results = self.results.lock();

@@ -19,28 +19,31 @@ use smallvec::SmallVec;
 
 use super::{
     assembly::{assemble, note_slow},
-    batch::{Batch, Exec, Merged, Owner, PartOf, PartResult, Slot, Source, UnderWay, capitals},
-    follower_read::Answered,
+    batch::{
+        Batch, BatchOwner, ExecReply, InFlight, MergedReply, PartResult, PartRoute, PendingReply,
+        ReplySource, capitals,
+    },
+    follower_read::FollowerReplies,
     output::Output,
 };
 use crate::{
-    Shared,
+    DatabaseState,
     admission::paused::says_it_reads,
     auth::users::Account,
-    follower_read::level::{Demand, Seen, is_for_replicas},
-    idempotency::Once,
+    follower_read::level::{ReadRequirement, SharedPositions, is_follower_readable},
+    idempotency::IdempotencyEnvelope,
     script_sync,
     session::Session,
     tracking::{is_script, keys_read},
-    transaction::Prepared,
+    transaction::PreparedTransaction,
 };
 
 /// What the session says about a command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
+pub(super) struct CommandContext {
     pub(super) client: u64,
     pub(super) database: DatabaseId,
-    pub(super) numbered: u8,
+    pub(super) db_index: u8,
     pub(super) protocol: Protocol,
     pub(super) manner: wire::Manner,
     /// The client may cache what the command reads.
@@ -55,10 +58,10 @@ pub(super) struct Terms {
 
 /// The commands gathered so far.
 #[derive(Debug)]
-pub(super) struct Building {
+pub(super) struct BatchBuilder {
     table: Arc<Table>,
-    under_way: Arc<UnderWay>,
-    slots: Vec<Slot>,
+    in_flight: Arc<InFlight>,
+    slots: Vec<PendingReply>,
     here: Vec<u8>,
     parts: Vec<OpenPart>,
     /// For every link, its newest part.
@@ -68,7 +71,7 @@ pub(super) struct Building {
     /// Scripts may read more of them.
     scripts: bool,
     /// There while a command is taken that has an idempotency key.
-    once: Option<Once>,
+    once: Option<IdempotencyEnvelope>,
     /// The transaction that is being taken needs no log.
     only_reads: bool,
     /// There while a command is taken that concerns only some of the shards.
@@ -76,22 +79,22 @@ pub(super) struct Building {
     /// The newest command is about all keys. After a move all shards execute it again, so the next command waits for its reply.
     pub(super) is_barrier: bool,
     /// What replicas have answered already.
-    pub(super) answered: Answered,
+    pub(super) answered: FollowerReplies,
 }
 
 /// Reads of one shard that a replica may answer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ModestPart<'b> {
+pub(super) struct FollowerReadPart<'b> {
     pub(super) link: usize,
     pub(super) database: DatabaseId,
-    pub(super) demand: Demand,
+    pub(super) demand: ReadRequirement,
     pub(super) count: u32,
     pub(super) commands: &'b [u8],
 }
 
 #[derive(Debug)]
 struct OpenPart {
-    of: PartOf,
+    of: PartRoute,
     database: DatabaseId,
     count: u32,
     commands: Vec<u8>,
@@ -102,13 +105,13 @@ struct OpenPart {
     /// Reads that have their place in the log: see [`Part::placed`].
     placed: bool,
     /// What they ask of a replica.
-    demand: Demand,
+    demand: ReadRequirement,
 }
 
 /// A part without its commands.
 #[derive(Clone, Copy, Debug)]
 struct OpenPartHead {
-    of: PartOf,
+    of: PartRoute,
     database: DatabaseId,
     count: u32,
     placed: bool,
@@ -131,12 +134,12 @@ impl OpenPart {
     }
 }
 
-impl Building {
-    pub(super) fn new(table: Arc<Table>) -> Building {
+impl BatchBuilder {
+    pub(super) fn new(table: Arc<Table>) -> BatchBuilder {
         let links = table.link_count();
-        Building {
+        BatchBuilder {
             table,
-            under_way: UnderWay::new(links),
+            in_flight: InFlight::new(links),
             slots: Vec::new(),
             here: Vec::new(),
             parts: Vec::new(),
@@ -147,13 +150,13 @@ impl Building {
             only_reads: false,
             part: None,
             is_barrier: false,
-            answered: Answered::default(),
+            answered: FollowerReplies::default(),
         }
     }
 
     /// Whether a replica may answer some of what is gathered.
-    pub(super) fn asks_replicas(&self) -> bool {
-        self.parts.iter().any(|part| !part.of.logged && part.demand.is_modest())
+    pub(super) fn has_follower_reads(&self) -> bool {
+        self.parts.iter().any(|part| !part.of.logged && part.demand.allows_follower())
     }
 
     /// Whether anything is read that needs no place behind a write.
@@ -162,23 +165,26 @@ impl Building {
     }
 
     /// What a replica may answer, with the number of the part. Nothing else of the client is under way to these shards.
-    pub(super) fn modest_parts(&self) -> impl Iterator<Item = (usize, ModestPart<'_>)> {
+    pub(super) fn follower_read_parts(&self) -> impl Iterator<Item = (usize, FollowerReadPart<'_>)> {
         let may_be = |part: &OpenPart| {
-            !part.of.logged && !part.placed && part.demand.is_modest() && self.under_way.is_idle(part.of.link)
+            !part.of.logged
+                && !part.placed
+                && part.demand.allows_follower()
+                && self.in_flight.is_idle(part.of.link)
         };
         let parts = self.parts.iter().enumerate().filter(move |(_, part)| may_be(part));
         parts.map(|(at, part)| {
             let OpenPart { of, database, count, ref commands, demand, .. } = *part;
-            (at, ModestPart { link: of.link, database, demand, count, commands })
+            (at, FollowerReadPart { link: of.link, database, demand, count, commands })
         })
     }
 
-    /// Has [`Building::engine`] take a command under an idempotency key, or for the shards of this table alone.
+    /// Has [`BatchBuilder::engine`] take a command under an idempotency key, or for the shards of this table alone.
     pub(super) fn engine_with(
         &mut self,
-        once: Option<Once>,
+        once: Option<IdempotencyEnvelope>,
         part: Option<Arc<Table>>,
-        take: impl FnOnce(&mut Building),
+        take: impl FnOnce(&mut BatchBuilder),
     ) {
         (self.once, self.part) = (once, part);
         take(self);
@@ -203,19 +209,19 @@ impl Building {
     pub(super) fn answer(
         &mut self,
         command: Option<Command>,
-        terms: Terms,
+        context: CommandContext,
         write: impl FnOnce(&mut ReplyWriter<'_>),
     ) {
         let start = self.here.len();
-        write(&mut ReplyWriter::new(&mut self.here, terms.protocol));
-        let source = Source::Here(Range { start, end: self.here.len() });
-        self.slots.push(Slot { command, source, silent: false, capitals: 0 });
+        write(&mut ReplyWriter::new(&mut self.here, context.protocol));
+        let source = ReplySource::Here(Range { start, end: self.here.len() });
+        self.slots.push(PendingReply { command, source, silent: false, capitals: 0 });
     }
 
     /// Takes the newest reply back: it comes later.
     pub(super) fn take_back(&mut self) -> Vec<u8> {
         match self.slots.pop() {
-            Some(Slot { source: Source::Here(range), .. }) => self.here.split_off(range.start),
+            Some(PendingReply { source: ReplySource::Here(range), .. }) => self.here.split_off(range.start),
             _ => Vec::new(),
         }
     }
@@ -234,7 +240,7 @@ impl Building {
         &mut self,
         command: EngineCommand,
         plan: Plan,
-        terms: Terms,
+        context: CommandContext,
         call: &[&[u8]],
         name: usize,
         account: &Account,
@@ -243,32 +249,32 @@ impl Building {
         // What says of itself that it does not write is executed like what must not.
         let reads = command == EngineCommand::Eval && call.get(name).is_some_and(|text| says_it_reads(text));
         let executed = if reads { EngineCommand::EvalRo } else { command };
-        let head = wire::Head { command: executed, protocol: terms.protocol, numbered: terms.numbered };
-        if terms.remembers {
+        let head = wire::Head { command: executed, protocol: context.protocol, numbered: context.db_index };
+        if context.remembers {
             self.remember(keys_read(command, call), is_script(command));
         }
         let source = match plan {
-            Plan::One(link) => Source::Part(self.add(link, head, terms, call[name..].iter().copied())),
+            Plan::One(link) => ReplySource::Part(self.add(link, head, context, call[name..].iter().copied())),
             Plan::Cursor { link, last_slot } => {
                 let last_slot = last_slot.number().to_string();
                 let mut args: Vec<&[u8]> = vec![last_slot.as_bytes()];
                 args.extend(&call[name..]);
-                Source::Part(self.add(link, head, terms, args.into_iter()))
+                ReplySource::Part(self.add(link, head, context, args.into_iter()))
             }
             Plan::Within { link, slots } => {
-                let granted = account.granted(command.spec().route, &slots, terms.monitored);
+                let granted = account.granted(command.spec().route, &slots, context.monitored);
                 let mut args: Vec<&[u8]> = vec![&granted];
                 args.extend(&call[name..]);
-                Source::Part(self.add(link, head, terms, args.into_iter()))
+                ReplySource::Part(self.add(link, head, context, args.into_iter()))
             }
             Plan::All => {
                 let table = self.part.as_ref().unwrap_or(&self.table);
-                let links: Vec<usize> = table.owners(terms.database).collect();
+                let links: Vec<usize> = table.owners(context.database).collect();
                 let parts = links
                     .into_iter()
-                    .map(|link| self.add(link, head, terms, call[name..].iter().copied()))
+                    .map(|link| self.add(link, head, context, call[name..].iter().copied()))
                     .collect();
-                merged(command, terms, parts, ByKey::new())
+                merged(command, context, parts, ByKey::new())
             }
             Plan::Split(split) => {
                 let Split { shares, by_key } = *split;
@@ -280,15 +286,20 @@ impl Building {
                     .iter()
                     .map(|share| {
                         let args = share.arguments.iter().map(|position| call[*position]);
-                        self.add(share.link, head, terms, args)
+                        self.add(share.link, head, context, args)
                     })
                     .collect();
-                merged(command, terms, parts, by_key)
+                merged(command, context, parts, by_key)
             }
             Plan::Random => unreachable!("drawn by the connection"),
         };
         let capitals = capitals(call[..name].iter().copied());
-        self.slots.push(Slot { command: Some(Command::Engine(command)), source, silent: false, capitals });
+        self.slots.push(PendingReply {
+            command: Some(Command::Engine(command)),
+            source,
+            silent: false,
+            capitals,
+        });
     }
 
     /// The client may cache these keys, and those that scripts read.
@@ -298,42 +309,42 @@ impl Building {
     }
 
     /// Takes a transaction for a shard.
-    pub(super) fn exec(&mut self, link: usize, prepared: &Prepared, terms: Terms) {
+    pub(super) fn exec(&mut self, link: usize, prepared: &PreparedTransaction, context: CommandContext) {
         self.is_barrier = prepared.queued.iter().any(|queued| queued.command.spec().route.is_about_all());
-        if terms.remembers {
+        if context.remembers {
             let (reads, scripts) = prepared.reads(None);
             self.remember(reads, scripts);
         }
         let command = EngineCommand::ExecuteAll;
-        let head = wire::Head { command, protocol: terms.protocol, numbered: terms.numbered };
+        let head = wire::Head { command, protocol: context.protocol, numbered: context.db_index };
         let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
         self.once.clone_from(&prepared.once);
         self.only_reads = prepared.only_reads;
-        let part = self.add(link, head, terms, args.into_iter());
+        let part = self.add(link, head, context, args.into_iter());
         (self.once, self.only_reads) = (None, false);
         let commands = prepared
             .queued
             .iter()
             .map(|queued| (queued.command, capitals(queued.words().into_iter().take(queued.name))))
             .collect();
-        let source = Source::Exec(Box::new(Exec { part, commands }));
+        let source = ReplySource::Exec(Box::new(ExecReply { part, commands }));
         let command = Some(Command::Proxy(ProxyCommand::Exec));
-        self.slots.push(Slot { command, source, silent: false, capitals: 0 });
+        self.slots.push(PendingReply { command, source, silent: false, capitals: 0 });
     }
 
     fn add<'a>(
         &mut self,
         link: usize,
         head: wire::Head,
-        terms: Terms,
+        context: CommandContext,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     ) -> usize {
         let newest = self.newest[link].map(|part| &self.parts[part]);
         let behind_writes =
-            newest.map_or_else(|| self.under_way.writes(link), |newest| newest.of.logged || newest.placed);
+            newest.map_or_else(|| self.in_flight.writes(link), |newest| newest.of.logged || newest.placed);
         // What a script reads the log tells, under the sequence of the call: of a client that caches every replica runs it.
         // In a transaction it is no command of its own and runs with the others, or these would not be executed as one.
-        let told = terms.remembers && is_script(head.command);
+        let told = context.remembers && is_script(head.command);
         let writes = head.command.spec().is_write() && !self.only_reads || told;
         // One that only reads is kept apart from writes, as only the leader is to run it; its place is between them. Other
         // reads behind it stay with it.
@@ -341,26 +352,26 @@ impl Building {
         let joins = script || newest.is_some_and(|newest| newest.placed);
         let logged = writes || behind_writes && !joins;
         let fits =
-            newest.is_some_and(|newest| newest.of.logged == logged && newest.database == terms.database);
+            newest.is_some_and(|newest| newest.of.logged == logged && newest.database == context.database);
         let part = match self.newest[link].filter(|_| fits) {
             Some(part) => part,
-            None => self.open(PartOf { link, logged }, terms.database, behind_writes && !logged),
+            None => self.open(PartRoute { link, logged }, context.database, behind_writes && !logged),
         };
         let open = &mut self.parts[part];
         open.count += 1;
         open.scripts |= script;
-        let level = if is_for_replicas(head.command) { terms.reads } else { ReadLevel::Linearizable };
+        let level = if is_follower_readable(head.command) { context.reads } else { ReadLevel::Linearizable };
         open.demand.add(level);
         let start = open.commands.len();
         open.by_sha |= head.command == EngineCommand::EvalshaRo;
         wire::encode(&mut open.commands, head, args);
-        terms.manner.note(&mut open.commands[start..]);
+        context.manner.note(&mut open.commands[start..]);
         if let Some(once) = &self.once {
             once.put(&mut open.commands, start);
         }
         let Some(record) = open.take_excess(start, PART_BYTES) else { return part };
         let (by_sha, placed, demand) = (open.by_sha, open.placed, open.demand);
-        let part = self.open(PartOf { link, logged }, terms.database, placed);
+        let part = self.open(PartRoute { link, logged }, context.database, placed);
         let open = &mut self.parts[part];
         (open.count, open.commands, open.by_sha, open.scripts) = (1, record, by_sha, script);
         open.demand = demand;
@@ -368,7 +379,7 @@ impl Building {
     }
 
     /// Begins a part.
-    fn open(&mut self, of: PartOf, database: DatabaseId, placed: bool) -> usize {
+    fn open(&mut self, of: PartRoute, database: DatabaseId, placed: bool) -> usize {
         self.parts.push(OpenPart {
             of,
             database,
@@ -377,7 +388,7 @@ impl Building {
             by_sha: false,
             scripts: false,
             placed,
-            demand: Demand::default(),
+            demand: ReadRequirement::default(),
         });
         let part = self.parts.len() - 1;
         self.newest[of.link] = Some(part);
@@ -385,11 +396,11 @@ impl Building {
     }
 
     /// Sends what is gathered and starts anew. What can be answered at once is.
-    pub(super) fn send(&mut self, session: &mut Session, output: &Arc<Output>, shared: &Arc<Shared>) {
+    pub(super) fn send(&mut self, session: &mut Session, output: &Arc<Output>, db: &Arc<DatabaseState>) {
         if self.slots.is_empty() {
             return;
         }
-        let Answered { since, parts: answered } = std::mem::take(&mut self.answered);
+        let FollowerReplies { since, parts: answered } = std::mem::take(&mut self.answered);
         let started = since.unwrap_or_else(Instant::now);
         let (slots, here) = (std::mem::take(&mut self.slots), std::mem::take(&mut self.here));
         let mut parts = std::mem::take(&mut self.parts);
@@ -398,22 +409,22 @@ impl Building {
         let flight = session.begin_flight(std::mem::take(&mut self.reads), std::mem::take(&mut self.scripts));
         let (seen, mut answered) = (session.reads().seen(), answered.into_iter());
         // The link has large replies wait for room.
-        let has_room = !shared.stats.pools.replies.is_crowded(output.leased_bytes()) && !output.is_behind();
+        let has_room = !db.stats.pools.replies.is_crowded(output.leased_bytes()) && !output.is_behind();
         let read = |part| has_room.then(|| self.read_here(part, seen)).flatten();
         let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
         let mut results: Vec<Option<PartResult>> = results.collect();
         if output.unfinished() == 0 && results.iter().all(Option::is_some) {
             let client = session.client();
-            output.write(flight, |out| assemble(&slots, &here, &mut results, shared, client, started, out));
-            shared.observed.monitors.show_scripts();
-            note_slow(&slots, &|part| &parts[part].commands[..], shared, session.client(), started);
+            output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, started, out));
+            db.diagnostics.monitors.show_scripts();
+            note_slow(&slots, &|part| &parts[part].commands[..], db, session.client(), started);
             return;
         }
         let pending: Vec<usize> = (0..parts.len()).filter(|part| results[*part].is_none()).collect();
         give_places(&mut parts, &pending);
         for part in &pending {
-            let PartOf { link, logged } = parts[*part].of;
-            self.under_way.begin(link, logged);
+            let PartRoute { link, logged } = parts[*part].of;
+            self.in_flight.begin(link, logged);
             if logged {
                 session.note_write(self.table.link(link).shard());
             }
@@ -422,15 +433,15 @@ impl Building {
         let of = parts.iter().map(|(head, text)| (head.of, text.clone())).collect();
         let client = Arc::clone(session.client());
         let seen = session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table)));
-        let owner = Owner { output: Arc::clone(output), shared: Arc::clone(shared), client, flight, seen };
-        let batch = Batch::new(owner, Arc::clone(&self.under_way), slots, here, of, results, &self.table);
+        let owner = BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, flight, seen };
+        let batch = Batch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
         output.push(Arc::clone(&batch));
         if pending.is_empty() {
             output.batch_done();
-            shared.observed.monitors.show_scripts();
+            db.diagnostics.monitors.show_scripts();
             return;
         }
-        let deadline = shared.process.router.deadline();
+        let deadline = db.process.router.deadline();
         for index in pending {
             let (head, commands) = &mut parts[index];
             let (OpenPartHead { of, database, count, placed }, commands) = (*head, std::mem::take(commands));
@@ -451,8 +462,8 @@ impl Building {
     }
 
     /// The replies of a part that this process can give without a queue.
-    fn read_here(&self, part: &OpenPart, seen: Option<&Seen>) -> Option<PartResult> {
-        if part.of.logged || part.placed || !self.under_way.is_idle(part.of.link) {
+    fn read_here(&self, part: &OpenPart, seen: Option<&SharedPositions>) -> Option<PartResult> {
+        if part.of.logged || part.placed || !self.in_flight.is_idle(part.of.link) {
             return None;
         }
         let mut replies = Vec::with_capacity(part.commands.len() * 2 + 64);
@@ -486,9 +497,14 @@ fn give_places(parts: &mut [OpenPart], pending: &[usize]) {
     }
 }
 
-fn merged(command: EngineCommand, terms: Terms, parts: SmallVec<[usize; 4]>, by_key: ByKey) -> Source {
+fn merged(
+    command: EngineCommand,
+    context: CommandContext,
+    parts: SmallVec<[usize; 4]>,
+    by_key: ByKey,
+) -> ReplySource {
     let (how, writes) = (command.spec().merge, command.spec().is_write());
-    Source::Merged(Box::new(Merged { how, writes, protocol: terms.protocol, parts, by_key }))
+    ReplySource::Merged(Box::new(MergedReply { how, writes, protocol: context.protocol, parts, by_key }))
 }
 
 #[cfg(test)]
@@ -497,7 +513,7 @@ mod tests {
 
     #[test]
     fn a_record_that_makes_a_part_too_large_leaves_it() {
-        let of = PartOf { link: 0, logged: true };
+        let of = PartRoute { link: 0, logged: true };
         let mut part = OpenPart {
             of,
             database: DatabaseId::DEFAULT,
@@ -506,7 +522,7 @@ mod tests {
             by_sha: false,
             scripts: false,
             placed: false,
-            demand: Demand::default(),
+            demand: ReadRequirement::default(),
         };
         assert_eq!(part.take_excess(4, 6), None);
         assert_eq!(part.take_excess(4, 5), Some(b"ef".to_vec()));

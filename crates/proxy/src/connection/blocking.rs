@@ -19,9 +19,9 @@ use tokio::sync::oneshot;
 
 use super::{Connection, SLOW_WORDS, note_denial, requests::Requests};
 use crate::{
-    Shared,
-    clients::{Client, ClientFlags, Interruption, Unblock, Unblocking},
-    stats::held_keys::{Held, HeldKey},
+    DatabaseState,
+    clients::{Client, ClientFlags, Interruption, UnblockMode, UnblockRequest},
+    stats::held_keys::{HeldKey, HeldKeysGuard},
     tracking::keys_read,
 };
 
@@ -38,7 +38,7 @@ const MARK_BYTES: usize = 25;
 
 /// A command that may block.
 #[derive(Debug)]
-pub(super) struct Blocking {
+pub(super) struct BlockingCall {
     link: Arc<Link>,
     /// With which version of the slots that was chosen.
     slot_version: u64,
@@ -54,7 +54,7 @@ pub(super) struct Blocking {
 }
 
 /// A client that waits.
-struct Parked {
+struct ParkedWaiter {
     session: u64,
     sequence: u64,
     timeout: Option<Duration>,
@@ -64,16 +64,16 @@ struct Parked {
 
 /// How a client has waited.
 #[derive(Default)]
-struct Waited {
+struct WaitOutcome {
     time: Duration,
     /// The CLIENT UNBLOCK that wanted the end, and whether that came of it.
     unblocking: Option<oneshot::Sender<bool>>,
     ended_so: bool,
 }
 
-impl Waited {
+impl WaitOutcome {
     /// Tells the CLIENT UNBLOCK, if there is one; nothing is missing if its client has gone.
-    fn tell(self) {
+    fn acknowledge(self) {
         if let Some(unblocking) = self.unblocking {
             let _ = unblocking.send(self.ended_so);
         }
@@ -81,10 +81,10 @@ impl Waited {
 }
 
 /// Why a client waits no more.
-enum End {
+enum WaitEnd {
     Late(Late),
     TimedOut,
-    Unblocked(Unblocking),
+    Unblocked(UnblockRequest),
     /// Its user may not have what it waits for any more.
     Denied(Denial),
     /// It has gone away.
@@ -93,45 +93,45 @@ enum End {
     Drained,
 }
 
-impl Blocking {
+impl BlockingCall {
     pub(super) fn new(
         link: Arc<Link>,
         slot_version: u64,
         head: Head,
         words: &[&[u8]],
         name: usize,
-    ) -> Blocking {
+    ) -> BlockingCall {
         let mut record = Vec::new();
         wire::encode(&mut record, head, words[name..].iter().copied());
         let positions = head.command.spec().key_positions(words).unwrap_or_default();
         let keys = positions.into_iter().map(|position| (head.numbered, words[position].to_vec())).collect();
         let reads = keys_read(head.command, words);
         let words = words.iter().map(|word| word.to_vec()).collect();
-        Blocking { link, slot_version, head, record, words, name, keys, reads }
+        BlockingCall { link, slot_version, head, record, words, name, keys, reads }
     }
 }
 
-impl Parked {
-    fn read(reply: &[u8]) -> Option<Parked> {
+impl ParkedWaiter {
+    fn read(reply: &[u8]) -> Option<ParkedWaiter> {
         let (mark, record) = reply.strip_prefix(&[PARKED])?.split_at_checked(MARK_BYTES)?;
         // The first byte is what the command answers where nobody may wait.
         let (_, numbers) = mark.split_first()?;
         let word = |at: usize| numbers.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
         let timeout = Some(word(16)?).filter(|ms| *ms > 0).map(Duration::from_millis);
-        Some(Parked { session: word(0)?, sequence: word(8)?, timeout, record: record.to_vec() })
+        Some(ParkedWaiter { session: word(0)?, sequence: word(8)?, timeout, record: record.to_vec() })
     }
 }
 
 /// What ends the waiting from here: the word for the shard, and the reply that comes of it.
-fn ending(how: Unblock, protocol: Protocol) -> (&'static [u8], Vec<u8>) {
+fn ending(how: UnblockMode, protocol: Protocol) -> (&'static [u8], Vec<u8>) {
     match how {
-        Unblock::TimeOut => (b"TIMEOUT", in_vain(protocol)),
-        Unblock::Error => {
+        UnblockMode::TimeOut => (b"TIMEOUT", in_vain(protocol)),
+        UnblockMode::Error => {
             let mut error = Vec::new();
             ReplyError::UNBLOCKED.write(&mut error);
             (b"ERROR", error)
         }
-        Unblock::Kill => (b"ERROR", Vec::new()),
+        UnblockMode::Kill => (b"ERROR", Vec::new()),
     }
 }
 
@@ -144,43 +144,43 @@ fn in_vain(protocol: Protocol) -> Vec<u8> {
 
 impl Connection {
     /// Counts the keys that a client waits for, as long as the result lives.
-    fn hold(&self, blocking: &Blocking) -> (Held, Option<Held>) {
+    fn hold(&self, blocking: &BlockingCall) -> (HeldKeysGuard, Option<HeldKeysGuard>) {
         // What a group reads is gone when its key is.
         let on_none = blocking.head.command == EngineCommand::Xreadgroup;
-        let on_none = on_none.then(|| self.shared.blocking_keys_on_none.hold(blocking.keys.clone()));
-        (self.shared.blocking_keys.hold(blocking.keys.clone()), on_none)
+        let on_none = on_none.then(|| self.db.blocking_keys_on_none.hold(blocking.keys.clone()));
+        (self.db.blocking_keys.hold(blocking.keys.clone()), on_none)
     }
 
     /// Executes a command that may block; all before it is answered first. False if the client has gone away.
-    pub(super) async fn block(&mut self, reader: &mut impl Requests, blocking: Blocking) -> bool {
+    pub(super) async fn block(&mut self, reader: &mut impl Requests, blocking: BlockingCall) -> bool {
         let answered = self.session.finish_command();
         self.send().await;
         self.settle().await;
         let command = Command::Engine(blocking.head.command);
         self.session.note_write(blocking.link.shard());
         let started = Instant::now();
-        let mut waited = Waited::default();
+        let mut waited = WaitOutcome::default();
         self.session.client().begin_waiting();
         let flight = self.session.begin_flight(blocking.reads.clone(), false);
         let reply = self.wait_for(reader, &blocking, started, &mut waited).await;
         self.session.client().end_waiting();
         let Some(reply) = reply else {
-            waited.tell();
+            waited.acknowledge();
             return false;
         };
-        let failed = self.shared.stats.reply(&reply);
+        let failed = self.db.stats.reply(&reply);
         // Waiting for others is no work.
         let took = started.elapsed().saturating_sub(waited.time);
         if reply.starts_with(DENIED) {
-            self.shared.stats.rejected(Some(command));
+            self.db.stats.rejected(Some(command));
         } else {
-            self.shared.stats.executed(command, 1, took, u64::from(failed));
+            self.db.stats.executed(command, 1, took, u64::from(failed));
             self.note_slow(command, took, blocking.words.iter().take(SLOW_WORDS).map(Vec::as_slice));
         }
         if answered && !self.output.is_broken() {
             self.output.write(flight, |out| out.extend_from_slice(&reply));
         }
-        waited.tell();
+        waited.acknowledge();
         true
     }
 
@@ -188,20 +188,19 @@ impl Connection {
     async fn wait_for(
         &mut self,
         reader: &mut impl Requests,
-        blocking: &Blocking,
+        blocking: &BlockingCall,
         started: Instant,
-        waited: &mut Waited,
+        waited: &mut WaitOutcome,
     ) -> Option<Vec<u8>> {
         let mut record = blocking.record.clone();
         let mut deadline = None;
         loop {
-            let attempt =
-                call(&self.shared, self.session.id(), &blocking.link, blocking.slot_version, record);
+            let attempt = call(&self.db, self.session.id(), &blocking.link, blocking.slot_version, record);
             let reply = self.unless_gone(reader, attempt).await?.unwrap_or_else(written);
-            let Some(parked) = Parked::read(&reply) else { return Some(reply) };
+            let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
             // Where the database was when the command was executed, it waits.
-            let link = self.shared.process.router.link_of(parked.session);
+            let link = self.db.process.router.link_of(parked.session);
             let link = link.unwrap_or_else(|| Arc::clone(&blocking.link));
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);
             let held = self.hold(blocking);
@@ -211,30 +210,30 @@ impl Connection {
             waited.time += parked_at.elapsed();
             drop(held);
             let (reason, own) = match end {
-                End::Late(Late::Reply(reply)) => {
+                WaitEnd::Late(Late::Reply(reply)) => {
                     return Some(wire::Replies::new(&reply).next().unwrap_or_default().to_vec());
                 }
-                End::Late(Late::Lost) => {
+                WaitEnd::Late(Late::Lost) => {
                     record = parked.record;
                     continue;
                 }
-                End::Gone => return None,
-                End::Drained => {
+                WaitEnd::Gone => return None,
+                WaitEnd::Drained => {
                     let served = self.leave(blocking, &link, &parked).await;
                     if served.is_ok() {
                         awaited.settled();
                     }
                     return served.ok().flatten();
                 }
-                End::TimedOut => ending(Unblock::TimeOut, blocking.head.protocol),
-                End::Unblocked(Unblocking { how, told }) => {
+                WaitEnd::TimedOut => ending(UnblockMode::TimeOut, blocking.head.protocol),
+                WaitEnd::Unblocked(UnblockRequest { how, told }) => {
                     waited.unblocking = Some(told);
                     ending(how, blocking.head.protocol)
                 }
-                End::Denied(denial) => (&b"ERROR"[..], self.deny(blocking, denial)),
+                WaitEnd::Denied(denial) => (&b"ERROR"[..], self.deny(blocking, denial)),
             };
             let cancel = cancel_record(&parked, reason);
-            let cancel = call(&self.shared, self.session.id(), &link, 0, cancel);
+            let cancel = call(&self.db, self.session.id(), &link, 0, cancel);
             let reply = match self.unless_gone(reader, cancel).await? {
                 Ok(reply) => reply,
                 // The shard is told as soon as it can be that nobody waits; it may have served the client before.
@@ -249,21 +248,21 @@ impl Connection {
     }
 
     /// What the user may not do any more, of what the client waits for.
-    fn denial(&mut self, blocking: &Blocking) -> Option<Denial> {
+    fn denial(&mut self, blocking: &BlockingCall) -> Option<Denial> {
         // A client whose user is gone is closed by whoever has noticed that.
-        self.session.follow_users(&self.shared.users);
+        self.session.follow_users(&self.db.users);
         let words: Vec<&[u8]> = blocking.words.iter().map(Vec::as_slice).collect();
         let command = Command::Engine(blocking.head.command);
         self.session.account().rules.check(command, &words, blocking.name).err()
     }
 
     /// Notes what is denied, and says so.
-    fn deny(&mut self, blocking: &Blocking, denial: Denial) -> Vec<u8> {
+    fn deny(&mut self, blocking: &BlockingCall, denial: Denial) -> Vec<u8> {
         let mut error = Vec::new();
         let command = Command::Engine(blocking.head.command);
         denial.error(&self.session.account().name, command.spec()).write(&mut error);
         let words: Vec<&[u8]> = blocking.words.iter().map(Vec::as_slice).collect();
-        note_denial(&mut self.session, &self.shared, denial, command, &words);
+        note_denial(&mut self.session, &self.db, denial, command, &words);
         error
     }
 
@@ -272,12 +271,12 @@ impl Connection {
     /// again elsewhere.
     async fn leave(
         &self,
-        blocking: &Blocking,
+        blocking: &BlockingCall,
         link: &Arc<Link>,
-        parked: &Parked,
+        parked: &ParkedWaiter,
     ) -> Result<Option<Vec<u8>>, ReplyError> {
         let cancel = cancel_record(parked, b"TIMEOUT");
-        let reply = call(&self.shared, self.session.id(), link, 0, cancel).await?;
+        let reply = call(&self.db, self.session.id(), link, 0, cancel).await?;
         let served = !matches!(reply.first(), Some(&UNKNOWN | b'-') | None);
         Ok(Some(reply).filter(|reply| served && *reply != in_vain(blocking.head.protocol)))
     }
@@ -286,35 +285,35 @@ impl Connection {
     async fn end(
         &mut self,
         reader: &mut impl Requests,
-        blocking: &Blocking,
+        blocking: &BlockingCall,
         awaited: &mut Awaited,
         deadline: Option<Instant>,
-    ) -> End {
+    ) -> WaitEnd {
         let client: Arc<Client> = Arc::clone(self.session.client());
-        let drain = self.shared.process.drain.clone();
+        let drain = self.db.process.drain.clone();
         loop {
             // As much as a client may send ahead: behind that its end would not be seen.
             let reads = (reader.buffered().bytes as u64) < self.settings.request_limit();
             tokio::select! {
                 biased;
-                late = awaited.reply() => return End::Late(late),
+                late = awaited.reply() => return WaitEnd::Late(late),
                 interruption = client.interrupted() => match interruption {
-                    Interruption::Unblock(unblocking) => return End::Unblocked(unblocking),
+                    Interruption::Unblock(unblocking) => return WaitEnd::Unblocked(unblocking),
                     Interruption::UsersChanged => {
                         if let Some(denial) = self.denial(blocking) {
-                            return End::Denied(denial);
+                            return WaitEnd::Denied(denial);
                         }
                     }
                 },
-                () = sleep_until(deadline) => return End::TimedOut,
-                () = drain.cancelled() => return End::Drained,
+                () = sleep_until(deadline) => return WaitEnd::TimedOut,
+                () = drain.cancelled() => return WaitEnd::Drained,
                 _ = self.output.flush(), if self.output.waiting_bytes() > 0 => {}
                 read = reader.more(), if reads => match read {
                     length @ 1.. => self.received(length),
                     _ => {
                         debug_assert!(client.flags().contains(ClientFlags::BLOCKED), "it waits");
                         self.output.give_up();
-                        return End::Gone;
+                        return WaitEnd::Gone;
                     }
                 },
             }
@@ -329,7 +328,7 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-fn cancel_record(parked: &Parked, reason: &[u8]) -> Vec<u8> {
+fn cancel_record(parked: &ParkedWaiter, reason: &[u8]) -> Vec<u8> {
     let head = Head { command: EngineCommand::CancelWaiter, protocol: Protocol::Resp2, numbered: 0 };
     let mut record = Vec::new();
     let args = [&parked.session.to_le_bytes()[..], &parked.sequence.to_le_bytes(), reason];
@@ -339,16 +338,16 @@ fn cancel_record(parked: &Parked, reason: &[u8]) -> Vec<u8> {
 
 /// Executes one command that goes through the log.
 fn call(
-    shared: &Arc<Shared>,
+    db: &Arc<DatabaseState>,
     client: u64,
     link: &Arc<Link>,
     slot_version: u64,
     record: Vec<u8>,
 ) -> BoxFuture<'static, Result<Vec<u8>, ReplyError>> {
-    let (shared, link) = (Arc::clone(shared), Arc::clone(link));
+    let (db, link) = (Arc::clone(db), Arc::clone(link));
     Box::pin(async move {
-        let call = ShardCall::encoded(shared.id, true, 1, record).for_client(client).planned_at(slot_version);
-        shared.process.router.execute(&link, call).await?.first().map(<[u8]>::to_vec)
+        let call = ShardCall::encoded(db.id, true, 1, record).for_client(client).planned_at(slot_version);
+        db.process.router.execute(&link, call).await?.first().map(<[u8]>::to_vec)
     })
 }
 

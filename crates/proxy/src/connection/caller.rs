@@ -14,15 +14,15 @@ use thiserror::Error;
 
 use super::{
     Connection, Output,
-    requests::{Buffered, Requests},
+    requests::{InputFill, Requests},
 };
 use crate::{
-    Allowance, Lease, Settings, Shared,
+    BufferLease, DatabaseState, QuotaAllowance, Settings,
     admission::audit,
     auth::{throttle, users::DEFAULT_USER},
     clients::ClientFlags,
-    follower_read::session_token::Scope,
-    idempotency::{self, Key},
+    follower_read::session_token::TokenScope,
+    idempotency::{self, IdempotencyKey},
     session::Session,
 };
 
@@ -40,7 +40,7 @@ pub struct Calls {
     /// How many commands were taken.
     taken: usize,
     /// The idempotency keys of all commands, or none.
-    keys: Vec<Key>,
+    keys: Vec<IdempotencyKey>,
 }
 
 impl Calls {
@@ -98,7 +98,7 @@ impl Calls {
 
 /// Why there are no replies. Commands may have been executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Unanswered {
+pub enum CallError {
     #[error("ERR max response size exceeded. Limit: {limit} bytes")]
     TooLarge { limit: usize },
     #[error(
@@ -110,7 +110,7 @@ pub enum Unanswered {
 
 /// What comes of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Login {
+pub enum LoginOutcome {
     /// The client is the user that the token stands for.
     Succeeded,
     /// The token stands for nobody.
@@ -136,17 +136,17 @@ impl Caller {
     ///
     /// # Errors
     /// If there are as many clients as there may be.
-    pub fn new(shared: &Arc<Shared>, peer: SocketAddr, local: SocketAddr) -> Result<Caller, ReplyError> {
-        if shared.turns_away(0) {
+    pub fn new(db: &Arc<DatabaseState>, peer: SocketAddr, local: SocketAddr) -> Result<Caller, ReplyError> {
+        if db.turns_away(0) {
             return Err(ReplyError::MAX_CLIENTS);
         }
-        shared.stats.totals.connections.fetch_add(1, Ordering::Relaxed);
-        let settings = shared.process.config.load();
+        db.stats.totals.connections.fetch_add(1, Ordering::Relaxed);
+        let settings = db.process.config.load();
         let limit = Some(settings.output_limits.normal.hard).filter(|hard| *hard > 0).unwrap_or(REPLIES_MAX);
-        let account = Arc::clone(shared.users.load().default_account());
-        let registration = shared.clients.register(peer, local, -1, account);
-        let output = Output::kept(limit, Arc::clone(&shared.stats));
-        let mut connection = Connection::new(registration, output, Arc::clone(shared));
+        let account = Arc::clone(db.users.load().default_account());
+        let registration = db.clients.register(peer, local, -1, account);
+        let output = Output::kept(limit, Arc::clone(&db.stats));
+        let mut connection = Connection::new(registration, output, Arc::clone(db));
         connection.session.reads_mut().begin();
         connection.session.be_lenient();
         Ok(Caller { connection, limit, replied: 0, credentials: None })
@@ -163,7 +163,7 @@ impl Caller {
         let account = self.connection.session.account();
         let may =
             || resolve(&call).is_ok_and(|(command, name)| account.rules.check(command, &call, name).is_ok());
-        self.connection.shared.is_first() && self.connection.session.authenticated() && may()
+        self.connection.db.is_first() && self.connection.session.authenticated() && may()
     }
 
     /// What the client is told from now on is never older than what the bearer of this token was told. What is no token, or
@@ -188,35 +188,35 @@ impl Caller {
         self.connection.session.reads_mut().choose(level);
     }
 
-    fn scope(&self) -> Scope {
-        self.connection.shared.scope()
+    fn scope(&self) -> TokenScope {
+        self.connection.db.scope()
     }
 
     /// An audit record of this client, without a command yet.
     pub fn audit_event(&self) -> Event {
-        audit::of(&self.connection.shared, self.connection.session.client())
+        audit::of(&self.connection.db, self.connection.session.client())
     }
 
     /// The limit of commands of its database, if there is one.
-    pub fn allowance(&self) -> Option<Allowance> {
-        self.connection.shared.limiter.allowance()
+    pub fn allowance(&self) -> Option<QuotaAllowance> {
+        self.connection.db.limiter.allowance()
     }
 
     /// Counts a request against the buffers of its database while it arrives.
-    pub fn lease_request(&self) -> Lease {
-        self.connection.shared.stats.pools.requests.lease()
+    pub fn lease_request(&self) -> BufferLease {
+        self.connection.db.stats.pools.requests.lease()
     }
 
     /// Counts the replies of the last call against the buffers of its database until they are sent.
-    pub fn lease_replies(&mut self) -> Lease {
-        let mut lease = self.connection.shared.stats.pools.replies.lease();
+    pub fn lease_replies(&mut self) -> BufferLease {
+        let mut lease = self.connection.db.stats.pools.replies.lease();
         lease.set(std::mem::take(&mut self.replied));
         lease
     }
 
     /// What is in force.
     pub fn settings(&self) -> Arc<Settings> {
-        self.connection.shared.process.config.load()
+        self.connection.db.process.config.load()
     }
 
     /// Becomes the user that a token stands for. A token that has no name in it is a password of `default`.
@@ -227,13 +227,13 @@ impl Caller {
     /// # Errors
     /// If the client was closed before that was known, as when the user that it was until then is gone. The token may be
     /// good all the same.
-    pub async fn authenticate(&mut self, token: &[u8]) -> Result<Login, Unanswered> {
-        let version = self.connection.shared.users.version();
+    pub async fn authenticate(&mut self, token: &[u8]) -> Result<LoginOutcome, CallError> {
+        let version = self.connection.db.users.version();
         if self.credentials.as_ref().is_some_and(|(known, then)| known == token && *then == version) {
-            return Ok(Login::Succeeded);
+            return Ok(LoginOutcome::Succeeded);
         }
         self.credentials = None;
-        let process = Arc::clone(&self.connection.shared.process);
+        let process = Arc::clone(&self.connection.db.process);
         let databases = &process.databases;
         // A user that takes any password must not catch the tokens of one whose name begins with its own.
         let is_right = |(user, password): &(Vec<u8>, Vec<u8>)| {
@@ -249,12 +249,12 @@ impl Caller {
         let accounts = databases.of_user(&user).map(|database| database.users.load());
         let account = accounts.as_ref().and_then(|accounts| accounts.get(&user));
         if account.is_none_or(|account| account.rules.takes_any_password()) {
-            let Connection { shared, session, .. } = &self.connection;
+            let Connection { db, session, .. } = &self.connection;
             let client = Arc::clone(session.client());
-            if let Some(late) = throttle::hold_back(shared, &client, &user, &password, false, b"AUTH") {
+            if let Some(late) = throttle::hold_back(db, &client, &user, &password, false, b"AUTH") {
                 late.await;
             }
-            return Ok(Login::Wrong);
+            return Ok(LoginOutcome::Wrong);
         }
         if account.is_some_and(|account| !account.rules.admits(&password) && account.rules.admits(token)) {
             // It comes from ACL GENTOKEN, and was given to ACL SETUSER as it is.
@@ -264,16 +264,20 @@ impl Caller {
         login.add(&[b"AUTH", &user, &password]);
         let reply = self.call(&mut login).await?;
         if reply.is_empty() {
-            return Err(Unanswered::Closed);
+            return Err(CallError::Closed);
         }
         if let Some(line) = reply.strip_prefix(b"-") {
             let error = ReplyError::from_bytes(line.to_vec());
-            return Ok(if error == ReplyError::WRONG_PASS { Login::Wrong } else { Login::Refused(error) });
+            return Ok(if error == ReplyError::WRONG_PASS {
+                LoginOutcome::Wrong
+            } else {
+                LoginOutcome::Refused(error)
+            });
         }
         // Whoever used it before may have been somebody else, and it may be in another database now.
         self.connection.session.reads_mut().begin();
-        self.credentials = Some((token.to_vec(), self.connection.shared.users.version()));
-        Ok(Login::Succeeded)
+        self.credentials = Some((token.to_vec(), self.connection.db.users.version()));
+        Ok(LoginOutcome::Succeeded)
     }
 
     /// Executes commands; their replies, one behind the other. There are fewer than commands if the connection was closed in
@@ -281,18 +285,18 @@ impl Caller {
     ///
     /// # Errors
     /// If the replies are too large or the client was killed. What was not executed by then is not.
-    pub async fn call(&mut self, calls: &mut Calls) -> Result<Vec<u8>, Unanswered> {
+    pub async fn call(&mut self, calls: &mut Calls) -> Result<Vec<u8>, CallError> {
         let client = Arc::clone(self.connection.session.client());
         self.connection.received(calls.text.len());
-        let mut handed = Handed { calls, output: Arc::clone(&self.connection.output) };
+        let mut handed = CallerRequests { calls, output: Arc::clone(&self.connection.output) };
         let open = tokio::select! {
             biased;
-            () = client.killed() => return Err(Unanswered::Closed),
+            () = client.killed() => return Err(CallError::Closed),
             open = self.connection.answer(&mut handed) => open,
         };
         if self.connection.output.is_broken() {
-            return Err(Unanswered::TooLarge {
-                limit: self.limit.min(self.connection.shared.stats.pools.replies.bound().saturating_mul(2)),
+            return Err(CallError::TooLarge {
+                limit: self.limit.min(self.connection.db.stats.pools.replies.bound().saturating_mul(2)),
             });
         }
         if !open {
@@ -306,7 +310,7 @@ impl Caller {
     /// Waits for messages that are no replies: of channels, or of MONITOR. `None` once there will be no more.
     pub async fn messages(&mut self) -> Option<Vec<u8>> {
         let client = Arc::clone(self.connection.session.client());
-        let drain = self.connection.shared.process.drain.clone();
+        let drain = self.connection.db.process.drain.clone();
         let limit = self.settings().output_limits.pubsub.hard;
         self.connection.output.keep_at_most(if limit > 0 { limit } else { REPLIES_MAX });
         loop {
@@ -341,7 +345,7 @@ impl std::fmt::Debug for Caller {
 
 impl Connection {
     /// Executes commands and waits for their replies; whether the connection stays open.
-    async fn answer(&mut self, calls: &mut Handed<'_>) -> bool {
+    async fn answer(&mut self, calls: &mut CallerRequests<'_>) -> bool {
         let open = self.execute_all(calls).await;
         self.settle().await;
         open
@@ -349,12 +353,12 @@ impl Connection {
 }
 
 /// Commands on their way, as long as somebody can take the replies.
-struct Handed<'c> {
+struct CallerRequests<'c> {
     calls: &'c mut Calls,
     output: Arc<Output>,
 }
 
-impl Requests for Handed<'_> {
+impl Requests for CallerRequests<'_> {
     fn advance(&mut self, _: &Limits) -> Result<bool, ReplyError> {
         let more = self.calls.taken < self.calls.len() && !self.output.is_broken();
         self.calls.taken += usize::from(more);
@@ -365,11 +369,11 @@ impl Requests for Handed<'_> {
         self.calls.words(self.calls.taken - 1)
     }
 
-    fn is_turned_away(&self, _: &[&[u8]], _: &Session, _: &Shared) -> bool {
+    fn is_turned_away(&self, _: &[&[u8]], _: &Session, _: &DatabaseState) -> bool {
         false
     }
 
-    fn key(&self) -> Option<Key> {
+    fn key(&self) -> Option<IdempotencyKey> {
         self.calls.keys.get(self.calls.taken - 1).cloned()
     }
 
@@ -381,8 +385,8 @@ impl Requests for Handed<'_> {
 
     fn forget(&mut self) {}
 
-    fn buffered(&self) -> Buffered {
-        Buffered::default()
+    fn buffered(&self) -> InputFill {
+        InputFill::default()
     }
 
     async fn more(&mut self) -> usize {
@@ -400,7 +404,7 @@ mod tests {
         calls.add(&[b"SET", b"", b"a b"]);
         calls.add(&[b"PING"]);
         let output = Output::kept(0, Arc::new(crate::stats::counters::Stats::new()));
-        let mut handed = Handed { calls: &mut calls, output };
+        let mut handed = CallerRequests { calls: &mut calls, output };
         let limits = Limits::default();
         let expected: [&[&[u8]]; 3] = [&[b"SET", b"", b"a b"], &[b"PING"], &[b"PING"]];
         for (place, words) in expected.into_iter().enumerate() {

@@ -8,22 +8,22 @@ use smallvec::SmallVec;
 
 use super::{
     Connection, Output, Step,
-    batch_builder::{Building, Terms},
+    batch_builder::{BatchBuilder, CommandContext},
     exec,
     for_shards::{self, ShardCommand},
-    requests::{Buffered, Requests},
+    requests::{InputFill, Requests},
 };
 use crate::{
-    Shared,
+    DatabaseState,
     admission::{
-        Attempt, Decision,
-        gate::{Call, Refusal},
+        AdmissionAttempt, AdmissionDecision,
+        gate::{AdmittedCall, Refusal},
     },
-    auth::acl_log::{Place, Reason, Subject},
-    clients::{Buffers, ClientFlags},
-    commands::{self, Outcome},
+    auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
+    clients::{BufferSizes, ClientFlags},
+    commands::{self, HandlerOutcome},
     session::Session,
-    stats::diagnostics::Observed,
+    stats::diagnostics::Diagnostics,
     transaction::queues,
 };
 
@@ -33,7 +33,7 @@ pub(super) const SLOW_WORDS: usize = 64;
 impl Connection {
     /// Takes over what has become of the user; whether the connection is to be closed for it.
     fn is_revoked(&mut self) -> bool {
-        let gone = !self.session.follow_users(&self.shared.users);
+        let gone = !self.session.follow_users(&self.db.users);
         if gone {
             tracing::info!(client = self.session.id(), "closed: its user may not stay");
             self.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
@@ -51,102 +51,108 @@ impl Connection {
     }
 
     /// What the session says about the next command.
-    fn terms(&self) -> Terms {
-        Terms {
+    fn context(&self) -> CommandContext {
+        CommandContext {
             client: self.session.id(),
-            database: self.shared.id,
-            numbered: self.session.numbered(),
+            database: self.db.id,
+            db_index: self.session.db_index(),
             protocol: self.session.protocol(),
             manner: self.session.manner(),
             remembers: self.session.remembers(),
-            monitored: self.shared.observed.monitors.any(),
+            monitored: self.db.diagnostics.monitors.any(),
             reads: self.read_level(),
             slot: None,
         }
     }
 
     /// Reads the next command, unless `attempt` resumes the current one, and handles it as far as it can without waiting.
-    pub(super) fn step(&mut self, reader: &mut impl Requests, attempt: Attempt) -> Step {
+    pub(super) fn step(&mut self, reader: &mut impl Requests, attempt: AdmissionAttempt) -> Step {
         if self.is_revoked() {
             return Step::Close;
         }
-        let (limits, mut terms) = (self.limits(), self.terms());
+        let (limits, mut context) = (self.limits(), self.context());
         if attempt.may_be_put_back() {
             reader.mark();
         }
-        let Connection { session, shared, building, .. } = self;
+        let Connection { session, db, builder, .. } = self;
         match if attempt.reads_command() { reader.advance(&limits) } else { Ok(true) } {
             Ok(true) => {}
             Ok(false) => return Step::Starved,
             Err(error) => {
-                refuse(shared, building, terms, &error);
+                refuse(db, builder, context, &error);
                 session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
                 return Step::Close;
             }
         }
         let words: SmallVec<[&[u8]; 8]> = reader.words().collect();
-        if reader.is_turned_away(&words, session, shared) {
+        if reader.is_turned_away(&words, session, db) {
             return Step::Close;
         }
         if let Some(key) = reader.key() {
             session.set_key(key);
         }
         let is_settled = attempt.is_settled();
-        let (command, step) = match attempt.decide(session, shared, building.table(), terms.reads, &words) {
-            Decision::Wait(wait) => return Step::Wait(wait),
-            Decision::Refuse(refusal) => {
-                (refusal.command, turn_down(session, shared, building, terms, refusal, &words))
+        let (command, step) = match attempt.decide(session, db, builder.table(), context.reads, &words) {
+            AdmissionDecision::Wait(wait) => return Step::Wait(wait),
+            AdmissionDecision::Refuse(refusal) => {
+                (refusal.command, answer_refusal(session, db, builder, context, refusal, &words))
             }
-            Decision::Admit(call, slot) => {
+            AdmissionDecision::Admit(call, slot) => {
                 if !is_settled && self.must_settle(&call) {
                     return Step::Settle;
                 }
-                terms.slot = slot;
-                (Some(call.command), self.execute(reader, terms, &call, &words))
+                context.slot = slot;
+                (Some(call.command), self.execute(reader, context, &call, &words))
             }
         };
-        let Connection { session, building, .. } = self;
+        let Connection { session, builder, .. } = self;
         if command != Some(Command::Proxy(ProxyCommand::ClientIdempotency)) {
             // It was for this command, whether or not that had a use for it.
             drop(session.take_key());
         }
         let later = matches!(step, Step::Pending { .. } | Step::Watch(_) | Step::Exec(_) | Step::Block(_));
         if !later && !session.finish_command() {
-            building.silence();
+            builder.silence();
         }
         // What a transaction reads is looked at later.
         if !matches!(step, Step::Exec(_)) {
             session.end_caching(command);
         }
-        add_own_messages(session, building, terms);
+        add_own_messages(session, builder, context);
         step
     }
 
     /// Whether a command about all keys has others before it that may yet be sent to another shard.
-    fn must_settle(&mut self, call: &Call<'_>) -> bool {
+    fn must_settle(&mut self, call: &AdmittedCall<'_>) -> bool {
         matches!(call.command, Command::Engine(command) if command.spec().route.is_about_all())
             && self.session.transaction().is_none()
-            && self.building.commands() + self.output.unfinished() > 0
+            && self.builder.commands() + self.output.unfinished() > 0
     }
 
     /// Executes an admitted call, or queues it in the open transaction.
-    fn execute(&mut self, reader: &impl Requests, terms: Terms, call: &Call<'_>, words: &[&[u8]]) -> Step {
-        let Connection { session, shared, building, output, .. } = self;
+    fn execute(
+        &mut self,
+        reader: &impl Requests,
+        context: CommandContext,
+        call: &AdmittedCall<'_>,
+        words: &[&[u8]],
+    ) -> Step {
+        let Connection { session, db, builder, output, .. } = self;
         if session.transaction().is_some() && queues(call.command) {
-            exec::queue(session, shared, building, terms, call, words);
+            exec::queue(session, db, builder, context, call, words);
             return Step::Taken;
         }
         let step = match call.command {
             Command::Engine(command) => {
                 let call = ShardCommand { command, words, name: words.len() - call.args.len(), once: None };
-                for_shards::take(session, shared, building, terms, call)
+                for_shards::take(session, db, builder, context, call)
             }
-            Command::Proxy(ProxyCommand::Exec) => exec::begin(session, shared, building, terms),
-            Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, building, terms, call),
+            Command::Proxy(ProxyCommand::Exec) => exec::begin(session, db, builder, context),
+            Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, builder, context, call),
             Command::Proxy(command) => {
                 note_buffers(session, reader.buffered(), output, words);
-                let context = commands::Context { session, shared, output, called: words[0], late: None };
-                let step = local(context, building, terms, command, &call.args, words);
+                let handler = commands::HandlerContext { session, db, output, called: words[0], late: None };
+                let step = local(handler, builder, context, command, &call.args, words);
                 match step {
                     Step::Taken => session.take_move().map_or(step, Step::Move),
                     // A reply that is held back comes first.
@@ -155,96 +161,101 @@ impl Connection {
             }
         };
         // Behind it, as in Redis: SELECT is shown with the database that it has chosen.
-        if terms.monitored && call.command.spec().is_monitored() {
-            shared.observed.monitors.show(session.client(), session.numbered(), call.command, words);
+        if context.monitored && call.command.spec().is_monitored() {
+            db.diagnostics.monitors.show(session.client(), session.db_index(), call.command, words);
         }
         step
     }
 }
 
 /// Messages that the client has sent to itself follow the reply.
-fn add_own_messages(session: &Session, building: &mut Building, terms: Terms) {
+fn add_own_messages(session: &Session, builder: &mut BatchBuilder, context: CommandContext) {
     let own = session.take_messages();
     if !own.is_empty() {
-        building.answer(None, terms, |writer| writer.raw(&own));
+        builder.answer(None, context, |writer| writer.raw(&own));
     }
 }
 
 /// Answers with an error; it is counted as such, but as a call of no command.
-pub(super) fn refuse(shared: &Shared, building: &mut Building, terms: Terms, error: &ReplyError) {
+pub(super) fn refuse(
+    db: &DatabaseState,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
+    error: &ReplyError,
+) {
     let mut reply = Vec::new();
     error.write(&mut reply);
-    shared.stats.reply(&reply);
-    building.answer(None, terms, |writer| writer.raw(&reply));
+    db.stats.reply(&reply);
+    builder.answer(None, context, |writer| writer.raw(&reply));
 }
 
 /// Answers a call that was not let through.
-fn turn_down(
+fn answer_refusal(
     session: &mut Session,
-    shared: &Shared,
-    building: &mut Building,
-    terms: Terms,
+    db: &DatabaseState,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
     mut refusal: Refusal,
     words: &[&[u8]],
 ) -> Step {
     if let (Some(denial), Some(command)) = (refusal.denial, refusal.command) {
-        note_denial(session, shared, denial, command, words);
+        note_denial(session, db, denial, command, words);
     }
-    exec::refused(session, shared, &mut refusal);
-    shared.stats.rejected(refusal.command);
-    refuse(shared, building, terms, &refusal.error);
+    exec::refused(session, db, &mut refusal);
+    db.stats.rejected(refusal.command);
+    refuse(db, builder, context, &refusal.error);
     Step::Taken
 }
 
 /// Notes what a user may not do, for ACL LOG.
 pub(super) fn note_denial(
     session: &mut Session,
-    shared: &Shared,
+    db: &DatabaseState,
     denial: Denial,
     command: Command,
     words: &[&[u8]],
 ) {
-    let place = if session.transaction().is_some() { Place::Multi } else { Place::TopLevel };
+    let place = if session.transaction().is_some() { AclLogContext::Multi } else { AclLogContext::TopLevel };
     let object = denial.object(command.spec(), words);
     let user = session.account().name.clone();
-    let subject = Subject { reason: Reason::Denied(denial.reason), place, object, user };
-    shared.acl_log.add(&shared.process.config.load(), session.client(), subject, 1);
+    let subject = AclLogKey { reason: AclLogReason::Denied(denial.reason), place, object, user };
+    db.acl_log.add(&db.process.config.load(), session.client(), subject, 1);
 }
 
 /// Executes a command of this process.
 fn local(
-    mut context: commands::Context<'_>,
-    building: &mut Building,
-    terms: Terms,
+    mut handler: commands::HandlerContext<'_>,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
     command: ProxyCommand,
     args: &Args<'_>,
     words: &[&[u8]],
 ) -> Step {
-    let mut outcome = Outcome::Done;
+    let mut outcome = HandlerOutcome::Done;
     let started = Instant::now();
     let called = Command::Proxy(command);
-    building.answer(Some(called), terms, |reply| {
-        outcome = commands::execute(&mut context, command, args, reply);
+    builder.answer(Some(called), context, |reply| {
+        outcome = commands::execute(&mut handler, command, args, reply);
     });
-    let late = context.late.take();
+    let late = handler.late.take();
     let (reply, push) = match outcome {
-        Outcome::Async(reply) => (Some(reply), false),
-        Outcome::Push(reply) => (Some(reply), true),
-        Outcome::Done if late.is_some() => (None, false),
-        Outcome::Done | Outcome::Close => {
-            let (took, settings) = (started.elapsed(), context.shared.process.config.load());
-            if Observed::is_slow(&settings, took) {
-                let (observed, client) = (&context.shared.observed, context.session.client());
-                observed.note_slow(&settings, client, called, took, words.iter().copied());
+        HandlerOutcome::Async(reply) => (Some(reply), false),
+        HandlerOutcome::Push(reply) => (Some(reply), true),
+        HandlerOutcome::Done if late.is_some() => (None, false),
+        HandlerOutcome::Done | HandlerOutcome::Close => {
+            let (took, settings) = (started.elapsed(), handler.db.process.config.load());
+            if Diagnostics::is_slow(&settings, took) {
+                let (diagnostics, client) = (&handler.db.diagnostics, handler.session.client());
+                diagnostics.note_slow(&settings, client, called, took, words.iter().copied());
             }
-            if matches!(outcome, Outcome::Close) {
-                context.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
+            if matches!(outcome, HandlerOutcome::Close) {
+                handler.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
                 return Step::Close;
             }
             return Step::Taken;
         }
     };
-    let written = building.take_back();
+    let written = builder.take_back();
     let reply = match (reply, late) {
         (Some(reply), None) => reply,
         (reply, late) => behind(late, reply, written),
@@ -275,8 +286,8 @@ pub(super) fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// Notes what a connection keeps before a command that may tell it.
-fn note_buffers(session: &Session, buffered: Buffered, output: &Output, words: &[&[u8]]) {
-    session.client().set_buffers(Buffers {
+fn note_buffers(session: &Session, buffered: InputFill, output: &Output, words: &[&[u8]]) {
+    session.client().set_buffers(BufferSizes {
         query: buffered.bytes,
         query_free: buffered.free,
         argv: words.iter().map(|word| word.len()).sum(),

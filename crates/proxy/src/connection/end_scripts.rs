@@ -6,7 +6,7 @@ use meridian_command::{Command, EngineCommand, ReplyError, ReplyWriter};
 use meridian_router::Router;
 use meridian_topology::Format;
 
-use super::{Step, batch_builder::Terms, owned};
+use super::{Step, batch_builder::CommandContext, owned};
 
 /// From this format of the cluster on all nodes can be asked. Until then the leaders of the shards are.
 const ASKS_NODES: Format = Format(2);
@@ -18,18 +18,23 @@ pub(super) fn is_one(command: EngineCommand, router: &Router) -> bool {
 }
 
 /// Takes such a command.
-pub(super) fn step(router: &Arc<Router>, terms: Terms, command: EngineCommand, words: &[&[u8]]) -> Step {
-    let reply = Box::pin(call(Arc::clone(router), terms, command));
+pub(super) fn step(
+    router: &Arc<Router>,
+    context: CommandContext,
+    command: EngineCommand,
+    words: &[&[u8]],
+) -> Step {
+    let reply = Box::pin(call(Arc::clone(router), context, command));
     let (command, words) = (Command::Engine(command), owned(words));
     Step::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
 
 /// Ends what runs without writing; the reply.
-async fn call(router: Arc<Router>, terms: Terms, command: EngineCommand) -> Vec<u8> {
-    let ended = router.end_scripts(terms.database, command == EngineCommand::FunctionKill).await;
+async fn call(router: Arc<Router>, context: CommandContext, command: EngineCommand) -> Vec<u8> {
+    let ended = router.end_scripts(context.database, command == EngineCommand::FunctionKill).await;
     let mut reply = Vec::new();
     match ended {
-        Some(true) => ReplyWriter::new(&mut reply, terms.protocol).ok(),
+        Some(true) => ReplyWriter::new(&mut reply, context.protocol).ok(),
         Some(false) => ReplyError::NOT_BUSY.write(&mut reply),
         None => ReplyError::NOT_APPLIED_NO_LEADER.write(&mut reply),
     }

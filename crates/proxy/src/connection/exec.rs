@@ -14,19 +14,21 @@ use meridian_topology::DatabaseId;
 
 use super::{
     Connection, Step,
-    batch_builder::{Building, Terms},
+    batch_builder::{BatchBuilder, CommandContext},
     requests::Requests,
     script_report,
 };
 use crate::{
-    Shared,
-    admission::gate::{Call, Refusal},
-    auth::acl_log::{Place, Reason, Subject},
-    commands::{self, Outcome},
-    script_sync::BySha,
+    DatabaseState,
+    admission::gate::{AdmittedCall, Refusal},
+    auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
+    commands::{self, HandlerOutcome},
+    script_sync::ScriptCall,
     session::Session,
     stats::diagnostics::note_refused,
-    transaction::{Prepared, Queued, Setting, aborted_by, hold_watched, unwatch, watch},
+    transaction::{
+        PreparedTransaction, QueuedCommand, TransactionContext, aborted_by, hold_watched, unwatch, watch,
+    },
 };
 
 const EXEC: Command = Command::Proxy(ProxyCommand::Exec);
@@ -35,40 +37,40 @@ const WATCH: Command = Command::Proxy(ProxyCommand::Watch);
 /// Queues a command until EXEC.
 pub(super) fn queue(
     session: &mut Session,
-    shared: &Shared,
-    building: &mut Building,
-    terms: Terms,
-    call: &Call<'_>,
+    db: &DatabaseState,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
+    call: &AdmittedCall<'_>,
     words: &[&[u8]],
 ) {
-    let table = std::sync::Arc::clone(building.table());
+    let table = std::sync::Arc::clone(builder.table());
     let name = words.len() - call.args.len();
     let words = words.iter().map(|word| word.to_vec()).collect();
-    let queued = Queued { command: call.command, words, name, denied: None };
+    let queued = QueuedCommand { command: call.command, words, name, denied: None };
     let allowed = !call.command.spec().flags.contains(Flags::NO_MULTI);
     let Some(transaction) = session.transaction() else { return };
     let taken = if allowed {
-        transaction.queue(queued, &table, shared)
+        transaction.queue(queued, &table, db)
     } else {
         transaction.fail();
         Err(ReplyError::new("ERR Command not allowed inside a transaction"))
     };
     match taken {
-        Ok(()) => building.answer(None, terms, |reply| reply.simple("QUEUED")),
+        Ok(()) => builder.answer(None, context, |reply| reply.simple("QUEUED")),
         Err(error) => {
-            shared.stats.rejected(Some(call.command));
-            note_refused(shared, call.command, &error);
-            super::refuse(shared, building, terms, &error);
+            db.stats.rejected(Some(call.command));
+            note_refused(db, call.command, &error);
+            super::refuse(db, builder, context, &error);
         }
     }
     session.show_transaction();
 }
 
 /// A call was refused: EXEC will be too. EXEC itself ends the transaction.
-pub(super) fn refused(session: &mut Session, shared: &Shared, refusal: &mut Refusal) {
+pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut Refusal) {
     if refusal.command == Some(EXEC) {
         session.take_transaction();
-        unwatch(session.take_watched(), shared);
+        unwatch(session.take_watched(), db);
         // Clients that know the cluster go where these send them.
         if !matches!(refusal.error.code(), "EXECABORT" | "MOVED" | "CROSSSLOT" | "CLUSTERDOWN") {
             refusal.error = aborted_by(&refusal.error);
@@ -83,53 +85,58 @@ pub(super) fn refused(session: &mut Session, shared: &Shared, refusal: &mut Refu
 /// WATCH: keys go to their shards before anything else is executed.
 pub(super) fn begin_watch(
     session: &mut Session,
-    building: &mut Building,
-    terms: Terms,
-    call: &Call<'_>,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
+    call: &AdmittedCall<'_>,
 ) -> Step {
     if session.transaction().is_some() {
         let error = ReplyError::new("ERR WATCH inside MULTI is not allowed");
-        building.answer(Some(WATCH), terms, |reply| reply.error(&error));
+        builder.answer(Some(WATCH), context, |reply| reply.error(&error));
         return Step::Taken;
     }
     Step::Watch(call.args.iter().map(<[u8]>::to_vec).collect())
 }
 
 /// EXEC.
-pub(super) fn begin(session: &mut Session, shared: &Shared, building: &mut Building, terms: Terms) -> Step {
+pub(super) fn begin(
+    session: &mut Session,
+    db: &DatabaseState,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
+) -> Step {
     let Some(mut transaction) = session.take_transaction() else {
         let error = ReplyError::new("ERR EXEC without MULTI");
-        building.answer(Some(EXEC), terms, |reply| reply.error(&error));
+        builder.answer(Some(EXEC), context, |reply| reply.error(&error));
         return Step::Taken;
     };
     if session.has_missed_watch() {
         transaction.fail();
     }
-    let setting = setting(terms);
+    let setting = setting(context);
     let account = std::sync::Arc::clone(session.account());
-    match transaction.prepare_once(session.watched(), building.table(), setting, &account, shared) {
+    match transaction.prepare_once(session.watched(), builder.table(), setting, &account, db) {
         Err(error) => {
-            note_refused(shared, EXEC, &error);
-            unwatch(session.take_watched(), shared);
-            building.answer(Some(EXEC), terms, |reply| reply.error(&error));
+            note_refused(db, EXEC, &error);
+            unwatch(session.take_watched(), db);
+            builder.answer(Some(EXEC), context, |reply| reply.error(&error));
         }
         Ok(mut prepared) => {
             // The log tells a client that caches which keys its scripts have read.
             prepared.only_reads &= session.tracked().is_none();
-            note_denied(session, shared, &prepared);
-            show(session, shared, setting, &prepared.queued);
+            note_denied(session, db, &prepared);
+            show(session, db, setting, &prepared.queued);
             // The shard ends the watches.
             session.take_watched();
-            let doubtful = || has_doubtful_scripts(&prepared, building.table(), shared.id);
+            let doubtful = || has_doubtful_scripts(&prepared, builder.table(), db.id);
             match prepared.link {
                 link if prepared.has_local() || link.is_some() && doubtful() => {
                     if let (Some(seen), Some(link)) = (session.reads().seen(), link) {
-                        seen.lock().touch(building.table().link(link));
+                        seen.lock().touch(builder.table().link(link));
                     }
                     return Step::Exec(Box::new(prepared));
                 }
-                Some(link) => building.exec(link, &prepared, terms),
-                None => building.answer(Some(EXEC), terms, |reply| reply.array(0)),
+                Some(link) => builder.exec(link, &prepared, context),
+                None => builder.answer(Some(EXEC), context, |reply| reply.array(0)),
             }
         }
     }
@@ -137,25 +144,25 @@ pub(super) fn begin(session: &mut Session, shared: &Shared, building: &mut Build
 }
 
 /// Notes what was permitted when it was queued and is no more.
-fn note_denied(session: &Session, shared: &Shared, prepared: &Prepared) {
+fn note_denied(session: &Session, db: &DatabaseState, prepared: &PreparedTransaction) {
     for queued in &prepared.queued {
         let Some(denial) = queued.denied else { continue };
         let object = denial.object(queued.command.spec(), &queued.words());
-        let (reason, user) = (Reason::Denied(denial.reason), session.account().name.clone());
-        let subject = Subject { reason, place: Place::Multi, object, user };
-        shared.acl_log.add(&shared.process.config.load(), session.client(), subject, 1);
+        let (reason, user) = (AclLogReason::Denied(denial.reason), session.account().name.clone());
+        let subject = AclLogKey { reason, place: AclLogContext::Multi, object, user };
+        db.acl_log.add(&db.process.config.load(), session.client(), subject, 1);
     }
 }
 
 /// Whether the shard may have to be told scripts before it executes the transaction: afterwards would be too late, so it is
 /// asked every time.
-fn has_doubtful_scripts(prepared: &Prepared, table: &Table, database: DatabaseId) -> bool {
+fn has_doubtful_scripts(prepared: &PreparedTransaction, table: &Table, database: DatabaseId) -> bool {
     !prepared.scripts.is_empty() && table.owners(database).len() > 1
 }
 
 /// Shows whoever monitors the commands of a transaction.
-fn show(session: &Session, shared: &Shared, mut setting: Setting, queued: &[Queued]) {
-    let monitors = &shared.observed.monitors;
+fn show(session: &Session, db: &DatabaseState, mut setting: TransactionContext, queued: &[QueuedCommand]) {
+    let monitors = &db.diagnostics.monitors;
     if !monitors.any() {
         return;
     }
@@ -165,26 +172,26 @@ fn show(session: &Session, shared: &Shared, mut setting: Setting, queued: &[Queu
             setting.foresee(command, &words);
         }
         if queued.command.spec().is_monitored() {
-            monitors.show(session.client(), setting.numbered, queued.command, &words);
+            monitors.show(session.client(), setting.db_index, queued.command, &words);
         }
     }
 }
 
-fn setting(terms: Terms) -> Setting {
-    let Terms { database, numbered, protocol, manner, monitored, .. } = terms;
-    Setting { database, numbered, protocol, manner, monitored }
+fn setting(context: CommandContext) -> TransactionContext {
+    let CommandContext { database, db_index, protocol, manner, monitored, .. } = context;
+    TransactionContext { database, db_index, protocol, manner, monitored }
 }
 
 impl Connection {
     /// Watches keys, once all before is answered.
     pub(super) async fn watch(&mut self, reader: &mut impl Requests, keys: Vec<Vec<u8>>) {
-        let shared = std::sync::Arc::clone(&self.shared);
-        let table = std::sync::Arc::clone(self.building.table());
+        let db = std::sync::Arc::clone(&self.db);
+        let table = std::sync::Arc::clone(self.builder.table());
         let has_missed = self.session.has_missed_watch();
         let mut watched = self.session.take_watched();
-        let setting = Setting {
-            database: shared.id,
-            numbered: self.session.numbered(),
+        let setting = TransactionContext {
+            database: db.id,
+            db_index: self.session.db_index(),
             protocol: self.session.protocol(),
             manner: self.session.manner(),
             monitored: false,
@@ -192,7 +199,7 @@ impl Connection {
         let client = std::sync::Arc::clone(self.session.client());
         let (sender, result) = tokio::sync::oneshot::channel();
         let reply: BoxFuture<'static, Vec<u8>> = Box::pin(async move {
-            let outcome = watch(keys, setting, &shared, &table, &mut watched).await;
+            let outcome = watch(keys, setting, &db, &table, &mut watched).await;
             let mut bytes = Vec::new();
             let mut reply = ReplyWriter::new(&mut bytes, setting.protocol);
             match &outcome {
@@ -200,9 +207,9 @@ impl Connection {
                 Err(error) => reply.error(error),
             }
             // Counted before the client has its reply.
-            let held = hold_watched(&watched, &shared.watched_keys, &client);
+            let held = hold_watched(&watched, &db.watched_keys, &client);
             if let Err((watched, ..)) = sender.send((watched, held, outcome.is_ok())) {
-                unwatch(watched, &shared);
+                unwatch(watched, &db);
             }
             bytes
         });
@@ -216,7 +223,7 @@ impl Connection {
     }
 
     /// Executes a transaction with commands of this process; whether the connection stays open.
-    pub(super) async fn exec(&mut self, reader: &mut impl Requests, prepared: Prepared) -> bool {
+    pub(super) async fn exec(&mut self, reader: &mut impl Requests, prepared: PreparedTransaction) -> bool {
         let answered = self.session.finish_command();
         self.send().await;
         self.settle().await;
@@ -230,8 +237,8 @@ impl Connection {
         self.session.set_executes(false);
         self.session.begin_skip();
         let Some((reply, open)) = composed else { return true };
-        let failed = self.shared.stats.reply(&reply);
-        self.shared.stats.executed(EXEC, 1, started.elapsed(), u64::from(failed));
+        let failed = self.db.stats.reply(&reply);
+        self.db.stats.executed(EXEC, 1, started.elapsed(), u64::from(failed));
         if !self.output.is_broken() {
             let own = self.session.take_messages();
             self.output.write(flight, |out| {
@@ -249,13 +256,13 @@ impl Connection {
     }
 
     /// A transaction may turn tracking on and read keys behind that, but the shard has executed those first.
-    fn forget_read_before(&self, prepared: &Prepared) {
-        let turns = |queued: &Queued| queued.command == Command::Proxy(ProxyCommand::ClientTracking);
+    fn forget_read_before(&self, prepared: &PreparedTransaction) {
+        let turns = |queued: &QueuedCommand| queued.command == Command::Proxy(ProxyCommand::ClientTracking);
         if let Some(tracked) = self.session.tracked()
             && prepared.queued.iter().any(turns)
             && prepared.has_engine()
         {
-            self.shared.tracking.invalidate_all(tracked);
+            self.db.tracking.invalidate_all(tracked);
         }
     }
 
@@ -263,18 +270,18 @@ impl Connection {
     async fn executed_by_shard(
         &mut self,
         reader: &mut impl Requests,
-        prepared: &Prepared,
+        prepared: &PreparedTransaction,
     ) -> Option<Vec<u8>> {
         let Some(index) = prepared.link else { return Some(b"*0\r\n".to_vec()) };
-        let table = std::sync::Arc::clone(self.building.table());
+        let table = std::sync::Arc::clone(self.builder.table());
         let link = std::sync::Arc::clone(table.link(index));
         let scripts = prepared.scripts.clone();
-        let shared = std::sync::Arc::clone(&self.shared);
+        let db = std::sync::Arc::clone(&self.db);
         let mut record = Vec::new();
         let head = wire::Head {
             command: EngineCommand::ExecuteAll,
             protocol: self.session.protocol(),
-            numbered: self.session.numbered(),
+            numbered: self.session.db_index(),
         };
         let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
         wire::encode(&mut record, head, args.into_iter());
@@ -288,17 +295,16 @@ impl Connection {
         let client = self.session.id();
         let call: BoxFuture<'static, Vec<u8>> = Box::pin(async move {
             for sha in &scripts {
-                let by_sha = BySha { table: &table, database: shared.id, link: index, sha };
+                let by_sha = ScriptCall { table: &table, database: db.id, link: index, sha };
                 if by_sha.has_others()
-                    && let Err(error) = by_sha.heal(&shared.process.router, &shared.known_scripts).await
+                    && let Err(error) = by_sha.sync_script(&db.process.router, &db.known_scripts).await
                 {
                     tracing::debug!(error = %error.text(), "nobody said whether they know a script");
                 }
             }
-            let version = table.version_on(shared.id, link.shard());
-            let call =
-                ShardCall::encoded(shared.id, logged, 1, record).for_client(client).planned_at(version);
-            match shared
+            let version = table.version_on(db.id, link.shard());
+            let call = ShardCall::encoded(db.id, logged, 1, record).for_client(client).planned_at(version);
+            match db
                 .process
                 .router
                 .execute(&link, call)
@@ -314,8 +320,8 @@ impl Connection {
             }
         });
         let mut reply = self.unless_gone(reader, call).await?;
-        script_report::hear(&mut reply, 0, &self.shared, self.session.client());
-        self.shared.observed.monitors.show_scripts();
+        script_report::extract(&mut reply, 0, &self.db, self.session.client());
+        self.db.diagnostics.monitors.show_scripts();
         Some(reply)
     }
 
@@ -324,12 +330,13 @@ impl Connection {
     async fn compose(
         &mut self,
         reader: &mut impl Requests,
-        prepared: &Prepared,
+        prepared: &PreparedTransaction,
         executed: Vec<u8>,
         took: Duration,
     ) -> Option<(Vec<u8>, bool)> {
         let Some(mut by_shard) = elements(&executed) else { return Some((executed, true)) };
-        let engine = |queued: &&Queued| matches!((queued.command, queued.denied), (Command::Engine(_), None));
+        let engine =
+            |queued: &&QueuedCommand| matches!((queued.command, queued.denied), (Command::Engine(_), None));
         let by_engine = prepared.queued.iter().filter(engine).count();
         let share = took / u32::try_from(by_engine.max(1)).unwrap_or(u32::MAX);
         let mut out = Vec::new();
@@ -348,19 +355,14 @@ impl Connection {
                     open &= self.execute_local(reader, command, queued, &mut out).await?;
                 }
             }
-            let failed = self.shared.stats.reply(&out[start..]);
-            crate::admission::audit::outcome(
-                &self.shared,
-                self.session.client(),
-                queued.command,
-                &out[start..],
-            );
+            let failed = self.db.stats.reply(&out[start..]);
+            crate::admission::audit::outcome(&self.db, self.session.client(), queued.command, &out[start..]);
             // The shard tells only what all of its commands took.
             let took = match queued.command {
                 Command::Engine(_) => share,
                 Command::Proxy(_) => started.elapsed(),
             };
-            self.shared.stats.executed(queued.command, 1, took, u64::from(failed));
+            self.db.stats.executed(queued.command, 1, took, u64::from(failed));
             self.note_slow(queued.command, took, queued.words.iter().map(Vec::as_slice));
         }
         Some((out, open))
@@ -371,30 +373,30 @@ impl Connection {
         &mut self,
         reader: &mut impl Requests,
         command: ProxyCommand,
-        queued: &Queued,
+        queued: &QueuedCommand,
         out: &mut Vec<u8>,
     ) -> Option<bool> {
         let words = queued.words();
         let args = Args::new(&words[queued.name..]);
         let (outcome, late) = {
             let mut reply = ReplyWriter::new(out, self.session.protocol());
-            let mut context = commands::Context {
+            let mut handler = commands::HandlerContext {
                 session: &mut self.session,
-                shared: &self.shared,
+                db: &self.db,
                 output: &self.output,
                 called: words[0],
                 late: None,
             };
-            let outcome = commands::execute(&mut context, command, &args, &mut reply);
-            (outcome, context.late)
+            let outcome = commands::execute(&mut handler, command, &args, &mut reply);
+            (outcome, handler.late)
         };
         if let Some(late) = late {
             self.unless_gone(reader, late).await?;
         }
         match outcome {
-            Outcome::Done => Some(true),
-            Outcome::Close => Some(false),
-            Outcome::Async(reply) | Outcome::Push(reply) => {
+            HandlerOutcome::Done => Some(true),
+            HandlerOutcome::Close => Some(false),
+            HandlerOutcome::Async(reply) | HandlerOutcome::Push(reply) => {
                 out.extend_from_slice(&self.unless_gone(reader, reply).await?);
                 Some(true)
             }

@@ -15,13 +15,13 @@ use meridian_topology::ReadLevel;
 use super::{
     Connection,
     batch::PartResult,
-    batch_builder::{Building, ModestPart},
+    batch_builder::{BatchBuilder, FollowerReadPart},
 };
-use crate::{Shared, follower_read::level::Seen};
+use crate::{DatabaseState, follower_read::level::SharedPositions};
 
 /// What is known of a batch before it is sent.
 #[derive(Debug, Default)]
-pub(super) struct Answered {
+pub(super) struct FollowerReplies {
     /// When the first of its reads was begun.
     pub(super) since: Option<Instant>,
     /// For every part its replies, if there are some already.
@@ -31,47 +31,47 @@ pub(super) struct Answered {
 impl Connection {
     /// The level of the next command.
     pub(super) fn read_level(&self) -> ReadLevel {
-        let (session, shared) = (&self.session, &self.shared);
-        let level = session.read_level(shared.read_level());
+        let (session, db) = (&self.session, &self.db);
+        let level = session.read_level(db.read_level());
         // Whoever caches what it reads would keep an old value for ever, and whoever watches would write over a new one.
         let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
         match level {
             ReadLevel::Linearizable => level,
-            _ if needs_newest() || !shared.process.router.reads_near() => ReadLevel::Linearizable,
+            _ if needs_newest() || !db.process.router.reads_near() => ReadLevel::Linearizable,
             _ => level,
         }
     }
 
     /// Has replicas answer what they may of the commands that have gathered.
-    pub(super) async fn read_near(&mut self) {
+    pub(super) async fn read_from_followers(&mut self) {
         let Some(seen) = self.session.reads().seen().cloned() else { return };
-        let has_room = || !self.shared.stats.pools.replies.is_crowded(self.output.leased_bytes());
-        if self.building.asks_replicas() && has_room() {
-            self.building.answered = self.building.read_near(&seen, &self.shared).await;
-        } else if self.building.reads() {
+        let has_room = || !self.db.stats.pools.replies.is_crowded(self.output.leased_bytes());
+        if self.builder.has_follower_reads() && has_room() {
+            self.builder.answered = self.builder.read_from_followers(&seen, &self.db).await;
+        } else if self.builder.reads() {
             seen.lock().note_age(Duration::ZERO);
         }
     }
 }
 
-impl Building {
-    async fn read_near(&self, seen: &Seen, shared: &Arc<Shared>) -> Answered {
+impl BatchBuilder {
+    async fn read_from_followers(&self, seen: &SharedPositions, db: &Arc<DatabaseState>) -> FollowerReplies {
         let since = Instant::now();
         let mut parts: Vec<Option<PartResult>> = Vec::new();
         let (mut later, mut age) = (Vec::new(), Duration::ZERO);
-        let counted = &shared.stats.near;
-        let mut note = |part: ModestPart<'_>, shown: Shown| {
+        let counted = &db.stats.near;
+        let mut note = |part: FollowerReadPart<'_>, shown: Shown| {
             counted.note_age(shown.age, part.count);
             let link = self.table().link(part.link);
             age = age.max(shown.age);
             seen.lock().advance(link.shard(), shown.index);
-            shared.uses.note(link, part.commands);
+            db.access_samples.note(link, part.commands);
         };
-        for (at, part) in self.modest_parts() {
+        for (at, part) in self.follower_read_parts() {
             parts.resize_with(at + 1, || None);
             let link = self.table().link(part.link);
             let slot_version = self.table().slot_version(part.database);
-            let newest = shared.process.router.newest_slot_version(part.database);
+            let newest = db.process.router.newest_slot_version(part.database);
             // While the database moves, its leaders know where it is. An old value is still to be had where it was.
             if seen.lock().moved(newest) > slot_version && !part.demand.is_eventual() {
                 continue;
@@ -79,7 +79,7 @@ impl Building {
             let version = self.table().version_on(part.database, link.shard());
             let Some(wanted) = part.demand.of(link.shard(), version, seen) else { continue };
             let mut replies = Vec::with_capacity(part.commands.len() * 2 + 64);
-            match shared.process.router.read_near(link, part.database, wanted, part.commands, &mut replies) {
+            match db.process.router.read_near(link, part.database, wanted, part.commands, &mut replies) {
                 NearAnswer::Done(shown) => {
                     note(part, shown);
                     parts[at] = Some(Ok(replies.into()));
@@ -90,8 +90,7 @@ impl Building {
         }
         let later = later.into_iter().map(|(at, part, wanted)| async move {
             let (link, commands) = (self.table().link(part.link), Bytes::copy_from_slice(part.commands));
-            let answer =
-                shared.process.router.read_nearest(link, part.database, wanted, part.count, commands);
+            let answer = db.process.router.read_nearest(link, part.database, wanted, part.count, commands);
             (at, part, answer.await)
         });
         for (at, part, answer) in join_all(later).await {
@@ -101,9 +100,9 @@ impl Building {
             }
         }
         seen.lock().note_age(age);
-        for (at, part) in self.modest_parts() {
+        for (at, part) in self.follower_read_parts() {
             counted.add(part.demand, part.count, parts.get(at).is_some_and(Option::is_some));
         }
-        Answered { since: Some(since), parts }
+        FollowerReplies { since: Some(since), parts }
     }
 }

@@ -15,15 +15,15 @@ use meridian_topology::ReadLevel;
 
 use super::{
     Step, all_shards,
-    batch_builder::{Building, Terms},
-    blocking::Blocking,
+    batch_builder::{BatchBuilder, CommandContext},
+    blocking::BlockingCall,
     end_scripts, owned, random_key, refuse, scan,
 };
 use crate::{
-    Shared,
+    DatabaseState,
     admission::{paused::says_it_reads, redirect},
-    idempotency::{self, Once},
-    script_sync::{self, BySha},
+    idempotency::{self, IdempotencyEnvelope},
+    script_sync::{self, ScriptCall},
     session::Session,
     stats::diagnostics::note_refused,
     tracking::keys_named,
@@ -37,21 +37,21 @@ pub(super) struct ShardCommand<'a> {
     /// The number of words in the name.
     pub(super) name: usize,
     /// The idempotency key, once [`take`] has looked it up.
-    pub(super) once: Option<Once>,
+    pub(super) once: Option<IdempotencyEnvelope>,
 }
 
 /// A call of a script by its SHA-1, which the shard may have to be told first.
 fn by_sha<'a>(
     command: EngineCommand,
     table: &'a Table,
-    terms: Terms,
+    context: CommandContext,
     link: usize,
     words: &[&'a [u8]],
-) -> Option<BySha<'a>> {
+) -> Option<ScriptCall<'a>> {
     let is_one = matches!(command, EngineCommand::Evalsha | EngineCommand::EvalshaRo);
-    is_one.then(|| BySha {
+    is_one.then(|| ScriptCall {
         table,
-        database: terms.database,
+        database: context.database,
         link,
         sha: words.get(1).copied().unwrap_or_default(),
     })
@@ -60,22 +60,22 @@ fn by_sha<'a>(
 /// Begins a command that every shard executes.
 fn on_all_shards(
     session: &mut Session,
-    shared: &Shared,
+    db: &DatabaseState,
     table: &Table,
-    terms: Terms,
+    context: CommandContext,
     call: ShardCommand<'_>,
 ) -> Step {
     let ShardCommand { command, words, name, once } = call;
-    table.owners(terms.database).for_each(|link| session.note_write(table.link(link).shard()));
-    let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
+    table.owners(context.database).for_each(|link| session.note_write(table.link(link).shard()));
+    let head = Head { command, protocol: context.protocol, numbered: context.db_index };
     let mut record = Vec::new();
     wire::encode(&mut record, head, words[name..].iter().copied());
     if let Some(once) = once {
         once.put(&mut record, 0);
     }
     let (client, commands) = (session.id(), Bytes::from(record));
-    let call = ForAll { database: terms.database, everywhere: false, client, count: 1, commands };
-    let reply = Box::pin(all_shards::call(Arc::clone(&shared.process.router), head, call));
+    let call = ForAll { database: context.database, everywhere: false, client, count: 1, commands };
+    let reply = Box::pin(all_shards::call(Arc::clone(&db.process.router), head, call));
     let (command, words) = (Command::Engine(command), owned(words));
     Step::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
@@ -83,34 +83,34 @@ fn on_all_shards(
 /// Begins a call of a script that the shard may have to be told first.
 fn script(
     session: &mut Session,
-    shared: &Arc<Shared>,
+    db: &Arc<DatabaseState>,
     table: &Arc<Table>,
-    terms: Terms,
+    context: CommandContext,
     call: ShardCommand<'_>,
     link: usize,
     slots: &str,
 ) -> Step {
     let ShardCommand { command, words, name, once } = call;
-    let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
+    let head = Head { command, protocol: context.protocol, numbered: context.db_index };
     let mut record = Vec::new();
-    let granted = session.account().granted(command.spec().route, slots, terms.monitored);
+    let granted = session.account().granted(command.spec().route, slots, context.monitored);
     let args: Vec<&[u8]> = std::iter::once(&*granted).chain(words[name..].iter().copied()).collect();
     wire::encode(&mut record, head, args.into_iter());
-    terms.manner.note(&mut record);
+    context.manner.note(&mut record);
     if let Some(once) = once {
         once.put(&mut record, 0);
     }
     // What a script reads that a client may cache, the log tells.
-    let logged = command.spec().is_write() || terms.remembers;
+    let logged = command.spec().is_write() || context.remembers;
     session.note_write(table.link(link).shard());
-    let (shared, table) = (Arc::clone(shared), Arc::clone(table));
+    let (db, table) = (Arc::clone(db), Arc::clone(table));
     let sha = words[name].to_vec();
     let client = session.id();
     // More than it reads, perhaps.
-    let reads = if terms.remembers { keys_named(command, words) } else { Vec::new() };
+    let reads = if context.remembers { keys_named(command, words) } else { Vec::new() };
     let reply = Box::pin(async move {
-        let by_sha = BySha { table: &table, database: terms.database, link, sha: &sha };
-        let (router, known) = (&shared.process.router, &shared.known_scripts);
+        let by_sha = ScriptCall { table: &table, database: context.database, link, sha: &sha };
+        let (router, known) = (&db.process.router, &db.known_scripts);
         script_sync::call_script(router, known, client, by_sha, logged, record).await
     });
     let (command, words) = (Command::Engine(command), owned(words));
@@ -120,48 +120,48 @@ fn script(
 /// Takes a command for the shards.
 pub(super) fn take(
     session: &mut Session,
-    shared: &Arc<Shared>,
-    building: &mut Building,
-    terms: Terms,
+    db: &Arc<DatabaseState>,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
     call: ShardCommand<'_>,
 ) -> Step {
     let ShardCommand { command, words, name, .. } = call;
     if command.spec().route == Route::Slot
-        && redirect::finds_none(session, shared, building.table(), &words[name..])
+        && redirect::finds_none(session, db, builder.table(), &words[name..])
     {
-        building.answer(Some(Command::Engine(command)), terms, |reply| match command {
+        builder.answer(Some(Command::Engine(command)), context, |reply| match command {
             EngineCommand::ClusterCountkeysinslot => reply.integer(0),
             _ => reply.array(0),
         });
         return Step::Taken;
     }
-    let part = match redirect::own_part(session, shared, building.table(), command, terms.slot) {
+    let part = match redirect::own_part(session, db, builder.table(), command, context.slot) {
         Ok(part) => part,
-        Err(error) => return refused(shared, building, terms, command, &error),
+        Err(error) => return refused(db, builder, context, command, &error),
     };
     let reads = || command == EngineCommand::Eval && words.get(name).is_some_and(|text| says_it_reads(text));
-    let (once, planned) = match idempotency::take(session, shared, command, words, reads) {
+    let (once, planned) = match idempotency::take(session, db, command, words, reads) {
         Ok(once) => {
-            let table = part.as_ref().unwrap_or_else(|| building.table());
-            (once, plan(command.spec(), words, name, table, terms.database))
+            let table = part.as_ref().unwrap_or_else(|| builder.table());
+            (once, plan(command.spec(), words, name, table, context.database))
         }
         Err(error) => (None, Err(error)),
     };
-    let planned = planned.map(|plan| match (plan, terms.slot) {
+    let planned = planned.map(|plan| match (plan, context.slot) {
         // A script reaches the keys of its slot alone: others may go elsewhere one day.
         (Plan::Within { link, .. }, Some(slot)) => {
             Plan::Within { link, slots: format!("{0}-{0}", slot.number()) }
         }
         (plan, _) => plan,
     });
-    note_seen(session, building.table(), terms);
+    note_seen(session, builder.table(), context);
     let noted =
         session.reads().seen().and_then(|seen| Some((Arc::clone(seen), planned.as_ref().ok()?.clone())));
 
-    let step = execute(session, shared, building, terms, ShardCommand { once, ..call }, planned, part);
+    let step = execute(session, db, builder, context, ShardCommand { once, ..call }, planned, part);
     // Of what is in the batch it is known what its answer shows.
     if let Some((seen, plan)) = noted.filter(|_| !matches!(step, Step::Taken)) {
-        seen.lock().touch_all(&plan, building.table(), terms.database);
+        seen.lock().touch_all(&plan, builder.table(), context.database);
     }
     step
 }
@@ -169,79 +169,79 @@ pub(super) fn take(
 /// Does what was planned, or puts it into the batch. `part` is the table if it is not that of all shards.
 fn execute(
     session: &mut Session,
-    shared: &Arc<Shared>,
-    building: &mut Building,
-    terms: Terms,
+    db: &Arc<DatabaseState>,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
     call: ShardCommand<'_>,
     planned: Result<Plan, ReplyError>,
     part: Option<Arc<Table>>,
 ) -> Step {
     let ShardCommand { command, words, name, .. } = call;
-    let table = part.as_ref().unwrap_or_else(|| building.table());
+    let table = part.as_ref().unwrap_or_else(|| builder.table());
     match planned {
         Ok(Plan::Random) => {
-            let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
-            let router = Arc::clone(&shared.process.router);
-            let reply = Box::pin(random_key::draw(router, Arc::clone(table), terms.database, head));
+            let head = Head { command, protocol: context.protocol, numbered: context.db_index };
+            let router = Arc::clone(&db.process.router);
+            let reply = Box::pin(random_key::draw(router, Arc::clone(table), context.database, head));
             let (command, words) = (Command::Engine(command), owned(words));
             Step::Pending { command, reply, push: false, words, reads: Vec::new() }
         }
-        Ok(_) if end_scripts::is_one(command, &shared.process.router) => {
-            end_scripts::step(&shared.process.router, terms, command, words)
+        Ok(_) if end_scripts::is_one(command, &db.process.router) => {
+            end_scripts::step(&db.process.router, context, command, words)
         }
         Ok(Plan::Cursor { .. })
-            if table.is_part(terms.database) || table.owners(terms.database).len() > 1 =>
+            if table.is_part(context.database) || table.owners(context.database).len() > 1 =>
         {
-            scan::begin(shared, table, terms, command, words)
+            scan::begin(db, table, context, command, words)
         }
-        Ok(Plan::All) if command.spec().is_write() => on_all_shards(session, shared, table, terms, call),
+        Ok(Plan::All) if command.spec().is_write() => on_all_shards(session, db, table, context, call),
         Ok(Plan::One(link)) if command.spec().may_block(words) => {
-            let head = Head { command, protocol: terms.protocol, numbered: terms.numbered };
+            let head = Head { command, protocol: context.protocol, numbered: context.db_index };
             let link = Arc::clone(table.link(link));
-            let version = table.version_on(terms.database, link.shard());
-            let mut blocking = Blocking::new(link, version, head, words, name);
-            if !terms.remembers {
+            let version = table.version_on(context.database, link.shard());
+            let mut blocking = BlockingCall::new(link, version, head, words, name);
+            if !context.remembers {
                 blocking.reads.clear();
             }
             Step::Block(Box::new(blocking))
         }
         Ok(Plan::Within { link, slots })
-            if by_sha(command, building.table(), terms, link, words)
+            if by_sha(command, builder.table(), context, link, words)
                 // Under a key it is not called again by itself.
                 .is_some_and(|by_sha| {
-                    by_sha.is_in_doubt(&shared.known_scripts) || call.once.is_some() && by_sha.has_others()
+                    by_sha.is_in_doubt(&db.known_scripts) || call.once.is_some() && by_sha.has_others()
                 }) =>
         {
-            script(session, shared, building.table(), terms, call, link, &slots)
+            script(session, db, builder.table(), context, call, link, &slots)
         }
         Ok(plan) => {
             let account = session.account();
-            building.engine_with(call.once, part, |building| {
-                building.engine(command, plan, terms, words, name, account);
+            builder.engine_with(call.once, part, |builder| {
+                builder.engine(command, plan, context, words, name, account);
             });
             Step::Taken
         }
-        Err(error) => refused(shared, building, terms, command, &error),
+        Err(error) => refused(db, builder, context, command, &error),
     }
 }
 
 fn refused(
-    shared: &Shared,
-    building: &mut Building,
-    terms: Terms,
+    db: &DatabaseState,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
     command: EngineCommand,
     error: &ReplyError,
 ) -> Step {
-    shared.stats.rejected(Some(Command::Engine(command)));
-    note_refused(shared, Command::Engine(command), error);
-    refuse(shared, building, terms, error);
+    db.stats.rejected(Some(Command::Engine(command)));
+    note_refused(db, Command::Engine(command), error);
+    refuse(db, builder, context, error);
     Step::Taken
 }
 
 /// Whoever may read something else than the newest from now on may have seen whatever this process was answered.
-fn note_seen(session: &mut Session, table: &Table, terms: Terms) {
-    if terms.reads != ReadLevel::Linearizable && session.reads().seen().is_none() {
-        let links = table.owners(terms.database).map(|link| table.link(link));
+fn note_seen(session: &mut Session, table: &Table, context: CommandContext) {
+    if context.reads != ReadLevel::Linearizable && session.reads().seen().is_none() {
+        let links = table.owners(context.database).map(|link| table.link(link));
         session.reads_mut().begin().lock().touch_answered(links);
     }
 }

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::batch::Batch;
-use crate::{state::buffer_pool::Lease, stats::counters::Stats, tracking::Flying};
+use crate::{state::buffer_pool::BufferLease, stats::counters::Stats, tracking::InFlightGuard};
 
 /// A buffer larger than this is given back once it is empty.
 const KEEP_BYTES: usize = 64 << 10;
@@ -32,7 +32,7 @@ pub(super) const NOTABLE_BYTES: usize = 64 << 10;
 /// The way out to one client.
 #[derive(Debug)]
 pub(crate) struct Output {
-    state: Mutex<State>,
+    state: Mutex<OutputState>,
     /// The connection's task should flush, or look at what has changed.
     changed: Notify,
     /// Batches that are not complete.
@@ -45,7 +45,7 @@ pub(crate) struct Output {
     parked: AtomicUsize,
     /// Bytes of a reply in the newest batch that went through here, on average.
     reply_bytes: AtomicUsize,
-    last_taken: Arc<LastTaken>,
+    last_taken: Arc<LastWrite>,
     broken: AtomicBool,
     /// The socket has taken everything, or has failed.
     drained: Notify,
@@ -54,13 +54,13 @@ pub(crate) struct Output {
 /// When the socket has last taken something. It is read without the lock: a client is described while its replies are put
 /// together, as for the log of refused calls.
 #[derive(Debug)]
-struct LastTaken {
+struct LastWrite {
     created: Instant,
     /// Milliseconds from then on, and one more; 0 if it never was.
     ms: AtomicU64,
 }
 
-impl LastTaken {
+impl LastWrite {
     fn note(&self) {
         let since = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.ms.store(since.saturating_add(1), Ordering::Relaxed);
@@ -73,7 +73,7 @@ impl LastTaken {
 }
 
 #[derive(Debug)]
-struct State {
+struct OutputState {
     queue: VecDeque<Arc<Batch>>,
     buffer: Vec<u8>,
     /// Messages that come behind the reply under way.
@@ -84,16 +84,16 @@ struct State {
     written: usize,
     /// How many bytes the socket has taken in all.
     taken: u64,
-    last_taken: Arc<LastTaken>,
+    last_taken: Arc<LastWrite>,
     /// Gone once the connection is over.
-    way: Option<Way>,
+    way: Option<OutputSink>,
     stats: Arc<Stats>,
-    lease: Lease,
+    lease: BufferLease,
 }
 
 /// Where replies go.
 #[derive(Debug)]
-enum Way {
+enum OutputSink {
     Socket(Writer),
     /// They are kept until somebody takes them, up to so many bytes.
     Kept {
@@ -105,12 +105,12 @@ enum Way {
 impl Output {
     /// Replies go to a socket.
     pub(crate) fn new(writer: Writer, stats: Arc<Stats>) -> Arc<Output> {
-        Output::along(Way::Socket(writer), stats)
+        Output::along(OutputSink::Socket(writer), stats)
     }
 
     /// Replies are kept for [`Output::take`]. If more than `limit` bytes of them wait, it is broken.
     pub(super) fn kept(limit: usize, stats: Arc<Stats>) -> Arc<Output> {
-        Output::along(Way::Kept { replies: Vec::new(), limit }, stats)
+        Output::along(OutputSink::Kept { replies: Vec::new(), limit }, stats)
     }
 
     /// What goes out from now on is counted there.
@@ -120,9 +120,9 @@ impl Output {
         self.account(&mut state);
     }
 
-    fn along(way: Way, stats: Arc<Stats>) -> Arc<Output> {
-        let last_taken = Arc::new(LastTaken { created: Instant::now(), ms: AtomicU64::new(0) });
-        let state = State {
+    fn along(way: OutputSink, stats: Arc<Stats>) -> Arc<Output> {
+        let last_taken = Arc::new(LastWrite { created: Instant::now(), ms: AtomicU64::new(0) });
+        let state = OutputState {
             queue: VecDeque::new(),
             buffer: Vec::new(),
             held: None,
@@ -190,7 +190,7 @@ impl Output {
 
     /// From now on so many bytes are kept at most.
     pub(super) fn keep_at_most(&self, bytes: usize) {
-        if let Some(Way::Kept { limit, .. }) = &mut self.state.lock().way {
+        if let Some(OutputSink::Kept { limit, .. }) = &mut self.state.lock().way {
             *limit = bytes;
         }
     }
@@ -198,7 +198,7 @@ impl Output {
     /// Takes what was kept.
     pub(super) fn take(&self) -> Vec<u8> {
         let mut state = self.state.lock();
-        let Some(Way::Kept { replies, .. }) = &mut state.way else { return Vec::new() };
+        let Some(OutputSink::Kept { replies, .. }) = &mut state.way else { return Vec::new() };
         let replies = std::mem::take(replies);
         self.account(&mut state);
         replies
@@ -216,7 +216,7 @@ impl Output {
     }
 
     /// Writes replies that are there already, and with them their flight lands. Only when nothing is unfinished.
-    pub(crate) fn write(&self, mut flight: Option<Flying>, fill: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn write(&self, mut flight: Option<InFlightGuard>, fill: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state.lock();
         debug_assert!(state.queue.is_empty(), "replies keep the order of their commands");
         fill(&mut state.buffer);
@@ -300,12 +300,12 @@ impl Output {
                 landed.push(flight);
             }
             if batch.calls_scripts() {
-                let State { buffer, behind_scripts, .. } = &mut *state;
+                let OutputState { buffer, behind_scripts, .. } = &mut *state;
                 buffer.append(behind_scripts);
             }
             done += 1;
         }
-        let State { queue, buffer, .. } = &mut *state;
+        let OutputState { queue, buffer, .. } = &mut *state;
         let streamed = queue.front().is_some_and(|batch| batch.assemble_front(buffer));
         if done == 0 && !streamed {
             return;
@@ -319,7 +319,7 @@ impl Output {
     }
 
     /// Tries the socket, unless bytes wait already: those have to go first, and the connection's task sees to them.
-    fn write_out(&self, state: &mut State) {
+    fn write_out(&self, state: &mut OutputState) {
         let untouched = self.waiting.load(Ordering::Acquire) == 0;
         if untouched {
             let mut cx = Context::from_waker(Waker::noop());
@@ -329,15 +329,15 @@ impl Output {
             }
         }
         let waiting = self.account(state);
-        let is_kept = matches!(state.way, Some(Way::Kept { .. }));
+        let is_kept = matches!(state.way, Some(OutputSink::Kept { .. }));
         if waiting > 0 && untouched || is_kept || self.is_broken() {
             self.changed.notify_one();
         }
     }
 
     /// Counts the bytes that are held, and drops the client if its database holds far too many. Returns those that wait.
-    fn account(&self, state: &mut State) -> usize {
-        let kept = if let Some(Way::Kept { replies, .. }) = &state.way { replies.len() } else { 0 };
+    fn account(&self, state: &mut OutputState) -> usize {
+        let kept = if let Some(OutputSink::Kept { replies, .. }) = &state.way { replies.len() } else { 0 };
         let held = state.held.as_ref().map_or(0, Vec::len) + state.behind_scripts.len();
         let (before, bytes) = (state.lease.bytes(), state.buffer.len() - state.written + kept + held);
         state.lease.set(bytes);
@@ -402,8 +402,8 @@ impl Output {
     /// Tells the peer that nothing more comes.
     pub(crate) async fn shutdown(&self) {
         let closed = std::future::poll_fn(|cx| match &mut self.state.lock().way {
-            Some(Way::Socket(writer)) => writer.poll_shutdown(cx),
-            Some(Way::Kept { .. }) | None => Poll::Ready(Ok(())),
+            Some(OutputSink::Socket(writer)) => writer.poll_shutdown(cx),
+            Some(OutputSink::Kept { .. }) | None => Poll::Ready(Ok(())),
         })
         .await;
         if let Err(error) = closed {
@@ -417,7 +417,7 @@ impl Output {
     }
 }
 
-impl State {
+impl OutputState {
     /// Writes what waits. After an error nothing does: nobody will take it any more.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = self.poll_write_all(cx);
@@ -432,8 +432,8 @@ impl State {
     fn poll_write_all(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.buffer.len() {
             let writer = match &mut self.way {
-                Some(Way::Socket(writer)) => writer,
-                Some(Way::Kept { replies, limit }) => {
+                Some(OutputSink::Socket(writer)) => writer,
+                Some(OutputSink::Kept { replies, limit }) => {
                     if replies.len() + self.buffer.len()
                         > (*limit).min(self.stats.pools.replies.bound().saturating_mul(2))
                     {

@@ -3,11 +3,11 @@
 use meridian_command::ReplyError;
 use meridian_resp::Limits;
 
-use crate::{Shared, idempotency::Key, session::Session};
+use crate::{DatabaseState, idempotency::IdempotencyKey, session::Session};
 
 /// The fill of an input buffer, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Buffered {
+pub(crate) struct InputFill {
     pub(crate) bytes: usize,
     pub(crate) free: usize,
 }
@@ -25,10 +25,10 @@ pub(crate) trait Requests: Send {
     fn words(&self) -> impl ExactSizeIterator<Item = &[u8]>;
 
     /// Whether the command at hand ends the connection without an answer.
-    fn is_turned_away(&self, words: &[&[u8]], session: &Session, shared: &Shared) -> bool;
+    fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool;
 
     /// The idempotency key of the command at hand, if it comes with one.
-    fn key(&self) -> Option<Key> {
+    fn key(&self) -> Option<IdempotencyKey> {
         None
     }
 
@@ -42,7 +42,7 @@ pub(crate) trait Requests: Send {
     fn forget(&mut self);
 
     /// How many bytes wait to be taken, and how many more there is room for.
-    fn buffered(&self) -> Buffered;
+    fn buffered(&self) -> InputFill;
 
     /// Waits for more, and answers how many bytes came; 0 if the client sends nothing more. Nothing is lost when the
     /// future is dropped.

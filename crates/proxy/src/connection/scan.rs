@@ -16,28 +16,28 @@ use meridian_router::{
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, Slot};
 
-use super::{Step, batch_builder::Terms, owned};
-use crate::Shared;
+use super::{Step, batch_builder::CommandContext, owned};
+use crate::DatabaseState;
 
 /// How many keys are looked at unless told.
-const COUNT: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 /// A page is sent as it is when it has taken so long: the next shards may be far away, or without a leader.
-const FILLS_FOR: Duration = Duration::from_millis(250);
+const PAGE_FILL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Takes a call.
 pub(super) fn begin(
-    shared: &Shared,
+    db: &DatabaseState,
     table: &Arc<Table>,
-    terms: Terms,
+    context: CommandContext,
     command: EngineCommand,
     words: &[&[u8]],
 ) -> Step {
     let scan = Scan {
-        router: Arc::clone(&shared.process.router),
+        router: Arc::clone(&db.process.router),
         table: Arc::clone(table),
-        client: terms.client,
-        database: terms.database,
-        head: wire::Head { command, protocol: terms.protocol, numbered: terms.numbered },
+        client: context.client,
+        database: context.database,
+        head: wire::Head { command, protocol: context.protocol, numbered: context.db_index },
         call: words.iter().map(|word| word.to_vec()).collect(),
     };
     let (command, words) = (Command::Engine(command), owned(words));
@@ -56,7 +56,7 @@ struct Scan {
 }
 
 /// What one shard has answered.
-struct Page {
+struct ScanPage {
     next: Vec<u8>,
     /// The keys, as RESP, and how many elements they are.
     found: Vec<u8>,
@@ -69,13 +69,13 @@ impl Scan {
     /// The reply to the call.
     async fn page(mut self) -> Vec<u8> {
         let (wanted, elements_per_key) = self.wanted();
-        let until = Instant::now() + FILLS_FOR;
+        let until = Instant::now() + PAGE_FILL_TIMEOUT;
         let mut page = match self.go_on() {
             true => match self.ask().await {
                 Ok(page) => page,
                 Err(reply) => return reply,
             },
-            false => Page { next: b"0".to_vec(), found: Vec::new(), length: 0, ended: true },
+            false => ScanPage { next: b"0".to_vec(), found: Vec::new(), length: 0, ended: true },
         };
         self.pass_over(&mut page);
         while page.ended && page.length / elements_per_key < wanted && page.next != b"0" {
@@ -120,7 +120,7 @@ impl Scan {
     }
 
     /// The same for whoever goes on behind a page.
-    fn pass_over(&mut self, page: &mut Page) {
+    fn pass_over(&mut self, page: &mut ScanPage) {
         if page.next == b"0" {
             return;
         }
@@ -130,7 +130,7 @@ impl Scan {
 
     /// How many keys the page is to have, and how many elements stand for each. The shard has checked the words.
     fn wanted(&self) -> (usize, usize) {
-        let (mut count, mut elements) = (COUNT, 1);
+        let (mut count, mut elements) = (DEFAULT_COUNT, 1);
         let mut options = self.call.iter().skip(2);
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"WITHTYPE") {
@@ -147,7 +147,7 @@ impl Scan {
     }
 
     /// Asks the shard that the cursor leads to. An error is the reply.
-    async fn ask(&self) -> Result<Page, Vec<u8>> {
+    async fn ask(&self) -> Result<ScanPage, Vec<u8>> {
         self.try_ask().await.map_err(|error| {
             let mut reply = Vec::new();
             error.write(&mut reply);
@@ -155,7 +155,7 @@ impl Scan {
         })
     }
 
-    async fn try_ask(&self) -> Result<Page, ReplyError> {
+    async fn try_ask(&self) -> Result<ScanPage, ReplyError> {
         let call: Vec<&[u8]> = self.call.iter().map(Vec::as_slice).collect();
         let planned = plan(self.head.command.spec(), &call, 1, &self.table, self.database)?;
         let Plan::Cursor { link, last_slot } = planned else { return Err(ReplyError::INTERNAL_MALFORMED) };
@@ -172,18 +172,18 @@ impl Scan {
             return Err(ReplyError::from_bytes(line.to_vec()));
         }
         let behind = (u64::from(last_slot.number()) + 1) << CURSOR_HASH_BITS;
-        Page::read(reply, behind).ok_or(ReplyError::INTERNAL_MALFORMED)
+        ScanPage::read(reply, behind).ok_or(ReplyError::INTERNAL_MALFORMED)
     }
 }
 
-impl Page {
+impl ScanPage {
     /// `behind` is the cursor that follows the last slot of the shard's run.
-    fn read(reply: &[u8], behind: u64) -> Option<Page> {
+    fn read(reply: &[u8], behind: u64) -> Option<ScanPage> {
         let mut parts = elements(reply)?;
         let next = parts.next()?.split(|byte| matches!(byte, b'\r' | b'\n')).nth(2)?.to_vec();
         let keys = elements(parts.next()?)?;
         let length = usize::try_from(keys.left()).ok()?;
         let ended = next == b"0" || next == behind.to_string().as_bytes();
-        Some(Page { next, found: keys.collect::<Vec<_>>().concat(), length, ended })
+        Some(ScanPage { next, found: keys.collect::<Vec<_>>().concat(), length, ended })
     }
 }

@@ -19,31 +19,31 @@ use tokio::{
 };
 
 use super::{
-    Connection, Output, READ, READ_MAX,
-    requests::{Buffered, Requests},
+    Connection, Output, READ_BYTES, READ_BYTES_MAX,
+    requests::{InputFill, Requests},
 };
 use crate::{
-    Entrance, Shared, admission::gate, clients::Registration, commands, session::Session,
-    state::buffer_pool::Lease,
+    DatabaseState, Listener, admission::gate, clients::Registration, commands, session::Session,
+    state::buffer_pool::BufferLease,
 };
 
 /// An input buffer larger than this is given back once it is empty: most clients say nothing most of the time.
-const KEPT: usize = 1 << 10;
+const IDLE_BUFFER_BYTES: usize = 1 << 10;
 /// With so many batches under way nothing more is read.
-const BATCHES: usize = 128;
+const BATCHES_IN_FLIGHT_MAX: usize = 128;
 /// What a client without TLS is told where only TLS is spoken.
 const USE_TLS: &[u8] = b"-ERR this port speaks TLS only: connect with rediss:// or redis-cli --tls\r\n";
 
 thread_local! {
     /// What a client sends is read into this first, so that no client needs room for what it may send.
-    static ARRIVING: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ].into());
+    static ARRIVING: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
 }
 
 /// Appends what has come to `input`; how much it was.
 async fn read(reader: &mut Reader, input: &mut Vec<u8>, wanted: usize) -> io::Result<usize> {
-    if !input.is_empty() || wanted > READ {
-        if input.capacity() - input.len() < READ {
-            input.reserve(wanted.clamp(READ, READ_MAX));
+    if !input.is_empty() || wanted > READ_BYTES {
+        if input.capacity() - input.len() < READ_BYTES {
+            input.reserve(wanted.clamp(READ_BYTES, READ_BYTES_MAX));
         }
         return reader.read_buf(input).await;
     }
@@ -77,22 +77,22 @@ async fn next_change(leaders: Option<&mut watch::Receiver<()>>) {
 pub(crate) async fn run(
     accepted: Accepted,
     registration: Registration,
-    entrance: Arc<Entrance>,
+    listener: Arc<Listener>,
     leaders: Option<watch::Receiver<()>>,
-    shared: Arc<Shared>,
+    db: Arc<DatabaseState>,
 ) {
     let client = Arc::clone(registration.client());
     let opened = tokio::select! {
         biased;
         opened = accepted.open(Protocol::Redis, USE_TLS) => opened,
         () = client.killed() => None,
-        () = shared.process.drain.cancelled() => None,
+        () = db.process.drain.cancelled() => None,
     };
     let Some(stream) = opened else { return };
     let (reader, writer) = stream.into_split();
-    let output = Output::new(writer, Arc::clone(&shared.stats));
-    let mut connection = Connection::new(registration, output, shared);
-    connection.session.set_entrance(entrance);
+    let output = Output::new(writer, Arc::clone(&db.stats));
+    let mut connection = Connection::new(registration, output, db);
+    connection.session.set_listener(listener);
     let mut socket = Socket {
         reader,
         parser: RequestParser::new(),
@@ -117,7 +117,7 @@ struct Socket {
     /// As it was at the mark.
     before: Option<Box<RequestParser>>,
     /// There while a large request arrives.
-    lease: Option<Lease>,
+    lease: Option<BufferLease>,
     leaders: Option<watch::Receiver<()>>,
 }
 
@@ -134,18 +134,18 @@ impl Requests for Socket {
     }
 
     /// One of HTTP, or one that is longer than clients may send.
-    fn is_turned_away(&self, words: &[&[u8]], session: &Session, shared: &Shared) -> bool {
+    fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool {
         if gate::is_http(words) {
             tracing::info!(client = session.id(), "closed: speaks HTTP");
             return true;
         }
-        let limit = shared.process.config.load().request_limit();
+        let limit = db.process.config.load().request_limit();
         if self.input.len() as u64 <= limit
             || words.iter().map(|word| word.len() as u64).sum::<u64>() <= limit
         {
             return false;
         }
-        shared.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
+        db.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
         tracing::info!(client = session.id(), "closed: query buffer limit");
         true
     }
@@ -163,18 +163,18 @@ impl Requests for Socket {
     fn forget(&mut self) {
         let consumed = self.parser.take_consumed();
         self.input.drain(..consumed);
-        if self.input.is_empty() && self.input.capacity() > KEPT {
+        if self.input.is_empty() && self.input.capacity() > IDLE_BUFFER_BYTES {
             self.input = Vec::new();
         }
     }
 
-    fn buffered(&self) -> Buffered {
-        Buffered { bytes: self.input.len(), free: self.input.capacity() - self.input.len() }
+    fn buffered(&self) -> InputFill {
+        InputFill { bytes: self.input.len(), free: self.input.capacity() - self.input.len() }
     }
 
     async fn more(&mut self) -> usize {
         // Whoever cannot be read from sends nothing more.
-        read(&mut self.reader, &mut self.input, READ).await.unwrap_or(0)
+        read(&mut self.reader, &mut self.input, READ_BYTES).await.unwrap_or(0)
     }
 }
 
@@ -193,14 +193,14 @@ impl Connection {
     /// Whether a command that is not complete yet is too long already.
     fn exceeds_request_limit(&self, socket: &mut Socket) -> bool {
         let mut exceeded = socket.input.len() as u64 > self.settings.request_limit();
-        if socket.input.len() > READ {
-            let lease = socket.lease.get_or_insert_with(|| self.shared.stats.pools.requests.lease());
+        if socket.input.len() > READ_BYTES {
+            let lease = socket.lease.get_or_insert_with(|| self.db.stats.pools.requests.lease());
             exceeded |= lease.arrived(socket.input.len()).is_err();
         } else {
             socket.lease = None;
         }
         if exceeded {
-            self.shared.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
+            self.db.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(client = self.session.id(), "closed: query buffer limit");
         }
         exceeded
@@ -208,23 +208,23 @@ impl Connection {
 
     /// Waits for more from the client, and sees to the output meanwhile; whether there is more.
     async fn read(&mut self, socket: &mut Socket) -> bool {
-        let drain = self.shared.process.drain.clone();
+        let drain = self.db.process.drain.clone();
         loop {
             if self.output.is_broken() || self.exceeds_limit() {
                 return false;
             }
             let output = &self.output;
             // A client with little to say is served even while the others of its database are slowed.
-            let is_busy = output.unfinished() > 0 || socket.input.len() >= READ;
-            let is_slowed = is_busy && self.shared.stats.pools.running.is_crowded(0);
-            let reads = output.unfinished() < BATCHES && !is_slowed;
+            let is_busy = output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
+            let is_slowed = is_busy && self.db.stats.pools.running.is_crowded(0);
+            let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
             let Socket { reader, parser, input, leaders, .. } = socket;
             let follows_leaders = self.session.subscriptions_by_leader().is_some();
             let wanted = parser.wanted(input);
             tokio::select! {
                 biased;
                 () = next_change(leaders.as_mut()), if follows_leaders => {
-                    let ended = commands::unsubscribe_moved(&mut self.session, &self.shared);
+                    let ended = commands::unsubscribe_moved(&mut self.session, &self.db);
                     if !ended.is_empty() {
                         output.send_message(&ended);
                     }

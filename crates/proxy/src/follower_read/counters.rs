@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::level::Demand;
+use super::level::ReadRequirement;
 use crate::stats::histogram::Histogram;
 
 /// The levels that let a replica answer, by their names.
@@ -16,7 +16,7 @@ const LEVELS: [&str; 3] = ["session", "bounded", "eventual"];
 
 /// Reads of one level since the process started, or since the last `CONFIG RESETSTAT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NearReads {
+pub struct FollowerReadStats {
     /// The level, `session`, `bounded` or `eventual`.
     pub level: &'static str,
     /// Those that a replica near this process answered, which may be the leader.
@@ -27,7 +27,7 @@ pub struct NearReads {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Counted {
+pub(crate) struct FollowerReadCounters {
     /// By level: near, and forwarded.
     reads: [[AtomicU64; 2]; LEVELS.len()],
     /// How old the answers of replicas were, in microseconds; made with the first.
@@ -36,12 +36,12 @@ pub(crate) struct Counted {
     age_micros: AtomicU64,
 }
 
-impl Counted {
+impl FollowerReadCounters {
     /// Counts reads that travelled together. They belong to the level that asks for most.
-    pub(crate) fn add(&self, demand: Demand, reads: u32, near: bool) {
+    pub(crate) fn add(&self, demand: ReadRequirement, reads: u32, near: bool) {
         let level = match demand {
-            Demand { session: true, .. } => 0,
-            Demand { max_age: Some(_), .. } => 1,
+            ReadRequirement { session: true, .. } => 0,
+            ReadRequirement { max_age: Some(_), .. } => 1,
             _ => 2,
         };
         self.reads[level][usize::from(!near)].fetch_add(reads.into(), Ordering::Relaxed);
@@ -62,11 +62,11 @@ impl Counted {
     }
 
     /// What was counted of each level.
-    pub(crate) fn levels(&self) -> Vec<NearReads> {
+    pub(crate) fn levels(&self) -> Vec<FollowerReadStats> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let levels = LEVELS.iter().zip(&self.reads);
         levels
-            .map(|(level, [near, forwarded])| NearReads {
+            .map(|(level, [near, forwarded])| FollowerReadStats {
                 level,
                 near: load(near),
                 forwarded: load(forwarded),
@@ -91,8 +91,8 @@ mod tests {
 
     #[test]
     fn reads_that_travel_together_count_for_the_level_that_asks_for_most() {
-        let counted = Counted::default();
-        let mut demand = Demand::default();
+        let counted = FollowerReadCounters::default();
+        let mut demand = ReadRequirement::default();
         for level in [ReadLevel::Eventual, ReadLevel::Bounded { age_ms: 5 }, ReadLevel::Session] {
             demand.add(level);
             counted.add(demand, 2, true);

@@ -1,7 +1,7 @@
 //! How a client reads: how new that has to be, and what it has seen so far.
 //!
 //! A level is chosen for one request, by the connection, for the user, or for the database, in this order. All but `linearizable` let a
-//! replica near this process answer. What keeps `session` true are the client's [`Positions`].
+//! replica near this process answer. What keeps `session` true are the client's [`SessionPositions`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,13 +10,13 @@ use meridian_router::local::Wanted;
 use meridian_topology::{ReadLevel, ShardId};
 use parking_lot::Mutex;
 
-use crate::follower_read::session_token::Positions;
+use crate::follower_read::session_token::SessionPositions;
 
 /// What a client has seen, shared with the replies that are on their way to it.
-pub(crate) type Seen = Arc<Mutex<Positions>>;
+pub(crate) type SharedPositions = Arc<Mutex<SessionPositions>>;
 
 /// Whether any replica would give the same answer as the leader, if it was as new.
-pub(crate) fn is_for_replicas(command: EngineCommand) -> bool {
+pub(crate) fn is_follower_readable(command: EngineCommand) -> bool {
     let spec = command.spec();
     spec.access == Access::Read
         && !spec.is_write()
@@ -28,14 +28,14 @@ pub(crate) fn is_for_replicas(command: EngineCommand) -> bool {
 
 /// What a connection has chosen.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
+pub(crate) struct SessionReads {
     /// `None`: what is said of the user or the database.
     chosen: Option<ReadLevel>,
     /// There since the client could read anything but the newest, or be asked how far it has seen the shards.
-    seen: Option<Seen>,
+    seen: Option<SharedPositions>,
 }
 
-impl Reads {
+impl SessionReads {
     /// The level of the next command, where others say `default`.
     pub(crate) fn level(&self, default: ReadLevel) -> ReadLevel {
         self.chosen.unwrap_or(default)
@@ -47,24 +47,24 @@ impl Reads {
     }
 
     /// What the client has seen, if that is noted.
-    pub(crate) fn seen(&self) -> Option<&Seen> {
+    pub(crate) fn seen(&self) -> Option<&SharedPositions> {
         self.seen.as_ref()
     }
 
     /// From now on it is noted. What was noted is forgotten.
-    pub(crate) fn begin(&mut self) -> &Seen {
-        self.seen.insert(Seen::default())
+    pub(crate) fn begin(&mut self) -> &SharedPositions {
+        self.seen.insert(SharedPositions::default())
     }
 
     /// Begins as a new connection does.
     pub(crate) fn forget(&mut self) {
-        *self = Reads::default();
+        *self = SessionReads::default();
     }
 }
 
 /// What the reads of one part ask of a replica, all together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Demand {
+pub(crate) struct ReadRequirement {
     /// Only the leader will do.
     newest: bool,
     /// Nothing older than what the client has seen.
@@ -72,7 +72,7 @@ pub(crate) struct Demand {
     max_age: Option<Duration>,
 }
 
-impl Demand {
+impl ReadRequirement {
     /// Adds a command of that level.
     pub(crate) fn add(&mut self, level: ReadLevel) {
         match level {
@@ -86,19 +86,19 @@ impl Demand {
     }
 
     /// Whether a replica may answer.
-    pub(crate) fn is_modest(&self) -> bool {
+    pub(crate) fn allows_follower(&self) -> bool {
         !self.newest
     }
 
     /// Whether any state will do, however old.
     pub(crate) fn is_eventual(&self) -> bool {
-        *self == Demand::default()
+        *self == ReadRequirement::default()
     }
 
     /// How new a replica of the shard has to be. `None`: the leader has to answer.
-    pub(crate) fn of(&self, shard: ShardId, slot_version: u64, seen: &Seen) -> Option<Wanted> {
+    pub(crate) fn of(&self, shard: ShardId, slot_version: u64, seen: &SharedPositions) -> Option<Wanted> {
         let index = if self.session { seen.lock().of(shard)? } else { 0 };
-        self.is_modest().then_some(Wanted { index, max_age: self.max_age, slot_version })
+        self.allows_follower().then_some(Wanted { index, max_age: self.max_age, slot_version })
     }
 }
 
@@ -108,10 +108,10 @@ mod tests {
 
     #[test]
     fn commands_that_travel_together_get_what_each_of_them_asks_for() {
-        let (seen, shard) = (Seen::default(), ShardId(1));
+        let (seen, shard) = (SharedPositions::default(), ShardId(1));
         seen.lock().advance(shard, 7);
-        let mut demand = Demand::default();
-        let wanted = |demand: &Demand| demand.of(shard, 1, &seen);
+        let mut demand = ReadRequirement::default();
+        let wanted = |demand: &ReadRequirement| demand.of(shard, 1, &seen);
         demand.add(ReadLevel::Eventual);
         assert_eq!(wanted(&demand), Some(Wanted { slot_version: 1, ..Wanted::default() }));
         demand.add(ReadLevel::Bounded { age_ms: 500 });

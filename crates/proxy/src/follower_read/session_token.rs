@@ -3,7 +3,7 @@
 //!
 //! **Invariant.** What a client is answered is never older than what it has seen or written before. Leaders have applied
 //! whatever was ever answered. A replica that answers reads must have applied the client's position of that shard first.
-//! Where there is none and [`Positions::has_more`], the leader has to answer. A position means a shard's log. So when the
+//! Where there is none and [`SessionPositions::has_more`], the leader has to answer. A position means a shard's log. So when the
 //! database has moved, all are forgotten: the first read after that goes to the leader.
 //!
 //! An index is that of the shard when the reply was on its way, so it may be a few entries later than what the reply shows,
@@ -23,7 +23,7 @@ pub const TOKEN_BYTES: usize = 192;
 
 /// Where a token was made, and for what.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Scope {
+pub(crate) struct TokenScope {
     pub(crate) cluster: ClusterId,
     pub(crate) database: DatabaseId,
     /// The newest version of its slots that is known here.
@@ -32,7 +32,7 @@ pub(crate) struct Scope {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Positions {
+pub(crate) struct SessionPositions {
     /// The shards that the client has had to do with last come first.
     known: Vec<(ShardId, u64)>,
     /// The client may have seen something of shards that are not among `known`.
@@ -47,7 +47,7 @@ pub(crate) struct Positions {
     slot_version: u64,
 }
 
-impl Positions {
+impl SessionPositions {
     /// A command goes where the plan says.
     pub(crate) fn touch_all(&mut self, plan: &Plan, table: &Table, database: DatabaseId) {
         self.moved(table.slot_version(database));
@@ -105,7 +105,7 @@ impl Positions {
         self.age = age;
     }
 
-    /// See [`Positions::note_age`].
+    /// See [`SessionPositions::note_age`].
     pub(crate) fn age(&self) -> Duration {
         self.age
     }
@@ -115,7 +115,7 @@ impl Positions {
     ///
     /// Has the client seen more shards than there is room for, the token has those that it has had to do with last, and says
     /// that there are others.
-    pub(crate) fn token(&mut self, scope: Scope, client: u64) -> Vec<u8> {
+    pub(crate) fn token(&mut self, scope: TokenScope, client: u64) -> Vec<u8> {
         let slot_version = self.moved(scope.slot_version);
         self.settle();
         self.made = self.made.wrapping_add(1);
@@ -148,7 +148,7 @@ impl Positions {
     }
 
     /// Takes over what the client has seen elsewhere. What is no token of this cluster and database says nothing.
-    pub(crate) fn follow(&mut self, scope: Scope, token: &[u8]) {
+    pub(crate) fn follow(&mut self, scope: TokenScope, token: &[u8]) {
         let token = SessionToken::parse(token).filter(|token| token.origin == origin(scope));
         let Some(SessionToken { has_more, positions: mut seen, .. }) = token else { return };
         let version = seen.extract_if(.., |(shard, _)| *shard == ShardId::META).map(|(_, version)| version);
@@ -187,7 +187,7 @@ impl Positions {
 }
 
 /// Bytes that tokens of another cluster or database do not have.
-fn origin(scope: Scope) -> [u8; 8] {
+fn origin(scope: TokenScope) -> [u8; 8] {
     let [cluster, database] = [scope.cluster.0 as u32, scope.database.0].map(u32::to_le_bytes);
     let mut origin = [0; 8];
     origin[..4].copy_from_slice(&cluster);
@@ -255,15 +255,15 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const SCOPE: Scope = Scope { cluster: ClusterId(7), database: DatabaseId(1), slot_version: 1 };
+    const SCOPE: TokenScope = TokenScope { cluster: ClusterId(7), database: DatabaseId(1), slot_version: 1 };
 
-    fn seen(shards: &[(u32, u64)]) -> Positions {
-        let mut positions = Positions::default();
+    fn seen(shards: &[(u32, u64)]) -> SessionPositions {
+        let mut positions = SessionPositions::default();
         shards.iter().for_each(|(shard, index)| positions.advance(ShardId(*shard), *index));
         positions
     }
 
-    fn known(positions: &Positions) -> Vec<(u32, u64)> {
+    fn known(positions: &SessionPositions) -> Vec<(u32, u64)> {
         positions.known.iter().map(|(shard, index)| (shard.0, *index)).collect()
     }
 
@@ -282,10 +282,11 @@ mod tests {
     #[test]
     fn what_is_no_token_of_this_place_says_nothing() {
         let token = seen(&[(1, 300)]).token(SCOPE, 9);
-        let mut positions = Positions::default();
-        for other in
-            [Scope { cluster: ClusterId(8), ..SCOPE }, Scope { database: DatabaseId::DEFAULT, ..SCOPE }]
-        {
+        let mut positions = SessionPositions::default();
+        for other in [
+            TokenScope { cluster: ClusterId(8), ..SCOPE },
+            TokenScope { database: DatabaseId::DEFAULT, ..SCOPE },
+        ] {
             positions.follow(other, &token);
         }
         for cut in 0..token.len() {
@@ -306,7 +307,7 @@ mod tests {
         let mut positions = seen(&shards);
         let token = positions.token(SCOPE, 9);
         assert!(token.len() <= TOKEN_BYTES && token.len() > TOKEN_BYTES - 8, "{}", token.len());
-        let mut next = Positions::default();
+        let mut next = SessionPositions::default();
         next.follow(SCOPE, &token);
         assert!(next.has_more);
         let named = known(&next);
@@ -321,7 +322,7 @@ mod tests {
 
     #[test]
     fn when_the_database_has_moved_the_leader_answers_first() {
-        let moved = |slot_version| Scope { slot_version, ..SCOPE };
+        let moved = |slot_version| TokenScope { slot_version, ..SCOPE };
         let mut client = seen(&[(1, 10)]);
         assert_eq!((client.moved(1), client.of(ShardId(1))), (1, Some(10)));
         assert_eq!((client.moved(2), client.of(ShardId(1)), client.of(ShardId(2))), (2, None, None));
@@ -329,12 +330,12 @@ mod tests {
         assert_eq!(client.of(ShardId(2)), Some(5));
         let token = client.token(moved(2), 1);
         // Elsewhere nobody has heard of it yet.
-        let mut other = Positions::default();
+        let mut other = SessionPositions::default();
         other.follow(moved(1), &token);
         assert_eq!((other.moved(1), other.of(ShardId(2)), other.of(ShardId(1))), (2, Some(5), None));
         // And a token from before says nothing where it has.
         let old = seen(&[(1, 10)]).token(moved(1), 1);
-        let mut other = Positions::default();
+        let mut other = SessionPositions::default();
         other.follow(moved(2), &old);
         assert_eq!((other.of(ShardId(1)), other.of(ShardId(2))), (None, None));
     }

@@ -7,10 +7,10 @@ use meridian_router::Router;
 use meridian_topology::{NodeId, slot_of};
 use tokio::sync::watch;
 
-use crate::Shared;
+use crate::DatabaseState;
 
 /// How often the leaders are compared with those before.
-const POLL: Duration = Duration::from_millis(200);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Changes whenever slots have moved or a shard has another leader. One task polls for all connections, until the last receiver
 /// is dropped.
@@ -18,7 +18,7 @@ pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
     let (changed, changes) = watch::channel(());
     tokio::spawn(async move {
         let mut before = None;
-        while tokio::time::timeout(POLL, changed.closed()).await.is_err() {
+        while tokio::time::timeout(LEADER_POLL_INTERVAL, changed.closed()).await.is_err() {
             let version = router.version();
             let leaders: Vec<_> =
                 router.data_links().iter().map(|link| router.leads_elsewhere(link)).collect();
@@ -33,9 +33,8 @@ pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
 }
 
 /// The other node that leads the slot of a channel, if there is one and clients reach it at a listener of this name.
-pub(crate) fn other_leader(shared: &Shared, listener: &str, channel: &[u8]) -> Option<NodeId> {
-    let table = shared.process.router.table();
-    let leader =
-        shared.process.router.leads_elsewhere(table.link(table.owner(shared.id, slot_of(channel))?))?;
-    shared.process.router.map().nodes.get(&leader)?.listeners.contains_key(listener).then_some(leader)
+pub(crate) fn other_leader(db: &DatabaseState, listener: &str, channel: &[u8]) -> Option<NodeId> {
+    let table = db.process.router.table();
+    let leader = db.process.router.leads_elsewhere(table.link(table.owner(db.id, slot_of(channel))?))?;
+    db.process.router.map().nodes.get(&leader)?.listeners.contains_key(listener).then_some(leader)
 }

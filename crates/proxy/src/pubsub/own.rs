@@ -16,19 +16,19 @@ use super::{PubSub, Subscriber};
 use crate::{
     clients::{Client, ClientFlags},
     connection::Output,
-    state::buffer_pool::Lease,
+    state::buffer_pool::BufferLease,
 };
 
 /// The subscriptions of a connection; they end when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Own {
+pub(crate) struct ClientSubscriptions {
     pubsub: Arc<PubSub>,
     subscriber: Arc<Subscriber>,
     /// In the order of [`Space`].
     names: [BTreeSet<Bytes>; 3],
     /// At a cluster listener: for each shard channel, the other node that led its slot when it was subscribed to.
     leaders: BTreeMap<Bytes, Option<NodeId>>,
-    lease: Lease,
+    lease: BufferLease,
 }
 
 /// The bytes that a name counts for: the nodes keep it too.
@@ -44,10 +44,15 @@ fn place(space: Space) -> usize {
     }
 }
 
-impl Own {
-    pub(crate) fn new(pubsub: Arc<PubSub>, client: Arc<Client>, output: Arc<Output>, lease: Lease) -> Own {
+impl ClientSubscriptions {
+    pub(crate) fn new(
+        pubsub: Arc<PubSub>,
+        client: Arc<Client>,
+        output: Arc<Output>,
+        lease: BufferLease,
+    ) -> ClientSubscriptions {
         let subscriber = Arc::new(Subscriber { client, output, own: Mutex::default() });
-        Own { pubsub, subscriber, names: Default::default(), leaders: BTreeMap::new(), lease }
+        ClientSubscriptions { pubsub, subscriber, names: Default::default(), leaders: BTreeMap::new(), lease }
     }
 
     pub(crate) fn subscriber(&self) -> &Arc<Subscriber> {
@@ -84,7 +89,7 @@ impl Own {
         !self.leaders.is_empty()
     }
 
-    /// The shard channels whose slot another node has taken over. `leader` answers as for [`Own::note_leader`].
+    /// The shard channels whose slot another node has taken over. `leader` answers as for [`ClientSubscriptions::note_leader`].
     pub(crate) fn moved(&self, leader: impl Fn(&[u8]) -> Option<NodeId>) -> Vec<Bytes> {
         let moved = self
             .leaders
@@ -145,7 +150,7 @@ impl Own {
     }
 }
 
-impl Drop for Own {
+impl Drop for ClientSubscriptions {
     fn drop(&mut self) {
         self.clear();
     }

@@ -17,16 +17,16 @@ const RUNNING_SHARE: usize = 4;
 
 /// The buffers of one database.
 #[derive(Debug, Default)]
-pub(crate) struct Pools {
+pub(crate) struct BufferPools {
     /// Replies and messages that clients have not taken yet.
-    pub(crate) replies: Arc<Pool>,
+    pub(crate) replies: Arc<BufferPool>,
     /// Large requests that are arriving, queued commands, watched keys and subscribed names.
-    pub(crate) requests: Arc<Pool>,
+    pub(crate) requests: Arc<BufferPool>,
     /// Commands that were sent to shards and are not answered yet. Beyond its bound, connections stop reading.
-    pub(crate) running: Arc<Pool>,
+    pub(crate) running: Arc<BufferPool>,
 }
 
-impl Pools {
+impl BufferPools {
     /// Bounds all by the memory limit of their database; 0 is none. Without this call they have no bound.
     pub(crate) fn bound_by(&self, memory_bytes: u64) {
         let limit = usize::try_from(memory_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
@@ -39,18 +39,18 @@ impl Pools {
 
 /// Bytes that connections hold, and their bound.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct BufferPool {
     used: AtomicUsize,
     bound: AtomicUsize,
 }
 
-impl Default for Pool {
-    fn default() -> Pool {
-        Pool { used: AtomicUsize::new(0), bound: AtomicUsize::new(usize::MAX) }
+impl Default for BufferPool {
+    fn default() -> BufferPool {
+        BufferPool { used: AtomicUsize::new(0), bound: AtomicUsize::new(usize::MAX) }
     }
 }
 
-impl Pool {
+impl BufferPool {
     pub(crate) fn bound(&self) -> usize {
         self.bound.load(Ordering::Relaxed)
     }
@@ -61,19 +61,19 @@ impl Pool {
     }
 
     /// A share of no bytes yet.
-    pub(crate) fn lease(self: &Arc<Self>) -> Lease {
-        Lease { pool: Arc::clone(self), bytes: 0 }
+    pub(crate) fn lease(self: &Arc<Self>) -> BufferLease {
+        BufferLease { pool: Arc::clone(self), bytes: 0 }
     }
 }
 
 /// Bytes that count against the buffers of a database until this is dropped.
 #[derive(Debug)]
-pub struct Lease {
-    pool: Arc<Pool>,
+pub struct BufferLease {
+    pool: Arc<BufferPool>,
     bytes: usize,
 }
 
-impl Lease {
+impl BufferLease {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -110,8 +110,8 @@ impl Lease {
     /// If the other connections of the database hold too much.
     pub fn arrived(&mut self, bytes: usize) -> Result<(), ReplyError> {
         /// Smaller requests are not counted.
-        const NOTABLE: usize = 32 << 10;
-        self.set(if bytes < NOTABLE { 0 } else { bytes });
+        const COUNTED_BYTES_MIN: usize = 32 << 10;
+        self.set(if bytes < COUNTED_BYTES_MIN { 0 } else { bytes });
         if self.bytes > 0 && self.overflows() { Err(full(self.pool.bound())) } else { Ok(()) }
     }
 }
@@ -120,7 +120,7 @@ fn full(bound: usize) -> ReplyError {
     ReplyError::from_text(format!("ERR max client buffers of the database exceeded. Limit: {bound} bytes"))
 }
 
-impl Drop for Lease {
+impl Drop for BufferLease {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn connections_share_the_bound_and_give_it_back() {
-        let pools = Pools::default();
+        let pools = BufferPools::default();
         pools.bound_by(1 << 20);
         let (mut first, mut second) = (pools.requests.lease(), pools.requests.lease());
         first.grow(BOUND_MIN).unwrap();

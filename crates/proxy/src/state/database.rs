@@ -12,40 +12,40 @@ use parking_lot::RwLock;
 
 use crate::{
     ClusterView, ProcessState,
-    admission::{pause::Pause, quota::Limiter},
-    auth::{acl_log::Refusals, users::Users},
-    clients::{Elsewhere, Registry},
-    follower_read::{access_samples::Uses, session_token::Scope},
+    admission::{pause::ClientPause, quota::QuotaLimiter},
+    auth::{acl_log::AclLog, users::Users},
+    clients::{ClientRegistry, RemoteClients},
+    follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
-    script_sync::KnownScripts,
-    stats::{counters::Stats, diagnostics::Observed, held_keys::HeldKeys},
+    script_sync::ScriptPresence,
+    stats::{counters::Stats, diagnostics::Diagnostics, held_keys::HeldKeys},
     tracking::Tracking,
 };
 
 /// What all connections to a database share.
-pub struct Shared {
+pub struct DatabaseState {
     pub(crate) id: DatabaseId,
     pub(crate) process: Arc<ProcessState>,
     /// The name of the database.
     pub(crate) name: String,
-    pub(crate) limiter: Arc<Limiter>,
+    pub(crate) limiter: Arc<QuotaLimiter>,
     /// How its users read unless they say so themselves.
     reads: RwLock<ReadLevel>,
     /// What replicas were read for.
-    pub(crate) uses: Uses,
+    pub(crate) access_samples: AccessSamples,
 
-    pub(crate) clients: Registry,
+    pub(crate) clients: ClientRegistry,
     /// The clients of other processes.
-    pub(crate) elsewhere: Arc<Elsewhere>,
+    pub(crate) remote_clients: Arc<RemoteClients>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) users: Users,
 
     /// What clients may have cached.
     pub(crate) tracking: Arc<Tracking>,
-    pub(crate) observed: Observed,
-    pub(crate) pause: Pause,
-    pub(crate) acl_log: Refusals,
+    pub(crate) diagnostics: Diagnostics,
+    pub(crate) pause: ClientPause,
+    pub(crate) acl_log: AclLog,
     /// What clients watch.
     pub(crate) watched_keys: Arc<HeldKeys>,
     /// What clients wait for.
@@ -53,33 +53,41 @@ pub struct Shared {
     /// Of these, those whose removal ends the wait too.
     pub(crate) blocking_keys_on_none: Arc<HeldKeys>,
     /// Which shards know which scripts.
-    pub(crate) known_scripts: KnownScripts,
+    pub(crate) known_scripts: ScriptPresence,
     pub(crate) cluster: Arc<dyn ClusterView>,
 }
 
-impl Shared {
+impl DatabaseState {
     /// The first database. Nobody is connected yet.
-    pub(crate) fn first(process: Arc<ProcessState>, cluster: Arc<dyn ClusterView>) -> Shared {
+    pub(crate) fn first(process: Arc<ProcessState>, cluster: Arc<dyn ClusterView>) -> DatabaseState {
         let (router, users) = (&process.router, Users::new(&process.config.load().password));
         // Before the first client: a password that was set must not be forgotten even for a moment.
         users.take(&router.map(), router.wall_ms());
         let stats = Arc::new(Stats::new());
         let pubsub = PubSub::new(Arc::clone(router), Arc::clone(&process.config), Arc::clone(&stats));
-        Shared::new(process, "default".to_owned(), users, Registry::new(), pubsub, stats, cluster)
+        DatabaseState::new(
+            process,
+            "default".to_owned(),
+            users,
+            ClientRegistry::new(),
+            pubsub,
+            stats,
+            cluster,
+        )
     }
 
     /// The same for another database of this process.
-    pub(crate) fn of_database(&self, id: DatabaseId) -> Shared {
+    pub(crate) fn of_database(&self, id: DatabaseId) -> DatabaseState {
         let (process, stats) = (Arc::clone(&self.process), Arc::new(Stats::new()));
         let pubsub = self.pubsub.of(id, Arc::clone(&process.config), Arc::clone(&stats));
         let (users, map) = (Users::of(id), process.router.map());
         users.take(&map, process.router.wall_ms());
         users.arrived(&map);
         let name = map.databases.get(&id).map(|known| known.name.clone()).unwrap_or_default();
-        let shared =
-            Shared::new(process, name, users, self.clients.of(id), pubsub, stats, self.cluster.of(id));
-        shared.follow_limits(&map);
-        shared
+        let db =
+            DatabaseState::new(process, name, users, self.clients.of(id), pubsub, stats, self.cluster.of(id));
+        db.follow_limits(&map);
+        db
     }
 
     /// The state of the database that `pubsub` belongs to.
@@ -87,38 +95,38 @@ impl Shared {
         process: Arc<ProcessState>,
         name: String,
         users: Users,
-        clients: Registry,
+        clients: ClientRegistry,
         pubsub: PubSub,
         stats: Arc<Stats>,
         cluster: Arc<dyn ClusterView>,
-    ) -> Shared {
+    ) -> DatabaseState {
         let id = pubsub.database;
-        let elsewhere = Arc::new(Elsewhere::new(Arc::clone(&pubsub.follower), clients.clone(), id));
-        Shared {
+        let remote_clients = Arc::new(RemoteClients::new(Arc::clone(&pubsub.follower), clients.clone(), id));
+        DatabaseState {
             id,
             name,
             limiter: limiter(&process.router, id),
             reads: RwLock::default(),
-            uses: Uses::default(),
+            access_samples: AccessSamples::default(),
             tracking: Tracking::new(
                 &process,
                 id,
                 clients.clone(),
-                Arc::clone(&elsewhere),
+                Arc::clone(&remote_clients),
                 Arc::clone(&stats),
             ),
             clients,
-            elsewhere,
+            remote_clients,
             stats,
             pubsub: Arc::new(pubsub),
             users,
-            observed: Observed::default(),
-            pause: Pause::default(),
-            acl_log: Refusals::default(),
+            diagnostics: Diagnostics::default(),
+            pause: ClientPause::default(),
+            acl_log: AclLog::default(),
             watched_keys: Arc::default(),
             blocking_keys: Arc::default(),
             blocking_keys_on_none: Arc::default(),
-            known_scripts: KnownScripts::default(),
+            known_scripts: ScriptPresence::default(),
             cluster,
             process,
         }
@@ -160,9 +168,9 @@ impl Shared {
     }
 
     /// What tokens of this database's clients are good for.
-    pub(crate) fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> TokenScope {
         let slot_version = self.process.router.newest_slot_version(self.id);
-        Scope { cluster: self.process.router.map().cluster, database: self.id, slot_version }
+        TokenScope { cluster: self.process.router.map().cluster, database: self.id, slot_version }
     }
 
     /// Closes the connections of all databases at once, whatever they wait for, as the end of the process would.
@@ -172,7 +180,7 @@ impl Shared {
 
     /// Whether a client that has come from `peer` to `local` is refused for that reason.
     pub(crate) fn keeps_out(&self, peer: IpAddr, local: IpAddr) -> bool {
-        let keeps_out = !is_near(peer, local)
+        let keeps_out = !is_same_host(peer, local)
             && self.users.load().default_account().rules.needs_no_password()
             && self.process.is_protected();
         if keeps_out {
@@ -184,12 +192,12 @@ impl Shared {
     /// Whether somebody who has come from `peer` to `local`, and has to have a password, cannot have one for that reason: there
     /// is none.
     pub fn lacks_passwords(&self, peer: IpAddr, local: IpAddr) -> bool {
-        !is_near(peer, local) && self.process.is_protected() && self.users.load().have_no_password()
+        !is_same_host(peer, local) && self.process.is_protected() && self.users.load().have_no_password()
     }
 
     /// Tells administrators if clients of other machines need no password and nobody has said that it is to be so.
     /// `is_reachable`: they can connect at all.
-    pub(crate) fn tell_whether_open(&self, is_reachable: bool) {
+    pub(crate) fn warn_if_open(&self, is_reachable: bool) {
         let is_open = is_reachable
             && self.process.config.load().protected_mode.is_none()
             && self.users.load().default_account().rules.needs_no_password()
@@ -214,7 +222,7 @@ impl Shared {
 }
 
 // COMPAT
-impl Shared {
+impl DatabaseState {
     /// See [`ProcessState::send_clients_away`].
     pub fn send_clients_away(&self) {
         self.process.send_clients_away();
@@ -255,18 +263,18 @@ impl Shared {
 }
 
 /// A limiter whose share of the rate is kept up to date.
-fn limiter(router: &Router, database: DatabaseId) -> Arc<Limiter> {
-    let limiter = Arc::new(Limiter::default());
+fn limiter(router: &Router, database: DatabaseId) -> Arc<QuotaLimiter> {
+    let limiter = Arc::new(QuotaLimiter::default());
     router.served().rates().add(database, Arc::downgrade(&limiter) as _);
     limiter
 }
 
 /// Whether both are the same machine. What comes from the address that it goes to has not left it.
-fn is_near(peer: IpAddr, local: IpAddr) -> bool {
+fn is_same_host(peer: IpAddr, local: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || peer == local
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for DatabaseState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("DatabaseState").field("id", &self.id).finish_non_exhaustive()
     }

@@ -1,6 +1,6 @@
 //! The databases that this process serves.
 //!
-//! Each has a [`Shared`] of its own: its users, clients, channels, what clients cache, what was slow, and all counters. So
+//! Each has a [`DatabaseState`] of its own: its users, clients, channels, what clients cache, what was slow, and all counters. So
 //! nobody sees anything of another database, and no command has to look whose something is. The one of the first database is
 //! made with the process, those of others when a user of theirs first logs in. Until then a connection belongs to the first.
 
@@ -14,36 +14,36 @@ use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ListedDatabase, 
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    Shared,
+    DatabaseState,
     auth::users::DEFAULT_USER,
-    clients::Registry,
-    stats::counters::{Load, Stats},
+    clients::ClientRegistry,
+    stats::counters::{Stats, UsageTotals},
     tracking::Tracking,
 };
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Databases {
-    first: OnceLock<Weak<Shared>>,
-    others: RwLock<BTreeMap<DatabaseId, Arc<Shared>>>,
+    first: OnceLock<Weak<DatabaseState>>,
+    others: RwLock<BTreeMap<DatabaseId, Arc<DatabaseState>>>,
     /// The databases besides the first, by the names of their users.
     users: RwLock<HashMap<Vec<u8>, DatabaseId>>,
 }
 
 impl Databases {
     /// Begins with the first database.
-    pub(crate) fn begin(&self, first: &Arc<Shared>) {
+    pub(crate) fn begin(&self, first: &Arc<DatabaseState>) {
         // There is one first database.
         drop(self.first.set(Arc::downgrade(first)));
     }
 
     /// The first database. `None` only while the process ends.
-    pub(crate) fn first(&self) -> Option<Arc<Shared>> {
+    pub(crate) fn first(&self) -> Option<Arc<DatabaseState>> {
         self.first.get()?.upgrade()
     }
 
     /// The database that a user belongs to.
-    pub(crate) fn of_user(&self, name: &[u8]) -> Option<Arc<Shared>> {
+    pub(crate) fn of_user(&self, name: &[u8]) -> Option<Arc<DatabaseState>> {
         let first = self.first()?;
         let id = self.users.read().get(name).copied();
         let Some(id) = id else { return first.users.load().get(name).map(|_| Arc::clone(&first)) };
@@ -51,21 +51,21 @@ impl Databases {
             return Some(Arc::clone(known));
         }
         let mut others = self.others.write();
-        let shared = others.entry(id).or_insert_with(|| {
-            let shared = Arc::new(first.of_database(id));
-            first.process.router.served().add(id, Arc::new(Counted::new(&shared)));
-            shared
+        let db = others.entry(id).or_insert_with(|| {
+            let db = Arc::new(first.of_database(id));
+            first.process.router.served().add(id, Arc::new(UsageMeter::new(&db)));
+            db
         });
-        Some(Arc::clone(shared))
+        Some(Arc::clone(db))
     }
 
     /// All that are served, the first among them.
-    pub(crate) fn all(&self) -> Vec<Arc<Shared>> {
+    pub(crate) fn all(&self) -> Vec<Arc<DatabaseState>> {
         self.first().into_iter().chain(self.others.read().values().cloned()).collect()
     }
 
     /// The one of that number, if it is served.
-    pub(crate) fn get(&self, id: DatabaseId) -> Option<Arc<Shared>> {
+    pub(crate) fn get(&self, id: DatabaseId) -> Option<Arc<DatabaseState>> {
         if id == DatabaseId::DEFAULT { self.first() } else { self.others.read().get(&id).cloned() }
     }
 
@@ -81,15 +81,15 @@ impl Databases {
         *self.users.write() = users.filter(|(name, _)| name != DEFAULT_USER).collect();
         let is_there = |id: &DatabaseId| map.databases.get(id).is_some_and(|database| !database.dropped);
         let gone: Vec<_> = self.others.write().extract_if(.., |id, _| !is_there(id)).collect();
-        for (id, shared) in gone {
+        for (id, db) in gone {
             tracing::info!(database = %id, "dropped: its clients are closed");
-            shared.process.router.served().remove(id);
-            shared.clients.list().iter().for_each(|client| client.kill());
+            db.process.router.served().remove(id);
+            db.clients.list().iter().for_each(|client| client.kill());
         }
     }
 }
 
-impl Shared {
+impl DatabaseState {
     /// Makes, changes or drops a database. When this returns, every process that can be reached knows of it.
     ///
     /// # Errors
@@ -109,22 +109,22 @@ impl Shared {
 
 /// Counts for the cluster what the users of a database use here.
 #[derive(Debug)]
-pub(crate) struct Counted {
+pub(crate) struct UsageMeter {
     database: DatabaseId,
     stats: Arc<Stats>,
-    clients: Registry,
+    clients: ClientRegistry,
 }
 
-impl Counted {
-    pub(crate) fn new(shared: &Shared) -> Counted {
-        let (stats, clients) = (Arc::clone(&shared.stats), shared.clients.clone());
-        Counted { database: shared.id, stats, clients }
+impl UsageMeter {
+    pub(crate) fn new(db: &DatabaseState) -> UsageMeter {
+        let (stats, clients) = (Arc::clone(&db.stats), db.clients.clone());
+        UsageMeter { database: db.id, stats, clients }
     }
 }
 
-impl Meter for Counted {
+impl Meter for UsageMeter {
     fn usage(&self) -> DatabaseUsage {
-        let Load { commands, input_bytes, output_bytes } = self.stats.load();
+        let UsageTotals { commands, input_bytes, output_bytes } = self.stats.load();
         DatabaseUsage { database: self.database.0, commands, input_bytes, output_bytes }
     }
 
@@ -135,15 +135,15 @@ impl Meter for Counted {
 
 /// Hears which keys change, for the clients of all databases.
 #[derive(Debug)]
-pub(crate) struct AllCaches {
+pub(crate) struct InvalidationFanout {
     router: Arc<Router>,
     trackings: Mutex<BTreeMap<DatabaseId, Arc<Tracking>>>,
 }
 
-impl AllCaches {
-    pub(crate) fn new(router: Arc<Router>) -> Arc<AllCaches> {
-        let all = Arc::new(AllCaches { router, trackings: Mutex::default() });
-        let caches: Arc<dyn Caches> = Arc::<AllCaches>::clone(&all);
+impl InvalidationFanout {
+    pub(crate) fn new(router: Arc<Router>) -> Arc<InvalidationFanout> {
+        let all = Arc::new(InvalidationFanout { router, trackings: Mutex::default() });
+        let caches: Arc<dyn Caches> = Arc::<InvalidationFanout>::clone(&all);
         all.router.attach(Arc::downgrade(&caches));
         all
     }
@@ -163,7 +163,7 @@ impl AllCaches {
     }
 }
 
-impl Caches for AllCaches {
+impl Caches for InvalidationFanout {
     fn touched(&self, shard: ShardId, clients: &[u64], touched: &[Touched]) {
         let all = self.all();
         if let [(database, tracking)] = &all[..]

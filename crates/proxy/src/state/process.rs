@@ -14,10 +14,10 @@ use meridian_topology::Epoch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    databases::{AllCaches, Databases},
+    databases::{Databases, InvalidationFanout},
     readiness::Readiness,
 };
-use crate::{Settings, auth::throttle::Logins, config::Config, saving::Saving};
+use crate::{Settings, auth::throttle::LoginThrottle, config::Config, saving::SnapshotSaver};
 
 /// Who this process is, for `INFO` and `HELLO`.
 #[derive(Clone, Debug)]
@@ -49,9 +49,9 @@ pub struct ProcessState {
     pub(crate) config: Arc<Config>,
     /// All that this process serves.
     pub(crate) databases: Databases,
-    pub(crate) caches: Arc<AllCaches>,
+    pub(crate) caches: Arc<InvalidationFanout>,
     /// Failed logins to any database.
-    pub(crate) logins: Logins,
+    pub(crate) login_throttle: LoginThrottle,
     pub(crate) audit: Audit,
     pub(crate) router: Arc<Router>,
     /// Cancelled when connections shall finish what is in flight and close.
@@ -59,7 +59,7 @@ pub struct ProcessState {
     is_leaving: AtomicBool,
     pub(crate) readiness: Readiness,
     /// Writes snapshot files of the first database.
-    pub(crate) saving: Arc<Saving>,
+    pub(crate) saving: Arc<SnapshotSaver>,
 }
 
 impl ProcessState {
@@ -74,8 +74,8 @@ impl ProcessState {
             identity,
             config: Arc::new(config),
             databases: Databases::default(),
-            caches: AllCaches::new(Arc::clone(&router)),
-            logins: Logins::default(),
+            caches: InvalidationFanout::new(Arc::clone(&router)),
+            login_throttle: LoginThrottle::default(),
             audit,
             router,
             drain: CancellationToken::new(),

@@ -10,11 +10,11 @@ use crate::ProcessState;
 
 /// How long a shard may be without a leader: another node takes over within that time, and all processes would turn their
 /// clients away meanwhile.
-const PATIENCE: Duration = Duration::from_millis(500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause before the leaders are asked again.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// For so long an answer is given again: anybody may ask, and each time all leaders have to answer.
-const FRESH: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// The last answer, and when it was found.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl ProcessState {
         }
         let mut last = self.readiness.0.lock().await;
         if let Some((found, answer)) = &*last
-            && found.elapsed() < FRESH
+            && found.elapsed() < CACHE_TTL
         {
             return answer.clone();
         }
@@ -49,13 +49,15 @@ impl ProcessState {
         if needed.is_empty() {
             return Err("the cluster has no shards yet".to_owned());
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let mut missing = self.router.without_leader().await;
             missing.retain(|shard| needed.contains(shard) && !map.is_abandoned(*shard));
             let is_late = Instant::now() >= deadline;
             // Without an answer this process may be the one that is cut off.
-            if is_late && let Ok(Ok(down)) = tokio::time::timeout(PATIENCE, self.router.shards_down()).await {
+            if is_late
+                && let Ok(Ok(down)) = tokio::time::timeout(LEADER_TIMEOUT, self.router.shards_down()).await
+            {
                 missing.retain(|shard| !down.contains(shard));
             }
             if missing.is_empty() {
@@ -65,7 +67,7 @@ impl ProcessState {
                 let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
                 return Err(format!("no leader answers for these shards: {}", missing.join(", ")));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

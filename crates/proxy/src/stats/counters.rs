@@ -1,7 +1,7 @@
 //! Counters of this process, for `INFO`: connections, bytes, commands, errors.
 //!
 //! Commands are counted per id in arrays of atomics, a part of which is made when one of its commands is first called: every
-//! database has its own, and most call few commands. A connection tallies a whole batch first ([`Tally`]), so that
+//! database has its own, and most call few commands. A connection tallies a whole batch first ([`BatchTally`]), so that
 //! a pipeline of equal commands costs one update.
 
 use std::{
@@ -18,7 +18,8 @@ use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
 use crate::{
-    Counted, follower_read::counters::Counted, state::buffer_pool::Pools, stats::histogram::Histogram,
+    LeaderCounters, follower_read::counters::LeaderCounters, state::buffer_pool::BufferPools,
+    stats::histogram::Histogram,
 };
 
 /// Codes of errors counted by name; further ones are only in the total.
@@ -38,26 +39,26 @@ pub(crate) struct CommandCounter {
 }
 
 /// Counters that are made together.
-const GROUP: usize = 8;
+const COUNTERS_PER_GROUP: usize = 8;
 
 /// The counters of commands, by their ids.
 #[derive(Debug)]
-struct Counters(Box<[OnceLock<Box<[CommandCounter; GROUP]>>]>);
+struct Counters(Box<[OnceLock<Box<[CommandCounter; COUNTERS_PER_GROUP]>>]>);
 
 impl Counters {
     fn new(ids: impl Iterator<Item = u16>) -> Counters {
-        let groups = ids.max().map_or(0, |last| usize::from(last) / GROUP + 1);
+        let groups = ids.max().map_or(0, |last| usize::from(last) / COUNTERS_PER_GROUP + 1);
         Counters(std::iter::repeat_with(OnceLock::new).take(groups).collect())
     }
 
     fn get(&self, id: u16) -> Option<&CommandCounter> {
-        let group = self.0.get(usize::from(id) / GROUP)?;
-        Some(&group.get_or_init(Box::default)[usize::from(id) % GROUP])
+        let group = self.0.get(usize::from(id) / COUNTERS_PER_GROUP)?;
+        Some(&group.get_or_init(Box::default)[usize::from(id) % COUNTERS_PER_GROUP])
     }
 
     /// The counter of a command, if one near it was ever called.
     fn known(&self, id: u16) -> Option<&CommandCounter> {
-        Some(&self.0.get(usize::from(id) / GROUP)?.get()?[usize::from(id) % GROUP])
+        Some(&self.0.get(usize::from(id) / COUNTERS_PER_GROUP)?.get()?[usize::from(id) % COUNTERS_PER_GROUP])
     }
 
     fn all(&self) -> impl Iterator<Item = &CommandCounter> {
@@ -93,7 +94,7 @@ pub(crate) struct Totals {
 
 /// What the cluster counts of a database. Never gets less.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Load {
+pub(crate) struct UsageTotals {
     pub(crate) commands: u64,
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
@@ -108,7 +109,7 @@ pub(crate) struct Rates {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sample {
+struct RateSample {
     at: Instant,
     commands: u64,
     input_bytes: u64,
@@ -120,31 +121,31 @@ struct Sample {
 pub(crate) struct Stats {
     pub(crate) started: Instant,
     pub(crate) totals: Totals,
-    pub(crate) pools: Pools,
+    pub(crate) pools: BufferPools,
     /// Reads that replicas may answer.
-    pub(crate) near: Counted,
+    pub(crate) near: LeaderCounters,
     engine: Counters,
     proxy: Counters,
     errors: Mutex<BTreeMap<String, u64>>,
-    sampled: Mutex<(Sample, Rates)>,
+    sampled: Mutex<(RateSample, Rates)>,
     /// `latency-tracking`.
     pub(crate) tracks_latency: AtomicBool,
     /// What shards had counted at the last reset.
-    counted: Mutex<Counted>,
+    counted: Mutex<LeaderCounters>,
     /// What was counted before it.
-    before_reset: Mutex<Load>,
+    before_reset: Mutex<UsageTotals>,
 }
 
 impl Stats {
     /// All zero.
     pub(crate) fn new() -> Stats {
         let started = Instant::now();
-        let sample = Sample { at: started, commands: 0, input_bytes: 0, output_bytes: 0 };
+        let sample = RateSample { at: started, commands: 0, input_bytes: 0, output_bytes: 0 };
         Stats {
             started,
             totals: Totals::default(),
-            pools: Pools::default(),
-            near: Counted::default(),
+            pools: BufferPools::default(),
+            near: LeaderCounters::default(),
             engine: Counters::new(EngineCommand::ALL.iter().map(|command| command.id())),
             proxy: Counters::new(ProxyCommand::ALL.iter().map(|command| command.id())),
             errors: Mutex::default(),
@@ -252,7 +253,7 @@ impl Stats {
     /// Takes a sample for [`Stats::rates`]; called once a second.
     pub(crate) fn sample(&self, now: Instant) {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let next = Sample {
+        let next = RateSample {
             at: now,
             commands: load(&self.totals.commands),
             input_bytes: load(&self.totals.input_bytes),
@@ -273,10 +274,10 @@ impl Stats {
     }
 
     /// What was counted since the process started, whatever CONFIG RESETSTAT has reset.
-    pub(crate) fn load(&self) -> Load {
+    pub(crate) fn load(&self) -> UsageTotals {
         let before = self.before_reset.lock();
         let count = |counter: &AtomicU64, before: u64| counter.load(Ordering::Relaxed) + before;
-        Load {
+        UsageTotals {
             commands: count(&self.totals.commands, before.commands),
             input_bytes: count(&self.totals.input_bytes, before.input_bytes),
             output_bytes: count(&self.totals.output_bytes, before.output_bytes),
@@ -290,7 +291,7 @@ impl Stats {
 
     /// Takes off what shards had counted at the last reset. A new leader counts from its own start: what it has counted
     /// since is less than that.
-    pub(crate) fn since_reset(&self, counted: &mut Counted) {
+    pub(crate) fn since_reset(&self, counted: &mut LeaderCounters) {
         let before = self.counted.lock();
         let since = |now: &mut u64, before: u64| *now = now.checked_sub(before).unwrap_or(*now);
         since(&mut counted.expired_keys, before.expired_keys);
@@ -309,7 +310,7 @@ impl Stats {
     }
 
     /// `CONFIG RESETSTAT`; shards go on counting from `counted`.
-    pub(crate) fn reset(&self, counted: Counted) {
+    pub(crate) fn reset(&self, counted: LeaderCounters) {
         *self.counted.lock() = counted;
         for counter in self.engine.all().chain(self.proxy.all()) {
             for value in [&counter.calls, &counter.micros, &counter.rejected, &counter.failed] {
@@ -343,14 +344,14 @@ impl Stats {
 
 /// Counts of a batch, handed to [`Stats`] when the command changes or the batch ends.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct BatchTally {
     command: Option<Command>,
     calls: u64,
     failed: u64,
     took: Duration,
 }
 
-impl Tally {
+impl BatchTally {
     /// Counts one executed call.
     pub(crate) fn add(&mut self, stats: &Stats, command: Command, took: Duration, failed: bool) {
         if self.command != Some(command) {
@@ -364,7 +365,7 @@ impl Tally {
 
     /// Hands over what was counted.
     pub(crate) fn flush(&mut self, stats: &Stats) {
-        let Tally { command, calls, failed, took } = std::mem::take(self);
+        let BatchTally { command, calls, failed, took } = std::mem::take(self);
         if let Some(command) = command {
             stats.executed(command, calls, took, failed);
         }
@@ -380,7 +381,7 @@ mod tests {
         let stats = Stats::new();
         let get = Command::Engine(EngineCommand::Get);
         let ping = Command::Proxy(ProxyCommand::Ping);
-        let mut tally = Tally::default();
+        let mut tally = BatchTally::default();
         for (command, failed) in [(get, false), (get, true), (ping, false), (get, false)] {
             tally.add(&stats, command, Duration::from_micros(2), failed);
         }
@@ -414,7 +415,7 @@ mod tests {
         assert_eq!(stats.totals.error_replies.load(Ordering::Relaxed), 1002);
         assert!(stats.reply(b"-OOM no room\r\n"));
         assert_eq!(stats.errors().get("OOM"), Some(&1));
-        stats.reset(Counted::default());
+        stats.reset(LeaderCounters::default());
         assert!(stats.errors().is_empty());
     }
 

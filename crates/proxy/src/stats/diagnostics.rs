@@ -4,25 +4,25 @@ use std::time::Duration;
 
 use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
 
-use super::{latency::Latency, monitor::Monitors, slow_log::SlowLog};
-use crate::{Settings, Shared, clients::Client};
+use super::{latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
+use crate::{DatabaseState, Settings, clients::Client};
 
 /// All of it.
 #[derive(Debug, Default)]
-pub(crate) struct Observed {
+pub(crate) struct Diagnostics {
     pub(crate) slow_log: SlowLog,
-    pub(crate) latency: Latency,
+    pub(crate) latency: LatencyMonitor,
     pub(crate) monitors: Monitors,
 }
 
 /// Counts a call that was refused because its keys live on several shards.
-pub(crate) fn note_refused(shared: &Shared, command: Command, error: &ReplyError) {
+pub(crate) fn note_refused(db: &DatabaseState, command: Command, error: &ReplyError) {
     if error.code() == "CROSSSLOT" {
-        shared.process.router.cross_slot().note(command.spec().name);
+        db.process.router.cross_slot().note(command.spec().name);
     }
 }
 
-impl Observed {
+impl Diagnostics {
     /// Whether a command that took so long is noted anywhere, so that its words are needed.
     pub(crate) fn is_slow(settings: &Settings, took: Duration) -> bool {
         let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
@@ -42,7 +42,7 @@ impl Observed {
     ) {
         let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
         if settings.slow_log_slower_than >= 0 && micros >= settings.slow_log_slower_than {
-            let hidden = Hidden::of(command);
+            let hidden = Redaction::of(command);
             self.slow_log.add(client, micros, words, hidden, settings.slow_log_length);
         }
         let threshold = settings.latency_threshold_ms;
@@ -59,7 +59,7 @@ const MIGRATE_OPTIONS: usize = 6;
 
 /// Which words of a command are secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hidden {
+pub(crate) enum Redaction {
     None,
     /// All behind the name.
     All,
@@ -73,19 +73,19 @@ pub(crate) enum Hidden {
     Passwords,
 }
 
-impl Hidden {
-    pub(crate) fn of(command: Command) -> Hidden {
+impl Redaction {
+    pub(crate) fn of(command: Command) -> Redaction {
         use ProxyCommand as C;
         match command {
-            Command::Proxy(ProxyCommand::Auth) => Hidden::All,
+            Command::Proxy(ProxyCommand::Auth) => Redaction::All,
             // The name is two words.
             Command::Proxy(
                 C::AclSetuser | C::AclDeluser | C::AclGetuser | C::AclResttoken | C::AclGentoken,
-            ) => Hidden::BehindSubcommand,
-            Command::Proxy(ProxyCommand::Hello) => Hidden::BehindAuth,
-            Command::Proxy(ProxyCommand::Migrate) => Hidden::OfMigrate,
-            Command::Proxy(ProxyCommand::ConfigSet) => Hidden::Passwords,
-            _ => Hidden::None,
+            ) => Redaction::BehindSubcommand,
+            Command::Proxy(ProxyCommand::Hello) => Redaction::BehindAuth,
+            Command::Proxy(ProxyCommand::Migrate) => Redaction::OfMigrate,
+            Command::Proxy(ProxyCommand::ConfigSet) => Redaction::Passwords,
+            _ => Redaction::None,
         }
     }
 
@@ -96,16 +96,16 @@ impl Hidden {
         let back = |steps: usize| at.checked_sub(steps).and_then(|place| before.get(place));
         let is = |steps: usize, name: &[u8]| back(steps).is_some_and(|word| word.eq_ignore_ascii_case(name));
         match self {
-            Hidden::None => false,
-            Hidden::All => at > 0,
-            Hidden::BehindSubcommand => at > 1,
-            Hidden::BehindAuth => at > 1 && (is(1, b"auth") || is(2, b"auth")),
-            Hidden::OfMigrate => {
+            Redaction::None => false,
+            Redaction::All => at > 0,
+            Redaction::BehindSubcommand => at > 1,
+            Redaction::BehindAuth => at > 1 && (is(1, b"auth") || is(2, b"auth")),
+            Redaction::OfMigrate => {
                 let options = before.get(MIGRATE_OPTIONS..).unwrap_or_default();
                 let has_keys = options.iter().any(|word| word.eq_ignore_ascii_case(b"keys"));
                 !options.is_empty() && !has_keys && (is(1, b"auth") || is(1, b"auth2") || is(2, b"auth2"))
             }
-            Hidden::Passwords => {
+            Redaction::Passwords => {
                 at % 2 == 1
                     && back(1)
                         .is_some_and(|name| PASSWORDS.iter().any(|known| name.eq_ignore_ascii_case(known)))

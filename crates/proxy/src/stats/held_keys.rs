@@ -13,14 +13,14 @@ pub(crate) struct HeldKeys(Mutex<BTreeMap<HeldKey, usize>>);
 
 /// Keys that one client holds until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct HeldKeysGuard {
     keys: Vec<HeldKey>,
     held: Arc<HeldKeys>,
 }
 
 impl HeldKeys {
     /// Holds keys; one that is named several times is held once.
-    pub(crate) fn hold(self: &Arc<Self>, mut keys: Vec<HeldKey>) -> Held {
+    pub(crate) fn hold(self: &Arc<Self>, mut keys: Vec<HeldKey>) -> HeldKeysGuard {
         keys.sort_unstable();
         keys.dedup();
         let mut all = self.0.lock();
@@ -28,7 +28,7 @@ impl HeldKeys {
             *all.entry(key.clone()).or_default() += 1;
         }
         drop(all);
-        Held { keys, held: Arc::clone(self) }
+        HeldKeysGuard { keys, held: Arc::clone(self) }
     }
 
     /// How many keys are held by anybody.
@@ -37,14 +37,14 @@ impl HeldKeys {
     }
 }
 
-impl Held {
+impl HeldKeysGuard {
     /// How many keys these are.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldKeysGuard {
     fn drop(&mut self) {
         let mut all = self.held.0.lock();
         for key in &self.keys {

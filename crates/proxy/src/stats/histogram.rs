@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Classes for every doubling, as a power of two.
-const FINENESS: u32 = 4;
+const PRECISION_BITS: u32 = 4;
 /// Longer calls count as that long: over an hour.
-const LONGEST: u64 = u32::MAX as u64;
-const CLASSES: usize = ((32 - FINENESS as usize) + 1) << FINENESS;
+const MICROS_MAX: u64 = u32::MAX as u64;
+const CLASSES: usize = ((32 - PRECISION_BITS as usize) + 1) << PRECISION_BITS;
 
 /// See the module. Times are in microseconds.
 #[derive(Debug)]
@@ -21,24 +21,24 @@ impl Default for Histogram {
 }
 
 fn class_of(micros: u64) -> usize {
-    let micros = micros.min(LONGEST);
-    if micros < 1 << FINENESS {
+    let micros = micros.min(MICROS_MAX);
+    if micros < 1 << PRECISION_BITS {
         return micros as usize;
     }
-    let doublings = micros.ilog2() - FINENESS;
-    let within = (micros >> doublings) - (1 << FINENESS);
-    (((doublings as u64 + 1) << FINENESS) + within) as usize
+    let doublings = micros.ilog2() - PRECISION_BITS;
+    let within = (micros >> doublings) - (1 << PRECISION_BITS);
+    (((doublings as u64 + 1) << PRECISION_BITS) + within) as usize
 }
 
 /// The longest time of a class.
 fn end_of(class: usize) -> u64 {
     let class = class as u64;
-    let doublings = class >> FINENESS;
+    let doublings = class >> PRECISION_BITS;
     if doublings == 0 {
         return class;
     }
-    let within = class & ((1 << FINENESS) - 1);
-    ((((1 << FINENESS) + within + 1) << (doublings - 1)) - 1).min(LONGEST)
+    let within = class & ((1 << PRECISION_BITS) - 1);
+    ((((1 << PRECISION_BITS) + within + 1) << (doublings - 1)) - 1).min(MICROS_MAX)
 }
 
 impl Histogram {
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn every_time_is_in_a_class_that_ends_no_earlier_and_hardly_later() {
-        for micros in (0..5000).chain([65_535, 1 << 20, LONGEST]) {
+        for micros in (0..5000).chain([65_535, 1 << 20, MICROS_MAX]) {
             let class = class_of(micros);
             assert!(class < CLASSES);
             let end = end_of(class);

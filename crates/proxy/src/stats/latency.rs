@@ -10,7 +10,7 @@ const SAMPLES_MAX: usize = 160;
 
 /// The samples of one event.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Series {
+pub(crate) struct LatencySeries {
     /// Seconds since 1970, and milliseconds.
     pub(crate) samples: VecDeque<(u64, u64)>,
     /// The longest ever.
@@ -19,11 +19,11 @@ pub(crate) struct Series {
 
 /// All events.
 #[derive(Debug, Default)]
-pub(crate) struct Latency {
-    events: Mutex<BTreeMap<&'static str, Series>>,
+pub(crate) struct LatencyMonitor {
+    events: Mutex<BTreeMap<&'static str, LatencySeries>>,
 }
 
-impl Latency {
+impl LatencyMonitor {
     pub(crate) fn add(&self, event: &'static str, millis: u64) {
         let now = wall_micros() / 1_000_000;
         let mut events = self.events.lock();
@@ -38,11 +38,11 @@ impl Latency {
         }
     }
 
-    pub(crate) fn all(&self) -> Vec<(&'static str, Series)> {
+    pub(crate) fn all(&self) -> Vec<(&'static str, LatencySeries)> {
         self.events.lock().iter().map(|(event, series)| (*event, series.clone())).collect()
     }
 
-    pub(crate) fn of(&self, event: &[u8]) -> Option<Series> {
+    pub(crate) fn of(&self, event: &[u8]) -> Option<LatencySeries> {
         let events = self.events.lock();
         events.get(std::str::from_utf8(event).ok()?).cloned()
     }

@@ -11,7 +11,8 @@ use std::{
 use meridian_topology::ClusterMap;
 
 use crate::{
-    NearReads, ProcessState, Shared, clients::ClientFlags, commands::Process, stats::counters::ALERTED_CODES,
+    DatabaseState, FollowerReadStats, ProcessState, clients::ClientFlags, commands::ProcessStats,
+    stats::counters::ALERTED_CODES,
 };
 
 /// Calls are told apart by whether they took longer than these times, in microseconds.
@@ -40,7 +41,7 @@ pub struct DatabaseMetrics {
     /// The commands that were called.
     pub commands: Vec<CommandMetrics>,
     /// Reads that a replica may answer, by their level.
-    pub near_reads: Vec<NearReads>,
+    pub near_reads: Vec<FollowerReadStats>,
     /// Microseconds of the ages of all answers of replicas together, and how many were no older than each of [`LATENCY_LIMITS`], and
     /// older than the one before it; the last number is of those that were older than all. Empty if there were none.
     pub near_ages: (u64, Vec<u64>),
@@ -78,7 +79,7 @@ pub struct ProcessMetrics {
 impl ProcessMetrics {
     /// Looks at the process.
     pub fn read() -> ProcessMetrics {
-        let process = Process::read();
+        let process = ProcessStats::read();
         ProcessMetrics {
             resident_bytes: process.resident,
             cpu_seconds: process.cpu_user + process.cpu_system,
@@ -90,11 +91,11 @@ impl ProcessState {
     /// What the process has done for the users of each database that it serves.
     pub fn metrics(&self) -> Vec<DatabaseMetrics> {
         let map = self.router.map();
-        let name = |shared: &Shared| match map.databases.get(&shared.id) {
+        let name = |db: &DatabaseState| match map.databases.get(&db.id) {
             Some(database) => database.name.clone(),
-            None => shared.id.to_string(),
+            None => db.id.to_string(),
         };
-        self.databases.all().iter().map(|shared| shared.own_metrics(name(shared))).collect()
+        self.databases.all().iter().map(|db| db.own_metrics(name(db))).collect()
     }
 
     /// The error counters that have not counted yet and that alerts watch, as database and code. They are exported as 0,
@@ -119,7 +120,7 @@ impl ProcessState {
     }
 }
 
-impl Shared {
+impl DatabaseState {
     fn own_metrics(&self, name: String) -> DatabaseMetrics {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (clients, totals) = (self.clients.list(), &self.stats.totals);

@@ -13,7 +13,7 @@ use meridian_command::Command;
 use meridian_rt::clock::wall_micros;
 use parking_lot::{Mutex, RwLock};
 
-use super::diagnostics::Hidden;
+use super::diagnostics::Redaction;
 use crate::{clients::Client, connection::Output};
 
 /// Who watches.
@@ -27,16 +27,16 @@ pub(crate) struct Monitors {
 
 /// A connection that watches; dropped, it no longer does.
 #[derive(Debug)]
-pub(crate) struct Monitoring {
+pub(crate) struct MonitorGuard {
     outputs: Arc<RwLock<BTreeMap<u64, Arc<Output>>>>,
     client: u64,
 }
 
 impl Monitors {
-    pub(crate) fn add(&self, client: u64, output: &Arc<Output>) -> Monitoring {
+    pub(crate) fn add(&self, client: u64, output: &Arc<Output>) -> MonitorGuard {
         self.outputs.write().insert(client, Arc::clone(output));
         self.count.fetch_add(1, Ordering::AcqRel);
-        Monitoring { outputs: Arc::clone(&self.outputs), client }
+        MonitorGuard { outputs: Arc::clone(&self.outputs), client }
     }
 
     /// Whether anybody has ever watched.
@@ -45,12 +45,12 @@ impl Monitors {
     }
 
     /// Shows a command.
-    pub(crate) fn show(&self, client: &Client, numbered: u8, command: Command, words: &[&[u8]]) {
+    pub(crate) fn show(&self, client: &Client, db_index: u8, command: Command, words: &[&[u8]]) {
         let outputs = self.outputs.read();
         if outputs.is_empty() {
             return;
         }
-        let line = line(&client.address, numbered, command, words);
+        let line = line(&client.address, db_index, command, words);
         outputs.values().for_each(|output| {
             output.send_message(line.as_bytes());
         });
@@ -58,8 +58,8 @@ impl Monitors {
 
     /// Takes what a script has called. It is heard of while an output is locked, and those who watch have outputs too: so it
     /// is shown later, by [`Monitors::show_scripts`].
-    pub(crate) fn hear_of_script(&self, numbered: u8, command: Command, words: &[&[u8]]) {
-        self.of_scripts.lock().push(line(&"lua", numbered, command, words));
+    pub(crate) fn record_script_call(&self, db_index: u8, command: Command, words: &[&[u8]]) {
+        self.of_scripts.lock().push(line(&"lua", db_index, command, words));
     }
 
     /// Shows what scripts have called. No output may be locked.
@@ -81,12 +81,12 @@ impl Monitors {
 }
 
 /// What is shown of a command.
-fn line(by: &dyn Display, numbered: u8, command: Command, words: &[&[u8]]) -> String {
+fn line(by: &dyn Display, db_index: u8, command: Command, words: &[&[u8]]) -> String {
     let micros = wall_micros();
     let mut line = String::from("+");
     // Writing to a String cannot fail.
-    let _ = write!(line, "{}.{:06} [{numbered} {by}]", micros / 1_000_000, micros % 1_000_000);
-    let hidden = Hidden::of(command);
+    let _ = write!(line, "{}.{:06} [{db_index} {by}]", micros / 1_000_000, micros % 1_000_000);
+    let hidden = Redaction::of(command);
     let mut before: Vec<Vec<u8>> = Vec::new();
     for (at, word) in words.iter().enumerate() {
         line.push(' ');
@@ -95,7 +95,7 @@ fn line(by: &dyn Display, numbered: u8, command: Command, words: &[&[u8]]) -> St
         } else {
             quote(word, &mut line);
         }
-        if hidden != Hidden::None {
+        if hidden != Redaction::None {
             before.push(word.to_vec());
         }
     }
@@ -126,7 +126,7 @@ fn quote(word: &[u8], out: &mut String) {
     out.push('"');
 }
 
-impl Drop for Monitoring {
+impl Drop for MonitorGuard {
     fn drop(&mut self) {
         self.outputs.write().remove(&self.client);
     }

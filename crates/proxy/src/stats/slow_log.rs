@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use meridian_rt::clock::wall_micros;
 use parking_lot::Mutex;
 
-use super::diagnostics::Hidden;
+use super::diagnostics::Redaction;
 use crate::clients::Client;
 
 /// Words of a call that are kept, and bytes of a word.
@@ -14,7 +14,7 @@ const WORD_BYTES_MAX: usize = 128;
 
 /// One call.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct SlowLogEntry {
     pub(crate) id: u64,
     /// Seconds since 1970.
     pub(crate) at: u64,
@@ -27,13 +27,13 @@ pub(crate) struct Entry {
 /// The newest calls, the newest first.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog {
-    entries: Mutex<Entries>,
+    entries: Mutex<SlowLogEntries>,
 }
 
 #[derive(Debug, Default)]
-struct Entries {
+struct SlowLogEntries {
     next: u64,
-    entries: VecDeque<Entry>,
+    entries: VecDeque<SlowLogEntry>,
 }
 
 impl SlowLog {
@@ -42,14 +42,14 @@ impl SlowLog {
         client: &Client,
         micros: i64,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
-        hidden: Hidden,
+        hidden: Redaction,
         length: u64,
     ) {
         let words = trimmed(words, hidden);
         let mut log = self.entries.lock();
         let id = log.next;
         log.next += 1;
-        log.entries.push_front(Entry {
+        log.entries.push_front(SlowLogEntry {
             id,
             at: wall_micros() / 1_000_000,
             micros,
@@ -61,7 +61,7 @@ impl SlowLog {
     }
 
     /// The newest calls, `count` of them at most.
-    pub(crate) fn newest(&self, count: usize) -> Vec<Entry> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<SlowLogEntry> {
         self.entries.lock().entries.iter().take(count).cloned().collect()
     }
 
@@ -75,7 +75,7 @@ impl SlowLog {
 }
 
 /// The words as they are kept: not too many, not too long, and no secrets.
-fn trimmed<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>, hidden: Hidden) -> Vec<Vec<u8>> {
+fn trimmed<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>, hidden: Redaction) -> Vec<Vec<u8>> {
     let count = words.len();
     let shown = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
     let mut kept: Vec<Vec<u8>> = Vec::with_capacity(shown + 1);
@@ -103,10 +103,10 @@ mod tests {
     #[test]
     fn words_are_trimmed_as_redis_does() {
         let many: Vec<Vec<u8>> = (0..33).map(|number: u32| number.to_string().into_bytes()).collect();
-        let kept = trimmed(many.iter().map(Vec::as_slice), Hidden::None);
+        let kept = trimmed(many.iter().map(Vec::as_slice), Redaction::None);
         assert_eq!((kept.len(), kept[31].as_slice()), (32, &b"... (2 more arguments)"[..]));
         let long = [b'A'; 129];
-        let kept = trimmed([&long[..]].into_iter(), Hidden::None);
+        let kept = trimmed([&long[..]].into_iter(), Redaction::None);
         assert!(kept[0].ends_with(b"AA... (1 more bytes)"));
     }
 
@@ -115,18 +115,21 @@ mod tests {
         let words = |line: &'static str| line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter();
         let shown =
             |line, hidden| String::from_utf8(trimmed(words(line), hidden).join(&b' ')).expect("a text");
-        assert_eq!(shown("auth a b", Hidden::All), "auth (redacted) (redacted)");
+        assert_eq!(shown("auth a b", Redaction::All), "auth (redacted) (redacted)");
         assert_eq!(
-            shown("hello 3 AUTH u p SETNAME x", Hidden::BehindAuth),
+            shown("hello 3 AUTH u p SETNAME x", Redaction::BehindAuth),
             "hello 3 AUTH (redacted) (redacted) SETNAME x"
         );
         assert_eq!(
-            shown("migrate h 1 auth 0 9 copy AUTH2 u p keys auth x", Hidden::OfMigrate),
+            shown("migrate h 1 auth 0 9 copy AUTH2 u p keys auth x", Redaction::OfMigrate),
             "migrate h 1 auth 0 9 copy AUTH2 (redacted) (redacted) keys auth x"
         );
-        assert_eq!(shown("migrate h 1 k 0 9 auth p", Hidden::OfMigrate), "migrate h 1 k 0 9 auth (redacted)");
         assert_eq!(
-            shown("config set requirepass x timeout 1", Hidden::Passwords),
+            shown("migrate h 1 k 0 9 auth p", Redaction::OfMigrate),
+            "migrate h 1 k 0 9 auth (redacted)"
+        );
+        assert_eq!(
+            shown("config set requirepass x timeout 1", Redaction::Passwords),
             "config set requirepass (redacted) timeout 1"
         );
     }

@@ -5,41 +5,41 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use bytes::Bytes;
 use meridian_command::ReplyWriter;
 
-use super::{Tracked, Tracking, message};
+use super::{TrackedClient, Tracking, message};
 
 /// What a client must no longer use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Invalid {
+pub(super) enum Invalidation {
     Keys(Vec<Bytes>),
     All,
 }
 
-impl Invalid {
+impl Invalidation {
     pub(super) fn write(&self, reply: &mut ReplyWriter<'_>) {
         match self {
-            Invalid::Keys(keys) => {
+            Invalidation::Keys(keys) => {
                 reply.array(keys.len());
                 keys.iter().for_each(|key| reply.bulk(key));
             }
-            Invalid::All => reply.null(),
+            Invalidation::All => reply.null(),
         }
     }
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Flight {
+pub(super) struct InFlightReads {
     pub(super) number: u64,
     reads: BTreeSet<Bytes>,
     /// Keys that scripts read are added once the shard tells them.
     scripts: bool,
     /// What is told behind the replies.
-    after: Vec<Invalid>,
+    after: Vec<Invalidation>,
 }
 
-impl Flight {
-    pub(super) fn new(number: u64, reads: Vec<Bytes>, scripts: bool) -> Flight {
-        Flight { number, reads: reads.into_iter().collect(), scripts, after: Vec::new() }
+impl InFlightReads {
+    pub(super) fn new(number: u64, reads: Vec<Bytes>, scripts: bool) -> InFlightReads {
+        InFlightReads { number, reads: reads.into_iter().collect(), scripts, after: Vec::new() }
     }
 
     pub(super) fn is_reading(&self, key: &Bytes) -> bool {
@@ -55,39 +55,39 @@ impl Flight {
     }
 
     /// What of that the replies under way may hold.
-    pub(super) fn part_of(&self, invalid: &Invalid) -> Option<Invalid> {
+    pub(super) fn part_of(&self, invalid: &Invalidation) -> Option<Invalidation> {
         match invalid {
-            Invalid::All => (self.scripts || !self.reads.is_empty()).then_some(Invalid::All),
-            Invalid::Keys(keys) => {
+            Invalidation::All => (self.scripts || !self.reads.is_empty()).then_some(Invalidation::All),
+            Invalidation::Keys(keys) => {
                 let read: Vec<Bytes> = keys.iter().filter(|key| self.reads.contains(*key)).cloned().collect();
-                (!read.is_empty()).then_some(Invalid::Keys(read))
+                (!read.is_empty()).then_some(Invalidation::Keys(read))
             }
         }
     }
 
-    pub(super) fn tell_after(&mut self, invalid: Invalid) {
+    pub(super) fn invalidate_after(&mut self, invalid: Invalidation) {
         if self.after.last() != Some(&invalid) {
             self.after.push(invalid);
         }
     }
 
-    pub(super) fn land(self) -> Vec<Invalid> {
+    pub(super) fn land(self) -> Vec<Invalidation> {
         self.after
     }
 }
 
 /// A flight under way; dropped, it has landed, and the client is told what became invalid meanwhile.
-pub(crate) struct Flying {
+pub(crate) struct InFlightGuard {
     tracking: Arc<Tracking>,
-    tracked: Arc<Tracked>,
+    tracked: Arc<TrackedClient>,
     number: u64,
     /// What is to be told, once the flight has touched down.
-    after: Option<Vec<Invalid>>,
+    after: Option<Vec<Invalidation>>,
 }
 
-impl Flying {
-    pub(super) fn new(tracking: Arc<Tracking>, tracked: Arc<Tracked>, number: u64) -> Flying {
-        Flying { tracking, tracked, number, after: None }
+impl InFlightGuard {
+    pub(super) fn new(tracking: Arc<Tracking>, tracked: Arc<TrackedClient>, number: u64) -> InFlightGuard {
+        InFlightGuard { tracking, tracked, number, after: None }
     }
 
     /// The replies stand in the buffer. To be called while nothing else can get there: what is told from now on comes
@@ -106,13 +106,13 @@ impl Flying {
     }
 }
 
-impl fmt::Debug for Flying {
+impl fmt::Debug for InFlightGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Flying").field("number", &self.number).finish_non_exhaustive()
     }
 }
 
-impl Drop for Flying {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         let after = self.after.take().unwrap_or_else(|| self.tracked.end_flight(self.number));
         for invalid in after {
@@ -131,19 +131,19 @@ mod tests {
 
     #[test]
     fn only_what_the_replies_may_hold_is_told_again() {
-        let mut flight = Flight::new(1, keys(&["a", "b"]), false);
-        let invalid = Invalid::Keys(keys(&["b", "c"]));
-        assert_eq!(flight.part_of(&invalid), Some(Invalid::Keys(keys(&["b"]))));
-        assert_eq!(flight.part_of(&Invalid::Keys(keys(&["c"]))), None);
+        let mut flight = InFlightReads::new(1, keys(&["a", "b"]), false);
+        let invalid = Invalidation::Keys(keys(&["b", "c"]));
+        assert_eq!(flight.part_of(&invalid), Some(Invalidation::Keys(keys(&["b"]))));
+        assert_eq!(flight.part_of(&Invalidation::Keys(keys(&["c"]))), None);
         assert!(!flight.add_reads(&keys(&["c"])), "no script was called");
-        assert_eq!(flight.part_of(&Invalid::All), Some(Invalid::All));
-        assert_eq!(Flight::new(1, Vec::new(), false).part_of(&Invalid::All), None);
+        assert_eq!(flight.part_of(&Invalidation::All), Some(Invalidation::All));
+        assert_eq!(InFlightReads::new(1, Vec::new(), false).part_of(&Invalidation::All), None);
     }
 
     #[test]
     fn keys_of_scripts_join_once_they_are_told() {
-        let mut flight = Flight::new(1, Vec::new(), true);
-        let invalid = Invalid::Keys(keys(&["a"]));
+        let mut flight = InFlightReads::new(1, Vec::new(), true);
+        let invalid = Invalidation::Keys(keys(&["a"]));
         assert_eq!(flight.part_of(&invalid), None);
         assert!(flight.add_reads(&keys(&["a"])));
         assert_eq!(flight.part_of(&invalid), Some(invalid));
@@ -151,10 +151,10 @@ mod tests {
 
     #[test]
     fn several_shards_flush_once() {
-        let mut flight = Flight::new(1, Vec::new(), false);
+        let mut flight = InFlightReads::new(1, Vec::new(), false);
         for _ in 0..4 {
-            flight.tell_after(Invalid::All);
+            flight.invalidate_after(Invalidation::All);
         }
-        assert_eq!(flight.land(), [Invalid::All]);
+        assert_eq!(flight.land(), [Invalidation::All]);
     }
 }

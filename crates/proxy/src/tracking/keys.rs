@@ -7,25 +7,25 @@ use meridian_rt::random;
 use smallvec::SmallVec;
 
 /// The clients that have read a key; mostly one.
-pub(super) type Readers = SmallVec<[u64; 2]>;
+pub(super) type KeyReaders = SmallVec<[u64; 2]>;
 
 /// See the module. Numbered databases are not told apart, as in Redis.
 #[derive(Debug, Default)]
-pub(super) struct Keys {
-    readers: HashMap<Bytes, Entry>,
+pub(super) struct TrackedKeys {
+    readers: HashMap<Bytes, TrackedKey>,
     /// The keys, to draw one of them.
     drawn_from: Vec<Bytes>,
     items: usize,
 }
 
 #[derive(Debug)]
-struct Entry {
-    clients: Readers,
+struct TrackedKey {
+    clients: KeyReaders,
     /// Where the key stands among those to draw from.
     at: usize,
 }
 
-impl Keys {
+impl TrackedKeys {
     pub(super) fn len(&self) -> usize {
         self.drawn_from.len()
     }
@@ -43,15 +43,15 @@ impl Keys {
             }
             return;
         }
-        let entry = Entry { clients: SmallVec::from_slice(&[client]), at: self.drawn_from.len() };
+        let entry = TrackedKey { clients: SmallVec::from_slice(&[client]), at: self.drawn_from.len() };
         self.readers.insert(key.clone(), entry);
         self.drawn_from.push(key.clone());
         self.items += 1;
     }
 
     /// Forgets a key; who has read it.
-    pub(super) fn remove(&mut self, key: &Bytes) -> Option<Readers> {
-        let Entry { clients, at } = self.readers.remove(key)?;
+    pub(super) fn remove(&mut self, key: &Bytes) -> Option<KeyReaders> {
+        let TrackedKey { clients, at } = self.readers.remove(key)?;
         self.drawn_from.swap_remove(at);
         if let Some(moved) = self.drawn_from.get(at)
             && let Some(entry) = self.readers.get_mut(moved)
@@ -63,7 +63,7 @@ impl Keys {
     }
 
     /// Forgets one key, whichever, if there are more than `most`.
-    pub(super) fn evict(&mut self, most: u64) -> Option<(Bytes, Readers)> {
+    pub(super) fn evict(&mut self, most: u64) -> Option<(Bytes, KeyReaders)> {
         let count = self.len() as u64;
         if count <= most {
             return None;
@@ -75,7 +75,7 @@ impl Keys {
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Keys::default();
+        *self = TrackedKeys::default();
     }
 }
 
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn keys_leave_whole_and_the_others_can_still_be_drawn() {
-        let mut keys = Keys::default();
+        let mut keys = TrackedKeys::default();
         for name in 0..20_u8 {
             let key = Bytes::from(vec![name]);
             keys.add(&key, 1);

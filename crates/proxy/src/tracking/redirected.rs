@@ -14,27 +14,27 @@ use bytes::Bytes;
 use meridian_router::pubsub::Answer;
 use meridian_rt::{Backoff, clock::Instant};
 
-use super::{Tracked, Tracking, flight::Invalid, message};
+use super::{TrackedClient, Tracking, flight::Invalidation, message};
 use crate::clients::{Client, ClientFlags};
 
 /// More bytes of keys than this are told as everything.
 const KEYS_BYTES_MAX: usize = 1 << 20;
 /// Pause before a process is looked for again: first, and at most.
-const AGAIN_FIRST: Duration = Duration::from_millis(20);
-const AGAIN_LAST: Duration = Duration::from_secs(10);
+const BACKOFF_FIRST: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// After so long without the process the client is told that its messages go nowhere.
-const PATIENCE: Duration = Duration::from_secs(1);
+const BROKEN_REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is still to be told for one client.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    waiting: Waiting,
+    waiting: PendingInvalidation,
     /// Somebody sends what is in it.
     is_sent: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-enum Waiting {
+enum PendingInvalidation {
     #[default]
     Nothing,
     Keys {
@@ -46,49 +46,53 @@ enum Waiting {
 
 impl Outbox {
     /// Adds what has become invalid; whether somebody has to begin to send.
-    fn add(&mut self, invalid: &Invalid) -> bool {
+    fn add(&mut self, invalid: &Invalidation) -> bool {
         let (mut keys, mut bytes) = match mem::take(&mut self.waiting) {
-            Waiting::Nothing => (BTreeSet::new(), 0),
-            Waiting::Keys { keys, bytes } => (keys, bytes),
-            Waiting::All => (BTreeSet::new(), KEYS_BYTES_MAX + 1),
+            PendingInvalidation::Nothing => (BTreeSet::new(), 0),
+            PendingInvalidation::Keys { keys, bytes } => (keys, bytes),
+            PendingInvalidation::All => (BTreeSet::new(), KEYS_BYTES_MAX + 1),
         };
         match invalid {
-            Invalid::All => bytes = KEYS_BYTES_MAX + 1,
-            Invalid::Keys(more) => {
+            Invalidation::All => bytes = KEYS_BYTES_MAX + 1,
+            Invalidation::Keys(more) => {
                 bytes += more.iter().map(Bytes::len).sum::<usize>();
                 keys.extend(more.iter().cloned());
             }
         }
-        self.waiting = if bytes > KEYS_BYTES_MAX { Waiting::All } else { Waiting::Keys { keys, bytes } };
+        self.waiting = if bytes > KEYS_BYTES_MAX {
+            PendingInvalidation::All
+        } else {
+            PendingInvalidation::Keys { keys, bytes }
+        };
         !mem::replace(&mut self.is_sent, true)
     }
 
     /// What is to be sent next; with none the sending is over.
-    fn take(&mut self) -> Option<Invalid> {
+    fn take(&mut self) -> Option<Invalidation> {
         match mem::take(&mut self.waiting) {
-            Waiting::Nothing => {
+            PendingInvalidation::Nothing => {
                 self.is_sent = false;
                 None
             }
-            Waiting::Keys { keys, .. } => Some(Invalid::Keys(keys.into_iter().collect())),
-            Waiting::All => Some(Invalid::All),
+            PendingInvalidation::Keys { keys, .. } => Some(Invalidation::Keys(keys.into_iter().collect())),
+            PendingInvalidation::All => Some(Invalidation::All),
         }
     }
 }
 
 impl Tracking {
     /// Has a client of another process told.
-    pub(super) fn deliver_elsewhere(&self, tracked: &Arc<Tracked>, invalid: &Invalid) {
+    pub(super) fn deliver_remote(&self, tracked: &Arc<TrackedClient>, invalid: &Invalidation) {
         if tracked.outbox().add(invalid) {
             tokio::spawn(send(Weak::clone(&self.this), Arc::clone(tracked)));
         }
     }
 
     /// Tells a client of this process for one of another: these keys are invalid, or all. Whether it can be told.
-    pub(crate) fn tell_for_other(&self, client: &Arc<Client>, keys: Option<Vec<Bytes>>) -> bool {
+    pub(crate) fn deliver_redirected(&self, client: &Arc<Client>, keys: Option<Vec<Bytes>>) -> bool {
         let Some(output) = client.output().filter(|_| !client.is_leaving()) else { return false };
         let mut bytes = Vec::new();
-        message(client, true, &keys.map_or(Invalid::All, Invalid::Keys), &mut bytes);
+        message(client, true, &keys.map_or(Invalidation::All, Invalidation::Keys), &mut bytes);
         if !bytes.is_empty() {
             self.put_out(client, &output, &bytes);
         }
@@ -97,15 +101,15 @@ impl Tracking {
 }
 
 /// Sends until the outbox is empty.
-async fn send(tracking: Weak<Tracking>, tracked: Arc<Tracked>) {
+async fn send(tracking: Weak<Tracking>, tracked: Arc<TrackedClient>) {
     let client = tracked.client();
-    let mut silence = Silence::new(client.redirect());
+    let mut silence = RedirectRetry::new(client.redirect());
     loop {
         let Some(invalid) = tracked.outbox().take() else { return };
         let Some(tracking) = tracking.upgrade() else { return };
         let redirect = client.redirect();
         if redirect != silence.redirect {
-            silence = Silence::new(redirect);
+            silence = RedirectRetry::new(redirect);
         }
         let target =
             u64::try_from(redirect).ok().filter(|id| *id > 0 && !tracking.registry.has_given_out(*id));
@@ -116,20 +120,20 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<Tracked>) {
             }
             continue;
         };
-        match tracking.elsewhere.ask(target, &question(&invalid, &target.to_string())).await {
+        match tracking.remote_clients.ask(target, &question(&invalid, &target.to_string())).await {
             Answer::Given(_) => {
                 if silence.since.is_some() {
                     client.set(ClientFlags::BROKEN_REDIRECT, false);
                 }
-                silence = Silence::new(redirect);
+                silence = RedirectRetry::new(redirect);
             }
-            Answer::NoSuchClient => tracking.tell_broken(&tracked, redirect),
+            Answer::NoSuchClient => tracking.report_broken_redirect(&tracked, redirect),
             Answer::NoSuchProcess | Answer::Unknown => {
-                tracked.outbox().add(&Invalid::All);
+                tracked.outbox().add(&Invalidation::All);
                 let since = *silence.since.get_or_insert_with(Instant::now);
                 let is_told = client.flags().contains(ClientFlags::BROKEN_REDIRECT);
-                if since.elapsed() >= PATIENCE && !is_told && client.redirect() == redirect {
-                    tracking.tell_broken(&tracked, redirect);
+                if since.elapsed() >= BROKEN_REDIRECT_TIMEOUT && !is_told && client.redirect() == redirect {
+                    tracking.report_broken_redirect(&tracked, redirect);
                 }
                 drop(tracking);
                 // Whether the time is over or the client has chosen another one: it is tried again.
@@ -140,22 +144,22 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<Tracked>) {
 }
 
 /// For how long the process of a client was not reached.
-struct Silence {
+struct RedirectRetry {
     redirect: i64,
     since: Option<Instant>,
     backoff: Backoff,
 }
 
-impl Silence {
-    fn new(redirect: i64) -> Silence {
-        Silence { redirect, since: None, backoff: Backoff::new(AGAIN_FIRST, AGAIN_LAST) }
+impl RedirectRetry {
+    fn new(redirect: i64) -> RedirectRetry {
+        RedirectRetry { redirect, since: None, backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX) }
     }
 }
 
-fn question<'a>(invalid: &'a Invalid, target: &'a str) -> Vec<&'a [u8]> {
+fn question<'a>(invalid: &'a Invalidation, target: &'a str) -> Vec<&'a [u8]> {
     match invalid {
-        Invalid::All => vec![b"INVALIDATE-ALL", target.as_bytes()],
-        Invalid::Keys(keys) => {
+        Invalidation::All => vec![b"INVALIDATE-ALL", target.as_bytes()],
+        Invalidation::Keys(keys) => {
             let words = [&b"INVALIDATE"[..], target.as_bytes()].into_iter();
             words.chain(keys.iter().map(|key| &key[..])).collect()
         }
@@ -166,8 +170,8 @@ fn question<'a>(invalid: &'a Invalid, target: &'a str) -> Vec<&'a [u8]> {
 mod tests {
     use super::*;
 
-    fn keys(names: &[&'static str]) -> Invalid {
-        Invalid::Keys(names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect())
+    fn keys(names: &[&'static str]) -> Invalidation {
+        Invalidation::Keys(names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect())
     }
 
     #[test]
@@ -177,8 +181,8 @@ mod tests {
         assert_eq!(outbox.take(), Some(keys(&["b"])));
         assert!(!outbox.add(&keys(&["b", "a"])) && !outbox.add(&keys(&["a"])));
         assert_eq!(outbox.take(), Some(keys(&["a", "b"])));
-        assert!(!outbox.add(&Invalid::All) && !outbox.add(&keys(&["a"])));
-        assert_eq!(outbox.take(), Some(Invalid::All));
+        assert!(!outbox.add(&Invalidation::All) && !outbox.add(&keys(&["a"])));
+        assert_eq!(outbox.take(), Some(Invalidation::All));
         assert_eq!(outbox.take(), None);
         assert!(outbox.add(&keys(&["a"])), "nobody sends any more");
     }
@@ -187,9 +191,9 @@ mod tests {
     fn too_many_keys_are_everything() {
         let mut outbox = Outbox::default();
         let long = Bytes::from(vec![b'x'; KEYS_BYTES_MAX]);
-        outbox.add(&Invalid::Keys(vec![long]));
-        assert!(matches!(outbox.waiting, Waiting::Keys { .. }));
+        outbox.add(&Invalidation::Keys(vec![long]));
+        assert!(matches!(outbox.waiting, PendingInvalidation::Keys { .. }));
         outbox.add(&keys(&["a"]));
-        assert_eq!(outbox.waiting, Waiting::All);
+        assert_eq!(outbox.waiting, PendingInvalidation::All);
     }
 }

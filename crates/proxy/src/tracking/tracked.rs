@@ -15,8 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::{
-    Flying, Tracking,
-    flight::{Flight, Invalid},
+    InFlightGuard, Tracking,
+    flight::{InFlightReads, Invalidation},
     redirected::Outbox,
 };
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
 bitflags! {
     /// How a client is told.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub(crate) struct Mode: u32 {
+    pub(crate) struct TrackingMode: u32 {
         const ON = 1 << 0;
         /// Of all keys with certain prefixes, read or not.
         const BCAST = 1 << 1;
@@ -44,13 +44,13 @@ bitflags! {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Tracked {
+pub(crate) struct TrackedClient {
     client: Arc<Client>,
     output: Arc<Output>,
     mode: AtomicU32,
     prefixes: Mutex<BTreeSet<Bytes>>,
     /// Oldest first.
-    flights: Mutex<Flights>,
+    flights: Mutex<InFlightQueue>,
     /// It has read nothing since it was last told that everything may have changed.
     clean: AtomicBool,
     /// For the client of another process to which its messages go.
@@ -60,14 +60,14 @@ pub(crate) struct Tracked {
 }
 
 #[derive(Debug, Default)]
-struct Flights {
+struct InFlightQueue {
     last: u64,
-    under_way: Vec<Flight>,
+    in_flight: Vec<InFlightReads>,
 }
 
-impl Tracked {
-    fn new(client: Arc<Client>, output: Arc<Output>) -> Tracked {
-        Tracked {
+impl TrackedClient {
+    fn new(client: Arc<Client>, output: Arc<Output>) -> TrackedClient {
+        TrackedClient {
             client,
             output,
             mode: AtomicU32::new(0),
@@ -96,21 +96,21 @@ impl Tracked {
         self.chosen.notified().await;
     }
 
-    pub(crate) fn mode(&self) -> Mode {
-        Mode::from_bits_truncate(self.mode.load(Ordering::Acquire))
+    pub(crate) fn mode(&self) -> TrackingMode {
+        TrackingMode::from_bits_truncate(self.mode.load(Ordering::Acquire))
     }
 
     pub(crate) fn is_on(&self) -> bool {
-        self.mode().contains(Mode::ON)
+        self.mode().contains(TrackingMode::ON)
     }
 
-    pub(super) fn set(&self, mode: Mode, redirect: u64) {
-        let caching = self.mode() & Mode::CACHING;
-        self.mode.store((mode | Mode::ON | caching).bits(), Ordering::Release);
+    pub(super) fn set(&self, mode: TrackingMode, redirect: u64) {
+        let caching = self.mode() & TrackingMode::CACHING;
+        self.mode.store((mode | TrackingMode::ON | caching).bits(), Ordering::Release);
         self.client.set_redirect(i64::try_from(redirect).unwrap_or(i64::MAX));
         self.client.set(ClientFlags::TRACKING, true);
         self.client.set(ClientFlags::BROKEN_REDIRECT, false);
-        self.client.set(ClientFlags::BCAST, mode.contains(Mode::BCAST));
+        self.client.set(ClientFlags::BCAST, mode.contains(TrackingMode::BCAST));
         self.chosen.notify_one();
     }
 
@@ -128,19 +128,19 @@ impl Tracked {
     /// CLIENT CACHING, and its end.
     pub(crate) fn set_caching(&self, caching: bool) {
         if caching {
-            self.mode.fetch_or(Mode::CACHING.bits(), Ordering::AcqRel);
+            self.mode.fetch_or(TrackingMode::CACHING.bits(), Ordering::AcqRel);
         } else {
-            self.mode.fetch_and(!Mode::CACHING.bits(), Ordering::AcqRel);
+            self.mode.fetch_and(!TrackingMode::CACHING.bits(), Ordering::AcqRel);
         }
     }
 
     /// Whether what the next command reads may be cached.
     pub(crate) fn remembers(&self) -> bool {
         let mode = self.mode();
-        let caching = mode.contains(Mode::CACHING);
-        mode.contains(Mode::ON)
-            && (caching || !mode.contains(Mode::OPTIN))
-            && !(caching && mode.contains(Mode::OPTOUT))
+        let caching = mode.contains(TrackingMode::CACHING);
+        mode.contains(TrackingMode::ON)
+            && (caching || !mode.contains(TrackingMode::OPTIN))
+            && !(caching && mode.contains(TrackingMode::OPTOUT))
     }
 
     pub(super) fn add_prefix(&self, prefix: Bytes) {
@@ -153,51 +153,51 @@ impl Tracked {
 
     /// What it was before. With `BCAST` it never is: others may read for it.
     pub(super) fn set_clean(&self, clean: bool) -> bool {
-        self.clean.swap(clean, Ordering::AcqRel) && !self.mode().contains(Mode::BCAST)
+        self.clean.swap(clean, Ordering::AcqRel) && !self.mode().contains(TrackingMode::BCAST)
     }
 
     pub(super) fn begin_flight(&self, reads: Vec<Bytes>, scripts: bool) -> u64 {
         let mut flights = self.flights.lock();
         flights.last += 1;
         let number = flights.last;
-        flights.under_way.push(Flight::new(number, reads, scripts));
+        flights.in_flight.push(InFlightReads::new(number, reads, scripts));
         number
     }
 
     /// What is to be told now that the replies are put out.
-    pub(super) fn end_flight(&self, number: u64) -> Vec<Invalid> {
+    pub(super) fn end_flight(&self, number: u64) -> Vec<Invalidation> {
         let mut flights = self.flights.lock();
-        let at = flights.under_way.iter().position(|flight| flight.number == number);
-        at.map(|at| flights.under_way.remove(at).land()).unwrap_or_default()
+        let at = flights.in_flight.iter().position(|flight| flight.number == number);
+        at.map(|at| flights.in_flight.remove(at).land()).unwrap_or_default()
     }
 
     /// Whether replies under way may hold the key.
     pub(super) fn is_reading(&self, key: &Bytes) -> bool {
-        self.flights.lock().under_way.iter().any(|flight| flight.is_reading(key))
+        self.flights.lock().in_flight.iter().any(|flight| flight.is_reading(key))
     }
 
     /// Adds keys that a script has read to what replies under way may hold; whether the client may cache them.
     pub(super) fn add_reads(&self, keys: &[Bytes]) -> bool {
         let mut any = false;
-        for flight in &mut self.flights.lock().under_way {
+        for flight in &mut self.flights.lock().in_flight {
             any |= flight.add_reads(keys);
         }
         any
     }
 
     /// Tells it behind the newest replies under way; whether there are any.
-    pub(super) fn tell_later(&self, invalid: &Invalid) -> bool {
+    pub(super) fn defer_invalidation(&self, invalid: &Invalidation) -> bool {
         let mut flights = self.flights.lock();
-        let Some(newest) = flights.under_way.last_mut() else { return false };
-        newest.tell_after(invalid.clone());
+        let Some(newest) = flights.in_flight.last_mut() else { return false };
+        newest.invalidate_after(invalid.clone());
         true
     }
 
     /// Tells it behind those replies under way that may hold any of it.
-    pub(super) fn tell_again(&self, invalid: &Invalid) {
-        for flight in &mut self.flights.lock().under_way {
+    pub(super) fn repeat_invalidation(&self, invalid: &Invalidation) {
+        for flight in &mut self.flights.lock().in_flight {
             if let Some(part) = flight.part_of(invalid) {
-                flight.tell_after(part);
+                flight.invalidate_after(part);
             }
         }
     }
@@ -205,27 +205,27 @@ impl Tracked {
 
 /// A connection's tracking; over when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Own {
+pub(crate) struct TrackingGuard {
     tracking: Arc<Tracking>,
-    tracked: Arc<Tracked>,
+    tracked: Arc<TrackedClient>,
 }
 
-impl Own {
-    pub(crate) fn new(tracking: Arc<Tracking>, client: Arc<Client>, output: Arc<Output>) -> Own {
-        Own { tracking, tracked: Arc::new(Tracked::new(client, output)) }
+impl TrackingGuard {
+    pub(crate) fn new(tracking: Arc<Tracking>, client: Arc<Client>, output: Arc<Output>) -> TrackingGuard {
+        TrackingGuard { tracking, tracked: Arc::new(TrackedClient::new(client, output)) }
     }
 
-    pub(crate) fn tracked(&self) -> &Arc<Tracked> {
+    pub(crate) fn tracked(&self) -> &Arc<TrackedClient> {
         &self.tracked
     }
 
     /// Commands are about to be sent.
-    pub(crate) fn begin(&self, reads: Vec<Bytes>, scripts: bool) -> Option<Flying> {
+    pub(crate) fn begin(&self, reads: Vec<Bytes>, scripts: bool) -> Option<InFlightGuard> {
         self.tracking.begin(&self.tracked, reads, scripts)
     }
 }
 
-impl Drop for Own {
+impl Drop for TrackingGuard {
     fn drop(&mut self) {
         self.tracking.disable(&self.tracked);
     }

@@ -1,6 +1,6 @@
 //! What clients of Redis' cluster and administrators are told.
 
-use meridian_proxy::{Settings, ToldTopology};
+use meridian_proxy::{AdvertisedTopology, Settings};
 use meridian_resp::Value;
 
 use crate::memory::Running;
@@ -9,7 +9,7 @@ const OWN: &str = "0000000000000000000000000000000000000001";
 const OTHER: &str = "0000000000000000000000000000000000000002";
 const LOST: &str = "0000000000000000000000000000000000000004";
 
-fn telling(told_topology: ToldTopology) -> Settings {
+fn telling(told_topology: AdvertisedTopology) -> Settings {
     Settings { told_topology, ..Settings::default() }
 }
 
@@ -39,7 +39,7 @@ async fn one_server_is_one_master_to_clients_of_a_cluster() {
 
 #[tokio::test]
 async fn a_server_may_say_that_it_is_no_cluster() {
-    let running = Running::start(telling(ToldTopology::None)).await;
+    let running = Running::start(telling(AdvertisedTopology::None)).await;
     let mut peer = running.connect().await;
     for call in ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER KEYSLOT a", "CLUSTER COUNTKEYSINSLOT 1"] {
         assert_eq!(peer.text(call).await, "ERR This instance has cluster support disabled", "{call}");
@@ -49,7 +49,7 @@ async fn a_server_may_say_that_it_is_no_cluster() {
 
 #[tokio::test]
 async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
-    let running = Running::start(telling(ToldTopology::Leaders)).await;
+    let running = Running::start(telling(AdvertisedTopology::Leaders)).await;
     let mut peer = running.connect().await;
     let (other, own) = (node("10.0.0.2", OTHER), node("10.0.0.1", OWN));
     // Nobody can reach the leader of the second shard, so the first of those who follow stands for it.

@@ -15,8 +15,8 @@ use meridian_command::{
     wire::{Record, Records},
 };
 use meridian_proxy::{
-    ClusterView, Contents, Counted, Identity, KeyspaceStats, Member, Server, ServerOptions, Settings,
-    ShardView, Summary, Topology, listen,
+    AdvertisedNode, ClusterSummary, ClusterView, Identity, KeyspaceContents, KeyspaceStats, LeaderCounters,
+    Server, ServerOptions, Settings, ShardView, Topology, listen,
 };
 use meridian_router::{
     Router, RouterOptions, UsersChanged,
@@ -300,8 +300,8 @@ impl ClusterView for View {
         Box::pin(std::future::ready(()))
     }
 
-    fn summary(&self) -> Summary {
-        Summary {
+    fn summary(&self) -> ClusterSummary {
+        ClusterSummary {
             id: "07c37dfeb235213a872192d90877d0cd55635b91".into(),
             epoch: 7,
             nodes: 3,
@@ -314,13 +314,13 @@ impl ClusterView for View {
     }
 
     fn topology(&self, _: &str) -> Topology {
-        let member = |id: u8, host: &str| Member {
+        let member = |id: u8, host: &str| AdvertisedNode {
             id: format!("{id:040}"),
             host: host.into(),
             port: 7000,
-            ..Member::default()
+            ..AdvertisedNode::default()
         };
-        let lost = Member { lost: true, ..member(4, "10.0.0.4") };
+        let lost = AdvertisedNode { lost: true, ..member(4, "10.0.0.4") };
         Topology {
             members: vec![member(1, "10.0.0.1"), member(2, "10.0.0.2"), member(3, ""), lost],
             own: Some(0),
@@ -343,7 +343,7 @@ impl ClusterView for View {
         }
     }
 
-    fn contents(&self, _: Option<Vec<ShardId>>) -> BoxFuture<'static, Contents> {
+    fn contents(&self, _: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents> {
         let stats = KeyspaceStats {
             numbered: 3,
             keys: 5,
@@ -353,7 +353,7 @@ impl ClusterView for View {
             table_bytes: 300,
             expiry_bytes: 64,
         };
-        let counted = Counted {
+        let counted = LeaderCounters {
             expired_keys: 1,
             expired_fields: 6,
             evicted_keys: 5,
@@ -363,7 +363,9 @@ impl ClusterView for View {
             changes: 4,
             script_calls: [("GET".to_owned(), [7, 1])].into(),
         };
-        Box::pin(async move { Contents { numbered: vec![stats], counted, ..Contents::default() } })
+        Box::pin(
+            async move { KeyspaceContents { numbered: vec![stats], counted, ..KeyspaceContents::default() } },
+        )
     }
 
     fn replicas(

@@ -20,7 +20,7 @@ use crate::{
 const FOUNDER: NodeId = NodeId(1);
 const REPLACE_AFTER: Duration = Duration::from_secs(3);
 /// Backoff before a failed `init` or start is retried.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Lives until the simulation ends it.
 pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
@@ -31,7 +31,7 @@ pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
         // Its disk may be full.
         Err(error) => {
             world.note(format!("host {host} does not start: {error}"));
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             Action::Start(host)
         }
     };
@@ -42,7 +42,7 @@ pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
 /// Serves until the process would end, and returns the fate of the process.
 async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     while host == FOUNDER && !matches!(node.init(1, 3).await, Ok(_) | Err(InitError::Member(_))) {
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     let member = node.member().await;
     world.note(format!("host {host} is node {}", member.id));

@@ -29,9 +29,9 @@ use super::{
 use crate::{invariants::desired_state::Desired, world::address};
 
 /// How long a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(3);
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the cluster is surveyed.
-pub(super) const LOOK: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) type Client = AdminServiceClient<Channel>;
 
@@ -57,7 +57,7 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
     let (begun, survey) = (Instant::now(), Arc::default());
     let (maps, map) = watch::channel(Arc::default());
     tokio::spawn(look(Arc::clone(&world), maps, Arc::clone(&survey)));
-    let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: ANSWER });
+    let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: RPC_TIMEOUT });
     tokio::spawn(writer::write(Arc::clone(&world), Arc::clone(&router)));
     let mut operator = Operator {
         world: Arc::clone(&world),
@@ -87,7 +87,7 @@ pub(super) fn client(host: NodeId) -> Client {
 
 /// The answer, or the reason why none has come.
 pub(super) async fn ask<T>(call: impl Future<Output = Result<T, impl Debug>>) -> Result<T, String> {
-    let answer = timeout(ANSWER, call).await.map_err(|_| "timeout".to_owned())?;
+    let answer = timeout(RPC_TIMEOUT, call).await.map_err(|_| "timeout".to_owned())?;
     // The metadata of a status holds the real date, and traces are compared between runs.
     answer.map_err(|error| format!("{error:?}").split(", metadata:").next().unwrap_or_default().to_owned())
 }
@@ -96,7 +96,7 @@ pub(super) async fn ask<T>(call: impl Future<Output = Result<T, impl Debug>>) ->
 async fn look(world: Arc<World>, maps: watch::Sender<Arc<ClusterMap>>, last: Arc<Mutex<Option<Survey>>>) {
     for host in world.scenario.hosts().collect::<Vec<_>>().into_iter().cycle() {
         if !world.members.lock().contains_key(&host) {
-            sleep(LOOK / 10).await;
+            sleep(POLL_INTERVAL / 10).await;
             continue;
         }
         let mut client = client(host);
@@ -109,10 +109,10 @@ async fn look(world: Arc<World>, maps: watch::Sender<Arc<ClusterMap>>, last: Arc
                 maps.send_replace(Arc::clone(&map));
             }
             *last.lock() = answer.review.map(|review| Survey { map, review });
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         *last.lock() = None;
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -18,13 +18,13 @@ use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    operator::{LOOK, Operator, ask, client},
+    operator::{POLL_INTERVAL, Operator, ask, client},
     world::{host_of, node_on},
 };
 use crate::invariants::Violation;
 
 /// How long the cluster may take for a step.
-const STEP: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The replicas of the surviving hosts, by shard.
 type Held = BTreeMap<ShardId, Vec<(NodeId, HeldReplica)>>;
@@ -149,12 +149,12 @@ async fn abandon(operator: &Operator, map: &ClusterMap, shards: Vec<u32>) -> Res
 }
 
 async fn retry<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, Violation> {
-    let deadline = Instant::now() + STEP;
+    let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
         match attempt().await {
             Ok(done) => return Ok(done),
             Err(error) if Instant::now() >= deadline => return Err(stuck(error)),
-            Err(_) => sleep(LOOK).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }

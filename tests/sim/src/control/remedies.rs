@@ -7,7 +7,7 @@ use meridian_topology::{DatabaseChange, NodeState};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    operator::{LOOK, Operator, Survey},
+    operator::{POLL_INTERVAL, Operator, Survey},
     recovery,
     scenario::Action,
     world::{host_of, node_on},
@@ -15,11 +15,11 @@ use super::{
 use crate::invariants::{Violation, desired_state};
 
 /// A state counts as the cluster's last word after this time: a new node has joined by then, a silent one is being replaced.
-const STABLE: Duration = Duration::from_secs(8);
+const STABLE_PERIOD: Duration = Duration::from_secs(8);
 /// The same for a state without blockers.
 const STABLE_AND_CLEAN: Duration = Duration::from_secs(2);
 /// How long the cluster may take to get there.
-const PATIENCE: Duration = Duration::from_secs(90);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A meta group that is silent for so long has lost its quorum.
 const NO_LEADER: Duration = Duration::from_secs(10);
 /// More remedies than any scenario needs.
@@ -63,8 +63,8 @@ pub(super) async fn follow(operator: &mut Operator) -> Result<(), Violation> {
 async fn settled(operator: &Operator) -> Result<Option<Survey>, Violation> {
     let (begun, mut answered) = (Instant::now(), Instant::now());
     let (mut last, mut since, mut open) = (None, begun, String::new());
-    while begun.elapsed() < PATIENCE {
-        sleep(LOOK).await;
+    while begun.elapsed() < CONVERGENCE_TIMEOUT {
+        sleep(POLL_INTERVAL).await;
         let Some(survey) = operator.survey.lock().clone() else {
             if answered.elapsed() >= NO_LEADER {
                 return Ok(None);
@@ -81,7 +81,7 @@ async fn settled(operator: &Operator) -> Result<Option<Survey>, Violation> {
         if unexplained.is_some() || state != last {
             (last, since) = (state, answered);
             open = unexplained.unwrap_or_else(|| format!("the map keeps changing: {:?}", survey.review));
-        } else if since.elapsed() >= if survey.review.blockers.is_empty() { STABLE_AND_CLEAN } else { STABLE }
+        } else if since.elapsed() >= if survey.review.blockers.is_empty() { STABLE_AND_CLEAN } else { STABLE_PERIOD }
         {
             return Ok(Some(survey));
         }

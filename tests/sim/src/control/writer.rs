@@ -6,18 +6,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::{EngineCommand, wire};
+use meridian_command::EngineCommand;
 use meridian_raft::Role;
-use meridian_router::Router;
+use meridian_router::{Router, ShardCall};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 use tokio::time::{Instant, sleep};
 
 use super::world::World;
 use crate::invariants::Violation;
 
-const PAUSE: Duration = Duration::from_millis(400);
+const WRITE_INTERVAL: Duration = Duration::from_millis(400);
 /// How long a healthy cluster may take to answer.
-const ANSWER: Duration = Duration::from_secs(20);
+const RETRY_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Writes for ever.
 pub(super) async fn write(world: Arc<World>, router: Arc<Router>) {
@@ -25,7 +25,7 @@ pub(super) async fn write(world: Arc<World>, router: Arc<Router>) {
         for (id, _) in router.map().databases.iter().filter(|(_, database)| !database.dropped) {
             tokio::spawn(write_one(Arc::clone(&world), Arc::clone(&router), *id, format!("key:{number}")));
         }
-        sleep(PAUSE).await;
+        sleep(WRITE_INTERVAL).await;
     }
 }
 
@@ -77,7 +77,7 @@ async fn expect(
     args: &[&[u8]],
     wanted: &[u8],
 ) -> Result<(), Violation> {
-    let deadline = Instant::now() + ANSWER;
+    let deadline = Instant::now() + RETRY_DEADLINE;
     loop {
         let reply = call(router, id, command, args).await.map(|(_, reply)| reply);
         if reply.as_deref() == Some(wanted) {
@@ -87,7 +87,7 @@ async fn expect(
             let what = format!("{command:?} {} in database {id}: {reply:?}", args[0].escape_ascii());
             return Err(Violation::new("databases serve their acknowledged writes", what));
         }
-        sleep(PAUSE).await;
+        sleep(WRITE_INTERVAL).await;
     }
 }
 
@@ -100,9 +100,8 @@ async fn call(
 ) -> Option<(ShardId, Bytes)> {
     let table = router.table();
     let link = table.link(table.owner(id, slot_of(args[0]))?);
-    let (shard, logged) = (link.shard(), command == EngineCommand::Set);
-    let target = (&**link, table.version_on(id, shard));
-    let replies = router.call_for(0, target, id, logged, 1, wire::record(command, args)).await.ok()?;
-    // Behind its length.
-    Some((shard, replies.slice(size_of::<u32>()..)))
+    let call =
+        ShardCall::of(id, command, args.iter().copied()).planned_at(table.version_on(id, link.shard()));
+    let replies = router.execute(link, call).await.ok()?;
+    Some((link.shard(), Bytes::copy_from_slice(replies.first().ok()?)))
 }

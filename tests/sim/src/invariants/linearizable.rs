@@ -8,13 +8,13 @@ use meridian_testkit::{Event, Verdict, check};
 use super::Violation;
 
 /// How long the search may take for one key, of real time.
-const LIMIT: Duration = Duration::from_secs(20);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Judges all keys; returns how many could not be decided in time.
 pub(crate) fn judge(keys: &BTreeMap<Bytes, Vec<Event>>) -> Result<usize, Violation> {
     let mut undecided = 0;
     for (key, events) in keys {
-        match check(events, LIMIT) {
+        match check(events, SEARCH_TIMEOUT) {
             Verdict::Linearizable => {}
             Verdict::Undecided => undecided += 1,
             Verdict::Violation(open) => {

@@ -38,7 +38,7 @@ enum Operation {
 }
 
 struct Model {
-    numbered: [u8; 2],
+    db_indexes: [u8; 2],
     selected: usize,
     contents: [BTreeMap<String, String>; 2],
     /// The reply of the client's function.
@@ -48,9 +48,9 @@ struct Model {
 
 pub(crate) async fn run(mut client: Client) {
     let Some(first) = client.own_spaces() else { return };
-    let numbered = [first, first + 1];
+    let db_indexes = [first, first + 1];
     let mut model =
-        Model { numbered, selected: 0, contents: Default::default(), function: 0, sha: String::new() };
+        Model { db_indexes, selected: 0, contents: Default::default(), function: 0, sha: String::new() };
     // Both do the same if they are applied again later.
     let prepare = [call(["SCRIPT", "LOAD", SWAP_SCRIPT]), model.calls(&Operation::Select(0)).remove(0)];
     while model.sha.is_empty() && !client.world.finishing() {
@@ -105,12 +105,12 @@ impl Model {
     }
 
     fn calls(&self, operation: &Operation) -> Vec<Call> {
-        let [first, second] = self.numbered.map(|numbered| numbered.to_string());
+        let [first, second] = self.db_indexes.map(|index| index.to_string());
         let name = format!("own{first}");
         let with =
             |command, keys: &[String]| call(std::iter::once(command).chain(keys.iter().map(String::as_str)));
         vec![match operation {
-            Operation::Select(at) => call(["SELECT", &self.numbered[*at].to_string()]),
+            Operation::Select(at) => call(["SELECT", &self.db_indexes[*at].to_string()]),
             Operation::Set(key, value) => call(["SET", key, value]),
             Operation::Get(key) => call(["GET", key]),
             Operation::SetMany(keys, value) => {
@@ -172,7 +172,7 @@ impl Model {
             Operation::Keys => return self.keys(),
             Operation::LoadFunction(number) => {
                 self.function = number;
-                return bulk(Some(&format!("own{}", self.numbered[0])));
+                return bulk(Some(&format!("own{}", self.db_indexes[0])));
             }
             Operation::CallFunction(_) => return Value::Integer(self.function as i64),
         }

@@ -7,10 +7,10 @@ use meridian_router::UsersChanged;
 use meridian_topology::{ReadLevel, Token, UserChange};
 
 use super::Accounts;
-use crate::Shared;
+use crate::DatabaseState;
 
 /// What is to become of one user: its rules, or nothing.
-pub(crate) type Edit = (Vec<u8>, Option<User>);
+pub(crate) type UserEdit = (Vec<u8>, Option<User>);
 
 /// Changes users for the whole cluster. `edit` says how, from the users as they are, and what to answer; it may be asked
 /// more than once. When this returns, every node that can be reached knows of the change.
@@ -18,16 +18,16 @@ pub(crate) type Edit = (Vec<u8>, Option<User>);
 /// # Errors
 /// That of `edit`, or if the meta group does not answer in time.
 pub(crate) async fn change<T>(
-    shared: &Arc<Shared>,
-    edit: impl Fn(&Accounts) -> Result<(Vec<Edit>, T), ReplyError>,
+    db: &Arc<DatabaseState>,
+    edit: impl Fn(&Accounts) -> Result<(Vec<UserEdit>, T), ReplyError>,
 ) -> Result<T, ReplyError> {
     loop {
-        let accounts = shared.users.load();
+        let accounts = db.users.load();
         let (edits, answer) = edit(&accounts)?;
         if edits.is_empty() {
             return Ok(answer);
         }
-        edits.iter().try_for_each(|(_, user)| check_reads(shared, user.as_ref()))?;
+        edits.iter().try_for_each(|(_, user)| check_reads(db, user.as_ref()))?;
         let changes: Vec<UserChange> = edits
             .into_iter()
             .map(|(name, user)| UserChange {
@@ -38,21 +38,19 @@ pub(crate) async fn change<T>(
             })
             .collect();
         // Before anything enters the log of the meta group, and also while that has an earlier format.
-        shared.process.router.map().check_users(shared.id, &changes).map_err(refused)?;
-        match shared.cluster.change_users(changes.clone()).await {
+        db.process.router.map().check_users(db.id, &changes).map_err(refused)?;
+        match db.cluster.change_users(changes.clone()).await {
             UsersChanged::Made(epoch) => {
-                let here =
-                    tokio::time::timeout_at(shared.process.router.deadline(), shared.users.reached(epoch));
+                let here = tokio::time::timeout_at(db.process.router.deadline(), db.users.reached(epoch));
                 here.await.map_err(|_| ReplyError::USERS_NOT_HERE)?;
-                shared.cluster.spread(epoch).await;
+                db.cluster.spread(epoch).await;
                 return Ok(answer);
             }
             UsersChanged::Conflict { again, epoch } => {
-                let here =
-                    tokio::time::timeout_at(shared.process.router.deadline(), shared.users.reached(epoch));
+                let here = tokio::time::timeout_at(db.process.router.deadline(), db.users.reached(epoch));
                 here.await.map_err(|_| ReplyError::USERS_NOT_CHANGED)?;
-                if again && is_made(&shared.users.load(), &changes) {
-                    shared.cluster.spread(epoch).await;
+                if again && is_made(&db.users.load(), &changes) {
+                    db.cluster.spread(epoch).await;
                     return Ok(answer);
                 }
             }
@@ -68,11 +66,11 @@ fn refused(reason: impl std::fmt::Display) -> ReplyError {
 }
 
 /// Refuses a read level that there is not, and any as long as there is a node that would take the rule for none.
-fn check_reads(shared: &Shared, user: Option<&User>) -> Result<(), ReplyError> {
+fn check_reads(db: &DatabaseState, user: Option<&User>) -> Result<(), ReplyError> {
     let Some(level) = user.and_then(User::reads) else { return Ok(()) };
     let known = level.parse::<ReadLevel>();
     known.map_err(|error| ReplyError::from_text(format!("ERR Error in ACL SETUSER modifier: {error}")))?;
-    match shared.process.router.reads_near() {
+    match db.process.router.reads_near() {
         true => Ok(()),
         false => Err(ReplyError::new("ERR users have read levels once all nodes run this version")),
     }

@@ -14,40 +14,40 @@ use meridian_router::pubsub::Space;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 
 use crate::{
-    Shared,
+    DatabaseState,
     auth::users::Accounts,
     clients::{Client, ClientFlags},
     commands::config::bring_settings,
 };
 
 /// How often the wall clock is looked at while a token is to expire: it may be set.
-const CLOCK_LOOK: Duration = Duration::from_secs(10);
+const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Follows the cluster map until nobody needs the users any more.
-pub(crate) async fn run(shared: Weak<Shared>) {
-    let Some(mut maps) = shared.upgrade().map(|shared| shared.process.router.map_changes()) else { return };
+pub(crate) async fn run(db: Weak<DatabaseState>) {
+    let Some(mut maps) = db.upgrade().map(|db| db.process.router.map_changes()) else { return };
     let mut with_settings = BTreeSet::new();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        let Some(shared) = shared.upgrade() else { return };
+        let Some(db) = db.upgrade() else { return };
         // Whoever logs in to a new database finds its shards.
-        shared.process.router.follows(map.epoch).await;
-        shared.process.databases.take(&map);
-        follow_shards(&shared, &map, &mut with_settings);
-        let now_ms = shared.process.router.wall_ms();
-        for shared in shared.process.databases.all() {
-            if let Some(before) = shared.users.take(&map, now_ms) {
-                close_revoked(&shared, &before, &shared.users.load());
+        db.process.router.follows(map.epoch).await;
+        db.process.databases.take(&map);
+        follow_shards(&db, &map, &mut with_settings);
+        let now_ms = db.process.router.wall_ms();
+        for db in db.process.databases.all() {
+            if let Some(before) = db.users.take(&map, now_ms) {
+                close_revoked(&db, &before, &db.users.load());
             }
-            shared.follow_limits(&map);
-            shared.users.arrived(&map);
+            db.follow_limits(&map);
+            db.users.arrived(&map);
         }
-        drop(shared);
+        drop(db);
         let expiries = map.databases.values().flat_map(|database| database.users.values());
         let next = expiries
             .filter_map(|user| user.token.expires_ms?.checked_sub(now_ms).filter(|left| *left > 0))
             .min();
-        let pause = Duration::from_millis(next.unwrap_or(0)).min(CLOCK_LOOK);
+        let pause = Duration::from_millis(next.unwrap_or(0)).min(EXPIRY_POLL_INTERVAL);
         tokio::select! {
             biased;
             changed = maps.changed() => if changed.is_err() { return },
@@ -57,21 +57,21 @@ pub(crate) async fn run(shared: Weak<Shared>) {
 }
 
 /// Sees to it that shards without data of the first database get its settings. `known` are those that have them.
-fn follow_shards(shared: &Arc<Shared>, map: &ClusterMap, known: &mut BTreeSet<ShardId>) {
+fn follow_shards(db: &Arc<DatabaseState>, map: &ClusterMap, known: &mut BTreeSet<ShardId>) {
     if let Some(first) = map.databases.get(&DatabaseId::DEFAULT) {
         known.extend(first.slots.shards());
     }
-    let links = shared.process.router.data_links();
+    let links = db.process.router.data_links();
     let new: Vec<_> = links.into_iter().filter(|link| known.insert(link.shard())).collect();
     if !new.is_empty() {
-        tokio::spawn(bring_settings(Arc::clone(shared), new));
+        tokio::spawn(bring_settings(Arc::clone(db), new));
     }
 }
 
 /// Closes the connections that must not stay.
-fn close_revoked(shared: &Shared, before: &Accounts, now: &Accounts) {
+fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
     let mut listeners = BTreeSet::new();
-    for client in shared.clients.list() {
+    for client in db.clients.list() {
         let account = client.account();
         let Some(next) = now.get(&account.name).filter(|next| next.is_still(&account)) else {
             close(&client, "its user is gone");
@@ -92,8 +92,8 @@ fn close_revoked(shared: &Shared, before: &Accounts, now: &Accounts) {
     if listeners.is_empty() {
         return;
     }
-    for (id, space, name) in shared.pubsub.table.names_of(&listeners) {
-        let Some(client) = shared.clients.get(id) else { continue };
+    for (id, space, name) in db.pubsub.table.names_of(&listeners) {
+        let Some(client) = db.clients.get(id) else { continue };
         let Some(next) = now.get(&client.account().name) else { continue };
         if !next.rules.permits_channel(&name, space == Space::Patterns) {
             close(&client, "its user may not listen to this any more");

@@ -8,26 +8,26 @@ use super::{Account, Accounts, DEFAULT_USER};
 
 /// A successful check of credentials. Only this module makes one, and a session has rights only while it holds one.
 #[derive(Clone, Debug)]
-pub(crate) struct Proof(Arc<Account>);
+pub(crate) struct LoginProof(Arc<Account>);
 
 /// Who a connection is.
 #[derive(Clone, Debug)]
 pub(crate) enum Login {
     /// An unauthenticated connection. It is shown as the user `default`, and has none of its rights.
     Guest(Arc<Account>),
-    Proven(Proof),
+    Proven(LoginProof),
 }
 
 /// Why credentials were not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rejected {
+pub(crate) enum LoginError {
     /// There is no such user, the password is wrong, or the token has expired.
     Credentials,
     /// They are right, but the database does not serve the client's address.
     Address,
 }
 
-impl Rejected {
+impl LoginError {
     pub(crate) const ADDRESS: ReplyError =
         ReplyError::new("NOPERM the address of this client is not in the allow-list of the database");
 }
@@ -35,7 +35,7 @@ impl Rejected {
 impl Login {
     pub(crate) fn account(&self) -> &Arc<Account> {
         match self {
-            Login::Guest(account) | Login::Proven(Proof(account)) => account,
+            Login::Guest(account) | Login::Proven(LoginProof(account)) => account,
         }
     }
 
@@ -49,16 +49,21 @@ impl Accounts {
     ///
     /// # Errors
     /// If the client is not let in.
-    pub(crate) fn verify(&self, user: &[u8], password: &[u8], from: IpAddr) -> Result<Proof, Rejected> {
+    pub(crate) fn verify(
+        &self,
+        user: &[u8],
+        password: &[u8],
+        from: IpAddr,
+    ) -> Result<LoginProof, LoginError> {
         let account = self.get(user).filter(|account| account.rules.admits(password) && !account.has_expired);
-        let account = account.ok_or(Rejected::Credentials)?;
-        if self.allows(from) { Ok(Proof(Arc::clone(account))) } else { Err(Rejected::Address) }
+        let account = account.ok_or(LoginError::Credentials)?;
+        if self.allows(from) { Ok(LoginProof(Arc::clone(account))) } else { Err(LoginError::Address) }
     }
 
     /// Checks that `default` needs no password. Only the first database has that user.
-    pub(crate) fn verify_open(&self, from: IpAddr) -> Option<Proof> {
+    pub(crate) fn verify_open(&self, from: IpAddr) -> Option<LoginProof> {
         let account = self.get(DEFAULT_USER).filter(|account| account.rules.needs_no_password());
-        account.filter(|_| self.allows(from)).cloned().map(Proof)
+        account.filter(|_| self.allows(from)).cloned().map(LoginProof)
     }
 
     /// Who a new connection is, and one after RESET.
@@ -72,7 +77,7 @@ impl Accounts {
         let account = Arc::clone(self.get(&before.name).filter(|next| next.is_still(before))?);
         match login {
             Login::Guest(_) => Some(Login::Guest(account)),
-            Login::Proven(_) => self.allows(from).then_some(Login::Proven(Proof(account))),
+            Login::Proven(_) => self.allows(from).then_some(Login::Proven(LoginProof(account))),
         }
     }
 }

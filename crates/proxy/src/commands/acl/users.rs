@@ -8,24 +8,24 @@ use meridian_command::{
     acl::{User, is_word},
 };
 
-use super::Context;
+use super::HandlerContext;
 use crate::{
     auth::users::{DEFAULT_USER, change::change},
     clients::ClientFlags,
-    commands::Outcome,
+    commands::HandlerOutcome,
 };
 
-pub(crate) fn set_user(context: &Context<'_>, args: &Args<'_>) -> Result<Outcome, ReplyError> {
+pub(crate) fn set_user(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<HandlerOutcome, ReplyError> {
     let name = args[0].to_vec();
     if !is_word(&name) {
         return Err(ReplyError::new("ERR Usernames can't contain spaces or null characters"));
     }
     let rules: Vec<Vec<u8>> = args.from(1).iter().map(<[u8]>::to_vec).collect();
-    let all_channels = context.shared.process.config.load().new_users_have_channels;
-    let shared = Arc::clone(context.shared);
+    let all_channels = context.db.process.config.load().new_users_have_channels;
+    let db = Arc::clone(context.db);
     Ok(answered(context, async move {
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
-        change(&shared, |accounts| {
+        change(&db, |accounts| {
             let known = accounts.get(&name).map(|account| account.rules.clone());
             let before = known.clone();
             let mut user = known.unwrap_or_else(|| User::new(all_channels));
@@ -40,16 +40,19 @@ pub(crate) fn set_user(context: &Context<'_>, args: &Args<'_>) -> Result<Outcome
     }))
 }
 
-pub(crate) fn delete_users(context: &Context<'_>, args: &Args<'_>) -> Result<Outcome, ReplyError> {
+pub(crate) fn delete_users(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
     let mut names: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
     names.sort_unstable();
     names.dedup();
     if names.iter().any(|name| name == DEFAULT_USER) {
         return Err(ReplyError::new("ERR The 'default' user cannot be removed"));
     }
-    let shared = Arc::clone(context.shared);
+    let db = Arc::clone(context.db);
     Ok(answered(context, async move {
-        let removed = change(&shared, |accounts| {
+        let removed = change(&db, |accounts| {
             let there = names.iter().filter(|name| accounts.get(name).is_some());
             let edits: Vec<_> = there.map(|name| (name.clone(), None)).collect();
             let count = edits.len();
@@ -61,9 +64,9 @@ pub(crate) fn delete_users(context: &Context<'_>, args: &Args<'_>) -> Result<Out
 
 /// The reply of a change, which may fail.
 fn answered(
-    context: &Context<'_>,
+    context: &HandlerContext<'_>,
     reply: impl Future<Output = Result<Vec<u8>, ReplyError>> + Send + 'static,
-) -> Outcome {
+) -> HandlerOutcome {
     let protocol = context.session.protocol();
     let client = Arc::clone(context.session.client());
     client.set(ClientFlags::CHANGES_USERS, true);
@@ -76,5 +79,5 @@ fn answered(
             bytes
         })
     });
-    Outcome::Async(reply)
+    HandlerOutcome::Async(reply)
 }

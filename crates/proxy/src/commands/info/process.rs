@@ -3,11 +3,11 @@
 use meridian_rt::machine::{TICKS, stat_fields as fields};
 
 /// Size of the pages that `/proc` counts in.
-const PAGE: u64 = 4096;
+const PAGE_BYTES: u64 = 4096;
 
 /// A look at the process.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Process {
+pub(crate) struct ProcessStats {
     pub(crate) id: u32,
     pub(crate) system: String,
     pub(crate) executable: String,
@@ -26,14 +26,14 @@ pub(crate) struct Process {
     pub(crate) cpu_user_main: f64,
 }
 
-impl Process {
-    pub(crate) fn read() -> Process {
-        let mut process = Process {
+impl ProcessStats {
+    pub(crate) fn read() -> ProcessStats {
+        let mut process = ProcessStats {
             id: std::process::id(),
             system: system(),
             executable: std::env::current_exe()
                 .map_or_else(|_| String::new(), |path| path.display().to_string()),
-            ..Process::default()
+            ..ProcessStats::default()
         };
         process.read_stat(&proc_file("self/stat"));
         let main = proc_file(&format!("self/task/{}/stat", process.id));
@@ -50,7 +50,7 @@ impl Process {
         self.cpu_system = seconds(system);
         self.cpu_user_children = seconds(user_children);
         self.cpu_system_children = seconds(system_children);
-        self.resident = pages * PAGE;
+        self.resident = pages * PAGE_BYTES;
     }
 }
 
@@ -83,16 +83,16 @@ mod tests {
 
     #[test]
     fn a_name_with_spaces_and_parentheses_does_not_shift_the_fields() {
-        let mut process = Process::default();
+        let mut process = ProcessStats::default();
         process.read_stat("7 (a b) c) S 1 2 3 4 5 6 7 8 9 10 250 50 3 4 0 0 0 0 0 0 5 0");
         assert_eq!((process.cpu_user, process.cpu_system), (2.5, 0.5));
-        assert_eq!(process.resident, 5 * PAGE);
+        assert_eq!(process.resident, 5 * PAGE_BYTES);
     }
 
     #[cfg(target_os = "linux")]
     #[test]
     fn this_process_has_memory() {
-        let process = Process::read();
+        let process = ProcessStats::read();
         assert!(process.resident > 0 && process.resident_peak >= process.resident);
         assert!(process.machine_memory > process.resident);
     }

@@ -6,27 +6,52 @@ use meridian_command::{MODULES, Module, REDIS_VERSION, lookup};
 use meridian_router::pubsub::Space;
 use meridian_rt::clock::wall_micros;
 
-use super::{Report, Section, Shown};
+use super::{InfoReport, InfoSection, SectionVisibility};
 use crate::{
-    FollowerView, clients::ClientFlags, cluster::nodes::Told, commands::memory::in_use,
+    FollowerView, clients::ClientFlags, cluster::nodes::ClusterNodes, commands::memory::in_use,
     stats::counters::CommandCount,
 };
 
 /// In the order in which they are shown.
-pub(super) const SECTIONS: &[Section] = &[
-    Section { name: "server", title: "Server", shown: Shown::Default, write: server },
-    Section { name: "clients", title: "Clients", shown: Shown::Default, write: clients },
-    Section { name: "memory", title: "Memory", shown: Shown::Default, write: memory },
-    Section { name: "persistence", title: "Persistence", shown: Shown::Default, write: persistence },
-    Section { name: "stats", title: "Stats", shown: Shown::Default, write: stats },
-    Section { name: "replication", title: "Replication", shown: Shown::Default, write: replication },
-    Section { name: "cpu", title: "CPU", shown: Shown::Default, write: cpu },
-    Section { name: "modules", title: "Modules", shown: Shown::Default, write: modules },
-    Section { name: "commandstats", title: "Commandstats", shown: Shown::All, write: commandstats },
-    Section { name: "errorstats", title: "Errorstats", shown: Shown::Default, write: errorstats },
-    Section { name: "latencystats", title: "Latencystats", shown: Shown::All, write: latencystats },
-    Section { name: "cluster", title: "Cluster", shown: Shown::Default, write: cluster },
-    Section { name: "keyspace", title: "Keyspace", shown: Shown::Default, write: keyspace },
+pub(super) const SECTIONS: &[InfoSection] = &[
+    InfoSection { name: "server", title: "Server", shown: SectionVisibility::Default, write: server },
+    InfoSection { name: "clients", title: "Clients", shown: SectionVisibility::Default, write: clients },
+    InfoSection { name: "memory", title: "Memory", shown: SectionVisibility::Default, write: memory },
+    InfoSection {
+        name: "persistence",
+        title: "Persistence",
+        shown: SectionVisibility::Default,
+        write: persistence,
+    },
+    InfoSection { name: "stats", title: "Stats", shown: SectionVisibility::Default, write: stats },
+    InfoSection {
+        name: "replication",
+        title: "Replication",
+        shown: SectionVisibility::Default,
+        write: replication,
+    },
+    InfoSection { name: "cpu", title: "CPU", shown: SectionVisibility::Default, write: cpu },
+    InfoSection { name: "modules", title: "Modules", shown: SectionVisibility::Default, write: modules },
+    InfoSection {
+        name: "commandstats",
+        title: "Commandstats",
+        shown: SectionVisibility::All,
+        write: commandstats,
+    },
+    InfoSection {
+        name: "errorstats",
+        title: "Errorstats",
+        shown: SectionVisibility::Default,
+        write: errorstats,
+    },
+    InfoSection {
+        name: "latencystats",
+        title: "Latencystats",
+        shown: SectionVisibility::All,
+        write: latencystats,
+    },
+    InfoSection { name: "cluster", title: "Cluster", shown: SectionVisibility::Default, write: cluster },
+    InfoSection { name: "keyspace", title: "Keyspace", shown: SectionVisibility::Default, write: keyspace },
 ];
 
 /// Writes `name:value` lines.
@@ -39,9 +64,9 @@ macro_rules! fields {
     };
 }
 
-fn server(report: &Report, out: &mut String) {
-    let identity = &report.shared.process.identity;
-    let uptime = report.now.saturating_duration_since(report.shared.stats.started).as_secs();
+fn server(report: &InfoReport, out: &mut String) {
+    let identity = &report.db.process.identity;
+    let uptime = report.now.saturating_duration_since(report.db.stats.started).as_secs();
     let micros = wall_micros();
     fields!(out,
         "redis_version" => REDIS_VERSION,
@@ -66,7 +91,7 @@ fn server(report: &Report, out: &mut String) {
         "configured_hz" => 1,
         "lru_clock" => (micros / 1_000_000) & 0xFF_FFFF,
         "executable" => report.process.executable,
-        "config_file" => if report.shared.is_first() { identity.config_file.as_str() } else { "" },
+        "config_file" => if report.db.is_first() { identity.config_file.as_str() } else { "" },
         "io_threads_active" => 0,
         "meridian_version" => identity.version,
     );
@@ -75,8 +100,8 @@ fn server(report: &Report, out: &mut String) {
     }
 }
 
-fn clients(report: &Report, out: &mut String) {
-    let clients = report.shared.clients.list();
+fn clients(report: &InfoReport, out: &mut String) {
+    let clients = report.db.clients.list();
     let count = |what: ClientFlags| clients.iter().filter(|client| client.flags().contains(what)).count();
     let largest = |part: fn((usize, usize)) -> usize| {
         clients.iter().map(|client| part(client.memory())).max().unwrap_or(0)
@@ -84,27 +109,26 @@ fn clients(report: &Report, out: &mut String) {
     fields!(out,
         "connected_clients" => clients.len(),
         "cluster_connections" => 0,
-        "maxclients" => report.shared.process.config.load().max_clients,
+        "maxclients" => report.db.process.config.load().max_clients,
         "client_recent_max_input_buffer" => largest(|(_, query)| query),
         "client_recent_max_output_buffer" => largest(|(unsent, _)| unsent),
         "blocked_clients" => count(ClientFlags::BLOCKED),
-        "tracking_clients" => report.shared.tracking.counts().clients,
+        "tracking_clients" => report.db.tracking.counts().clients,
         "pubsub_clients" => count(ClientFlags::PUBSUB),
         "watching_clients" => clients.iter().filter(|client| client.watches()).count(),
         "clients_in_timeout_table" => 0,
-        "total_watched_keys" => report.shared.watched_keys.len(),
-        "total_blocking_keys" => report.shared.blocking_keys.len(),
-        "total_blocking_keys_on_nokey" => report.shared.blocking_keys_on_none.len(),
+        "total_watched_keys" => report.db.watched_keys.len(),
+        "total_blocking_keys" => report.db.blocking_keys.len(),
+        "total_blocking_keys_on_nokey" => report.db.blocking_keys_on_none.len(),
     );
 }
 
-fn memory(report: &Report, out: &mut String) {
+fn memory(report: &InfoReport, out: &mut String) {
     let process = &report.process;
     let (data, scripts) = (&report.contents.memory, &report.contents.scripts);
-    let clients = report.shared.clients.buffered();
+    let clients = report.db.clients.buffered();
     let script_bytes = scripts.script_bytes + scripts.library_bytes;
-    let data_bytes =
-        if report.shared.is_first() { report.shared.process.router.data_bytes() } else { data.used };
+    let data_bytes = if report.db.is_first() { report.db.process.router.data_bytes() } else { data.used };
     let allocated = in_use(process.resident, data_bytes);
     let fragmented = Excess::new(process.resident, allocated);
     let nothing = Excess::new(process.resident, process.resident);
@@ -167,9 +191,9 @@ fn memory(report: &Report, out: &mut String) {
     );
 }
 
-fn persistence(report: &Report, out: &mut String) {
+fn persistence(report: &InfoReport, out: &mut String) {
     let log = report.contents.memory.log;
-    let saved = report.shared.process.saving.saved();
+    let saved = report.db.process.saving.saved();
     let seconds = |took: Option<u64>| took.map_or(-1, u64::cast_signed);
     fields!(out,
         "loading" => 0,
@@ -211,16 +235,16 @@ fn persistence(report: &Report, out: &mut String) {
     );
 }
 
-fn stats(report: &Report, out: &mut String) {
-    let stats = &report.shared.stats;
+fn stats(report: &InfoReport, out: &mut String) {
+    let stats = &report.db.stats;
     let totals = &stats.totals;
     let rates = stats.rates();
     let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     let closed = load(&totals.output_limit_closed);
-    let channels = &report.shared.pubsub.table;
+    let channels = &report.db.pubsub.table;
     let counted = &report.contents.counted;
-    let refusals = &report.shared.acl_log;
-    let tracked = report.shared.tracking.counts();
+    let refusals = &report.db.acl_log;
+    let tracked = report.db.tracking.counts();
     fields!(out,
         "total_connections_received" => load(&totals.connections),
         "total_commands_processed" => load(&totals.commands),
@@ -283,9 +307,9 @@ fn stats(report: &Report, out: &mut String) {
     );
 }
 
-fn replication(report: &Report, out: &mut String) {
+fn replication(report: &InfoReport, out: &mut String) {
     let replication = &report.contents.replication;
-    let master = report.told.as_ref().and_then(Told::own_master);
+    let master = report.told.as_ref().and_then(ClusterNodes::own_master);
     fields!(out, "role" => if master.is_some() { "slave" } else { "master" });
     if let Some(master) = master {
         fields!(out,
@@ -322,7 +346,7 @@ fn replication(report: &Report, out: &mut String) {
     );
 }
 
-fn cpu(report: &Report, out: &mut String) {
+fn cpu(report: &InfoReport, out: &mut String) {
     let process = &report.process;
     fields!(out,
         "used_cpu_sys" => format_args!("{:.6}", process.cpu_system),
@@ -334,7 +358,7 @@ fn cpu(report: &Report, out: &mut String) {
     );
 }
 
-fn modules(_: &Report, out: &mut String) {
+fn modules(_: &InfoReport, out: &mut String) {
     for Module { name, version } in MODULES {
         // Writing to a String cannot fail.
         let _ = write!(
@@ -344,9 +368,9 @@ fn modules(_: &Report, out: &mut String) {
     }
 }
 
-fn commandstats(report: &Report, out: &mut String) {
+fn commandstats(report: &InfoReport, out: &mut String) {
     let mut by_scripts = report.contents.counted.script_calls.clone();
-    let mut counts = report.shared.stats.commands();
+    let mut counts = report.db.stats.commands();
     for (command, count) in &mut counts {
         let [calls, failed] = by_scripts.remove(command.spec().name).unwrap_or_default();
         count.calls += calls;
@@ -371,14 +395,14 @@ fn commandstats(report: &Report, out: &mut String) {
     }
 }
 
-fn latencystats(report: &Report, out: &mut String) {
-    let settings = report.shared.process.config.load();
+fn latencystats(report: &InfoReport, out: &mut String) {
+    let settings = report.db.process.config.load();
     if !settings.latency_tracking {
         return;
     }
     let shares: Vec<&str> =
         settings.latency_percentiles.split(' ').filter(|share| !share.is_empty()).collect();
-    for (command, histogram) in report.shared.stats.histograms() {
+    for (command, histogram) in report.db.stats.histograms() {
         let parts: Vec<String> = shares
             .iter()
             .filter_map(|share| {
@@ -395,14 +419,14 @@ fn latencystats(report: &Report, out: &mut String) {
     }
 }
 
-fn errorstats(report: &Report, out: &mut String) {
-    for (code, count) in report.shared.stats.errors() {
+fn errorstats(report: &InfoReport, out: &mut String) {
+    for (code, count) in report.db.stats.errors() {
         // Writing to a String cannot fail.
         let _ = write!(out, "errorstat_{code}:count={count}\r\n");
     }
 }
 
-fn cluster(report: &Report, out: &mut String) {
+fn cluster(report: &InfoReport, out: &mut String) {
     fields!(out,
         "cluster_enabled" => u8::from(report.told.is_some()),
         "meridian_epoch" => report.summary.epoch,
@@ -410,8 +434,8 @@ fn cluster(report: &Report, out: &mut String) {
         "meridian_shards" => report.summary.shards,
         "meridian_shards_led" => report.summary.led,
     );
-    let refused = match report.shared.is_first() {
-        true => report.shared.process.router.cross_slot().own().commands,
+    let refused = match report.db.is_first() {
+        true => report.db.process.router.cross_slot().own().commands,
         false => Vec::new(),
     };
     let by_command: Vec<String> =
@@ -422,13 +446,13 @@ fn cluster(report: &Report, out: &mut String) {
     );
 }
 
-fn keyspace(report: &Report, out: &mut String) {
-    for one in &report.contents.numbered {
+fn keyspace(report: &InfoReport, out: &mut String) {
+    for one in &report.contents.db_index {
         // Writing to a String cannot fail.
         let _ = write!(
             out,
             "db{}:keys={},expires={},avg_ttl={},subexpiry={}\r\n",
-            one.numbered, one.keys, one.expires, one.avg_ttl_ms, one.subexpiry
+            one.db_index, one.keys, one.expires, one.avg_ttl_ms, one.subexpiry
         );
     }
 }
