@@ -1,0 +1,86 @@
+//! CLIENT PAUSE: commands of this process' clients wait.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use meridian_command::{Command, EngineCommand, Flags};
+use meridian_rt::clock::Instant;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// The pause in force, if one is.
+#[derive(Debug, Default)]
+pub(crate) struct ClientPause {
+    on: AtomicBool,
+    window: Mutex<Option<PauseWindow>>,
+    ended: Notify,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PauseWindow {
+    until: Instant,
+    /// Reads wait too.
+    all: bool,
+}
+
+impl ClientPause {
+    /// Begins a pause. One under way is only ever made longer and stricter.
+    pub(crate) fn begin(&self, until: Instant, all: bool) {
+        let mut window = self.window.lock();
+        let before = window.filter(|window| window.until > Instant::now());
+        *window = Some(match before {
+            Some(before) => PauseWindow { until: before.until.max(until), all: before.all || all },
+            None => PauseWindow { until, all },
+        });
+        self.on.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn end(&self) {
+        *self.window.lock() = None;
+        self.on.store(false, Ordering::Release);
+        self.ended.notify_waiters();
+    }
+
+    /// Whether there may be a pause: cheap.
+    pub(crate) fn is_on(&self) -> bool {
+        self.on.load(Ordering::Acquire)
+    }
+
+    fn window(&self) -> Option<PauseWindow> {
+        let mut window = self.window.lock();
+        if window.is_some_and(|window| window.until <= Instant::now()) {
+            *window = None;
+            self.on.store(false, Ordering::Release);
+        }
+        *window
+    }
+
+    /// Whether a command has to wait.
+    pub(crate) fn holds(&self, command: Command) -> bool {
+        // These go through the log, but change no key.
+        let learns =
+            matches!(command, Command::Engine(EngineCommand::ScriptLoad | EngineCommand::ScriptFlush));
+        let spec = command.spec();
+        // Redis would tell its replicas of PUBLISH and PFCOUNT too.
+        let writes = spec.is_write() && !learns || spec.flags.contains(Flags::MAY_REPLICATE);
+        self.window().is_some_and(|window| window.all || writes)
+    }
+
+    /// Whether reads have to wait too.
+    pub(crate) fn holds_all(&self) -> bool {
+        self.window().is_some_and(|window| window.all)
+    }
+
+    /// Returns when a command of that kind need no longer wait.
+    pub(crate) async fn over(&self, command: Command) {
+        loop {
+            let ended = self.ended.notified();
+            tokio::pin!(ended);
+            ended.as_mut().enable();
+            let Some(window) = self.window().filter(|_| self.holds(command)) else { return };
+            tokio::select! {
+                () = ended => {}
+                () = tokio::time::sleep_until(window.until) => {}
+            }
+        }
+    }
+}

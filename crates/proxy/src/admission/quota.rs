@@ -1,0 +1,358 @@
+//! What the users of a database may use up together: commands per second and per day, bytes of a command, connections.
+//!
+//! The limits are those of the cluster. Every process has a share of the rate ([`meridian_router::Rates`]); of the other limits
+//! it has what the others do not use, which it learns about once a second.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
+    time::Duration,
+};
+
+use meridian_command::{Command, ProxyCommand, ReplyError};
+use meridian_router::{DatabaseLoad, Limited, Share};
+use meridian_rt::clock::{Instant, wall_ms};
+use meridian_topology::Limits;
+use parking_lot::Mutex;
+
+use crate::transaction::Transaction;
+
+/// How a command counts for the limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QuotaRole {
+    /// It can be refused by itself.
+    Alone,
+    /// It changes how the next commands are executed. If it were refused, those of a pipeline would run in the wrong way.
+    Setup,
+    /// It goes on with a transaction that was let in. That may take a second burst, which later commands wait for.
+    Queued,
+    /// It ends such a transaction, and counts for MULTI too.
+    Exec,
+}
+
+impl QuotaRole {
+    pub(crate) fn of(command: Command, transaction: Option<&Transaction>) -> QuotaRole {
+        use ProxyCommand as C;
+        let goes_on =
+            transaction.is_some_and(|transaction| transaction.len() > 0 && !transaction.has_failed());
+        match command {
+            Command::Proxy(C::Exec) if goes_on => QuotaRole::Exec,
+            Command::Proxy(C::Multi | C::Exec | C::Discard | C::Reset | C::Quit) => QuotaRole::Setup,
+            _ if goes_on => QuotaRole::Queued,
+            Command::Proxy(
+                C::Select
+                | C::Auth
+                | C::Hello
+                | C::Unwatch
+                | C::Readonly
+                | C::Readwrite
+                | C::Asking
+                | C::ClientIdempotency
+                | C::ClientConsistency
+                | C::ClientReply
+                | C::ClientTracking
+                | C::ClientCaching
+                | C::ClientNoTouch,
+            ) if transaction.is_none() => QuotaRole::Setup,
+            _ => QuotaRole::Alone,
+        }
+    }
+}
+
+/// The limit of commands that is nearest to being used up, as this process sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuotaAllowance {
+    /// Commands per second, or per day.
+    pub limit: u64,
+    /// Commands that would be let through now.
+    pub remaining: u64,
+    /// Seconds until the whole limit is available again.
+    pub reset_seconds: u64,
+}
+
+/// A token bucket.
+#[derive(Debug, Default)]
+struct TokenBucket {
+    /// Commands per second, and at once, of the whole database; no rate is no limit.
+    limit: u64,
+    limit_burst: u64,
+    /// The same for this process.
+    rate: f64,
+    burst: f64,
+    /// Commands that were let through and are not paid off, as of `at`.
+    debt: f64,
+    at: Duration,
+    /// Commands that were let through or refused since the last report.
+    asked: u64,
+}
+
+impl TokenBucket {
+    fn pay_off(&mut self, now: Duration) {
+        self.debt = (self.debt - now.saturating_sub(self.at).as_secs_f64() * self.rate).max(0.0);
+        self.at = self.at.max(now);
+    }
+
+    fn share(&mut self, share: Share) {
+        let burst = (self.limit_burst as f64 * share.burst).max(1.0);
+        if burst < self.burst {
+            // The burst that it has used in good faith is not taken from the next seconds.
+            self.debt = self.debt.min(burst.max(self.debt - self.burst + burst));
+        }
+        (self.rate, self.burst) = (self.limit as f64 * share.rate, burst);
+    }
+}
+
+/// Lets so many commands through that limits allow.
+#[derive(Debug)]
+pub(crate) struct QuotaLimiter {
+    /// There is a limit: nothing else is looked at otherwise.
+    is_on: AtomicBool,
+    began: Instant,
+    bucket: Mutex<TokenBucket>,
+    per_day: AtomicU64,
+    /// What all processes have used today, as was last heard.
+    used_today: AtomicU64,
+    left_today: AtomicI64,
+    request_bytes: AtomicU64,
+    connections: AtomicU64,
+    connections_elsewhere: AtomicU64,
+}
+
+impl Default for QuotaLimiter {
+    fn default() -> QuotaLimiter {
+        let zero = || AtomicU64::new(0);
+        QuotaLimiter {
+            is_on: AtomicBool::new(false),
+            began: Instant::now(),
+            bucket: Mutex::default(),
+            per_day: zero(),
+            used_today: zero(),
+            left_today: AtomicI64::new(0),
+            request_bytes: zero(),
+            connections: zero(),
+            connections_elsewhere: zero(),
+        }
+    }
+}
+
+impl QuotaLimiter {
+    /// Puts limits into force. `load` is what all processes use, as far as is known; `connections` are those of this one.
+    pub(crate) fn set(&self, limits: &Limits, load: Option<&DatabaseLoad>, connections: u64) {
+        let set = |what: &AtomicU64, value| what.store(value, Ordering::Relaxed);
+        let limit = limits.commands_per_second;
+        let burst = if limits.burst == 0 { limit } else { limits.burst };
+        let mut bucket = self.bucket.lock();
+        if (bucket.limit, bucket.limit_burst) != (limit, burst) {
+            bucket.pay_off(self.began.elapsed());
+            (bucket.limit, bucket.limit_burst) = (limit, burst);
+            bucket.share(Share::WHOLE);
+        }
+        drop(bucket);
+        let used = load.and_then(|load| load.today).map_or(0, |today| today.commands);
+        self.set_day(limits.commands_per_day, used);
+        set(&self.request_bytes, limits.request_bytes);
+        set(&self.connections, limits.connections);
+        let all = load.map_or(0, |load| load.connections);
+        set(&self.connections_elsewhere, all.saturating_sub(connections));
+        let is_on = limit > 0 || limits.commands_per_day > 0 || limits.request_bytes > 0;
+        self.is_on.store(is_on, Ordering::Release);
+    }
+
+    /// What was heard of the day lacks what this process has let through since. So it gives nothing back, unless a new day has
+    /// begun, in which less is used.
+    fn set_day(&self, limit: u64, used: u64) {
+        let left = i64::try_from(limit.saturating_sub(used)).unwrap_or(i64::MAX);
+        let is_other_limit = self.per_day.swap(limit, Ordering::Relaxed) != limit;
+        if self.used_today.swap(used, Ordering::Relaxed) > used || is_other_limit {
+            self.left_today.store(left, Ordering::Relaxed);
+        } else {
+            self.left_today.fetch_min(left, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether there is any limit for commands. Costs no more than reading a number.
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Lets one more connection in, where there are `here` in this process; or says why not.
+    ///
+    /// # Errors
+    /// If there are as many as there may be.
+    pub(crate) fn connect(&self, here: usize) -> Result<(), ReplyError> {
+        let limit = self.connections.load(Ordering::Relaxed);
+        let all = here as u64 + self.connections_elsewhere.load(Ordering::Relaxed);
+        if limit > 0 && all >= limit {
+            return Err(ReplyError::new("ERR max concurrent connections exceeded"));
+        }
+        Ok(())
+    }
+
+    /// Lets a command through that has these words, or says why not.
+    ///
+    /// # Errors
+    /// If a limit is used up.
+    pub(crate) fn admit(&self, words: &[&[u8]], role: QuotaRole) -> Result<(), ReplyError> {
+        let limit = self.request_bytes.load(Ordering::Relaxed);
+        let bytes: usize = words.iter().map(|word| word.len()).sum();
+        if limit > 0 && bytes as u64 > limit {
+            let text = format!("ERR max request size exceeded. Limit: {limit} bytes, Actual: {bytes} bytes");
+            return Err(ReplyError::from_text(text));
+        }
+        self.take_turn(self.began.elapsed(), role)?;
+        let limit = self.per_day.load(Ordering::Relaxed);
+        if limit > 0
+            && self.left_today.fetch_sub(1, Ordering::Relaxed) <= 0
+            && matches!(role, QuotaRole::Alone | QuotaRole::Queued)
+        {
+            let text = format!("ERR max daily request limit exceeded. Limit: {limit}, Usage: {limit}.");
+            return Err(ReplyError::from_text(text));
+        }
+        Ok(())
+    }
+
+    fn take_turn(&self, now: Duration, role: QuotaRole) -> Result<(), ReplyError> {
+        let mut bucket = self.bucket.lock();
+        let (cost, most) = match role {
+            _ if bucket.limit == 0 => return Ok(()),
+            QuotaRole::Setup => return Ok(()),
+            QuotaRole::Alone => (1_u8, bucket.burst),
+            QuotaRole::Queued => (1, bucket.burst + bucket.limit_burst as f64),
+            QuotaRole::Exec => (2, f64::INFINITY),
+        };
+        bucket.asked += u64::from(cost);
+        bucket.pay_off(now);
+        // The margin is for rounding.
+        if bucket.debt + f64::from(cost) > most + 1e-6 {
+            let limit = bucket.limit;
+            return Err(ReplyError::from_text(format!(
+                "ERR max requests per second exceeded. Limit: {limit}"
+            )));
+        }
+        bucket.debt += f64::from(cost);
+        Ok(())
+    }
+
+    /// See [`QuotaAllowance`]. `None` without a limit of commands.
+    pub(crate) fn allowance(&self) -> Option<QuotaAllowance> {
+        const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+        if !self.is_on() {
+            return None;
+        }
+        let mut bucket = self.bucket.lock();
+        bucket.pay_off(self.began.elapsed());
+        let per_second = QuotaAllowance {
+            limit: bucket.limit,
+            remaining: (bucket.burst - bucket.debt) as u64,
+            reset_seconds: (bucket.debt / bucket.rate).ceil() as u64,
+        };
+        let per_day = QuotaAllowance {
+            limit: self.per_day.load(Ordering::Relaxed),
+            remaining: self.left_today.load(Ordering::Relaxed).try_into().unwrap_or(0),
+            reset_seconds: SECONDS_PER_DAY - wall_ms() / 1000 % SECONDS_PER_DAY,
+        };
+        [per_day, per_second].into_iter().filter(|one| one.limit > 0).min_by_key(|one| one.remaining)
+    }
+}
+
+impl Limited for QuotaLimiter {
+    fn take_asked(&self) -> Option<(u64, u64)> {
+        let mut bucket = self.bucket.lock();
+        (bucket.limit > 0).then(|| (std::mem::take(&mut bucket.asked), bucket.limit))
+    }
+
+    fn set_share(&self, share: Share) {
+        let mut bucket = self.bucket.lock();
+        bucket.pay_off(self.began.elapsed());
+        bucket.share(share);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_router::DatabaseUsage;
+
+    use super::*;
+
+    fn limiter(limits: Limits, load: Option<&DatabaseLoad>) -> QuotaLimiter {
+        let limiter = QuotaLimiter::default();
+        limiter.set(&limits, load, 0);
+        limiter
+    }
+
+    fn admitted(limiter: &QuotaLimiter, now_ms: u64, tries: usize) -> usize {
+        (0..tries)
+            .filter(|_| limiter.take_turn(Duration::from_millis(now_ms), QuotaRole::Alone).is_ok())
+            .count()
+    }
+
+    #[test]
+    fn as_many_commands_pass_as_a_second_has() {
+        let limits = Limits { commands_per_second: 100, burst: 10, ..Limits::default() };
+        let limiter = limiter(limits, None);
+        assert!(limiter.is_on());
+        assert_eq!(admitted(&limiter, 1000, 500), 10, "the burst");
+        assert_eq!(admitted(&limiter, 1050, 500), 5, "and what has come back since");
+        let second: usize = (0..1000).map(|ms| admitted(&limiter, 2000 + ms, 3)).sum();
+        assert!((100..=111).contains(&second), "{second}");
+    }
+
+    #[test]
+    fn a_process_keeps_to_its_share() {
+        let limiter = limiter(Limits { commands_per_second: 100, ..Limits::default() }, None);
+        assert_eq!(admitted(&limiter, 1000, 500), 100);
+        limiter.set_share(Share { rate: 0.25, burst: 0.25 });
+        assert_eq!([1000, 1400, 9000].map(|now_ms| admitted(&limiter, now_ms, 500)), [0, 10, 25]);
+    }
+
+    #[test]
+    fn a_transaction_that_has_begun_is_finished_and_paid_for() {
+        let limiter = limiter(Limits { commands_per_second: 10, ..Limits::default() }, None);
+        assert_eq!(admitted(&limiter, 1000, 10), 10);
+        for role in
+            [QuotaRole::Setup, QuotaRole::Queued, QuotaRole::Queued, QuotaRole::Queued, QuotaRole::Exec]
+        {
+            assert_eq!(limiter.take_turn(Duration::from_secs(1), role), Ok(()), "{role:?}");
+        }
+        assert_eq!([1500, 1600].map(|now_ms| admitted(&limiter, now_ms, 10)), [0, 1]);
+    }
+
+    #[test]
+    fn a_day_and_a_request_have_their_limits() {
+        let today = DatabaseUsage { commands: 8, ..DatabaseUsage::default() };
+        let load = DatabaseLoad { today: Some(today), connections: 2, ..DatabaseLoad::default() };
+        let limits = Limits { commands_per_day: 10, request_bytes: 5, connections: 3, ..Limits::default() };
+        let limiter = limiter(limits, Some(&load));
+        let text = |words: &[&[u8]]| {
+            limiter.admit(words, QuotaRole::Alone).err().map(|error| error.text().into_owned())
+        };
+        assert_eq!(
+            text(&[b"GET", b"abc"]).as_deref(),
+            Some("ERR max request size exceeded. Limit: 5 bytes, Actual: 6 bytes")
+        );
+        assert_eq!((text(&[b"PING"]), text(&[b"PING"])), (None, None));
+        assert_eq!(
+            text(&[b"PING"]).as_deref(),
+            Some("ERR max daily request limit exceeded. Limit: 10, Usage: 10.")
+        );
+        assert!(limiter.connect(0).is_ok() && limiter.connect(1).is_err());
+    }
+
+    #[test]
+    fn a_day_gives_nothing_back_before_the_next_one() {
+        let limits = Limits { commands_per_day: 10, ..Limits::default() };
+        let limiter = limiter(limits.clone(), None);
+        let admitted = || (0..20).filter(|_| limiter.admit(&[b"PING"], QuotaRole::Alone).is_ok()).count();
+        assert_eq!(admitted(), 10);
+        for (heard, left) in [(4, 0), (10, 0), (3, 7)] {
+            let today = DatabaseUsage { commands: heard, ..DatabaseUsage::default() };
+            let load = DatabaseLoad { today: Some(today), ..DatabaseLoad::default() };
+            limiter.set(&limits, Some(&load), 0);
+            assert_eq!(admitted(), left, "{heard} were heard of");
+        }
+    }
+
+    #[test]
+    fn without_limits_nothing_is_looked_at() {
+        assert!(!limiter(Limits::default(), None).is_on());
+    }
+}

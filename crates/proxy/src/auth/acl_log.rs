@@ -1,0 +1,192 @@
+//! What was refused to users, for `ACL LOG`: authentications, commands, keys, channels.
+//!
+//! Equal ones that follow within a minute are one entry, as in Redis, so that a client that tries passwords does not push
+//! everything else out.
+
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use meridian_command::acl::Refused;
+use meridian_rt::clock::{Instant, wall_micros};
+use parking_lot::Mutex;
+
+use crate::{Settings, clients::Client};
+
+/// How long an entry takes in equal refusals.
+const GROUPING_WINDOW_MS: u64 = 60_000;
+/// So many of the newest entries are looked at for an equal one.
+const GROUPING_DEPTH: usize = 10;
+/// Of a name given by a client.
+const NAME_BYTES_MAX: usize = 1024;
+
+/// What was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AclLogReason {
+    /// To become a user.
+    Auth,
+    /// Something that the user may not do.
+    Denied(Refused),
+}
+
+impl AclLogReason {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            AclLogReason::Auth => "auth",
+            AclLogReason::Denied(refused) => refused.name(),
+        }
+    }
+}
+
+/// Where it was asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AclLogContext {
+    TopLevel,
+    Multi,
+    Lua,
+}
+
+impl AclLogContext {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            AclLogContext::TopLevel => "toplevel",
+            AclLogContext::Multi => "multi",
+            AclLogContext::Lua => "lua",
+        }
+    }
+}
+
+/// What is the same in equal refusals.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AclLogKey {
+    pub(crate) reason: AclLogReason,
+    pub(crate) place: AclLogContext,
+    /// The command, key or channel.
+    pub(crate) object: Vec<u8>,
+    pub(crate) user: Vec<u8>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct AclLogEntry {
+    pub(crate) id: u64,
+    pub(crate) count: u64,
+    pub(crate) subject: AclLogKey,
+    pub(crate) created_ms: u64,
+    pub(crate) updated_ms: u64,
+    /// As in `CLIENT LIST`.
+    pub(crate) client: Vec<u8>,
+}
+
+/// The log, and how often each reason was met.
+#[derive(Debug, Default)]
+pub(crate) struct AclLog {
+    log: Mutex<AclLogEntries>,
+    pub(crate) auth: AtomicU64,
+    pub(crate) commands: AtomicU64,
+    pub(crate) keys: AtomicU64,
+    pub(crate) channels: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct AclLogEntries {
+    /// Newest first.
+    entries: VecDeque<AclLogEntry>,
+    next_id: u64,
+}
+
+impl AclLog {
+    /// Notes that something was refused to a client, so many times.
+    pub(crate) fn add(&self, settings: &Settings, client: &Client, subject: AclLogKey, count: u64) {
+        let counter = match subject.reason {
+            AclLogReason::Auth => &self.auth,
+            AclLogReason::Denied(Refused::Command) => &self.commands,
+            AclLogReason::Denied(Refused::Key) => &self.keys,
+            AclLogReason::Denied(Refused::Channel) => &self.channels,
+        };
+        counter.fetch_add(count, Ordering::Relaxed);
+        let mut line = Vec::new();
+        client.describe(Instant::now(), &mut line);
+        let kept = usize::try_from(settings.refusals_length).unwrap_or(usize::MAX);
+        self.note(kept, wall_micros() / 1000, subject, count, line);
+    }
+
+    fn note(&self, kept: usize, now_ms: u64, mut subject: AclLogKey, count: u64, client: Vec<u8>) {
+        subject.user.truncate(NAME_BYTES_MAX);
+        subject.object.truncate(NAME_BYTES_MAX);
+        let mut log = self.log.lock();
+        if kept == 0 {
+            log.entries.clear();
+            return;
+        }
+        let equal = log.entries.iter().take(GROUPING_DEPTH).position(|entry| {
+            entry.subject == subject && now_ms.saturating_sub(entry.updated_ms) <= GROUPING_WINDOW_MS
+        });
+        let mut entry = equal.and_then(|place| log.entries.remove(place)).unwrap_or_else(|| {
+            let id = log.next_id;
+            log.next_id += 1;
+            AclLogEntry { id, count: 0, subject, created_ms: now_ms, updated_ms: now_ms, client: Vec::new() }
+        });
+        entry.count += count;
+        entry.updated_ms = now_ms;
+        entry.client = client;
+        log.entries.push_front(entry);
+        log.entries.truncate(kept);
+    }
+
+    /// The newest entries.
+    pub(crate) fn newest(&self, count: usize) -> Vec<AclLogEntry> {
+        self.log.lock().entries.iter().take(count).cloned().collect()
+    }
+
+    /// Forgets all.
+    pub(crate) fn clear(&self) {
+        self.log.lock().entries.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn subject(user: &str) -> AclLogKey {
+        let user = user.as_bytes().to_vec();
+        AclLogKey {
+            reason: AclLogReason::Auth,
+            place: AclLogContext::TopLevel,
+            object: b"AUTH".to_vec(),
+            user,
+        }
+    }
+
+    #[test]
+    fn equal_refusals_of_a_minute_are_one_entry() {
+        let refusals = AclLog::default();
+        let note = |now_ms, user: &str, client: &[u8]| {
+            refusals.note(128, now_ms, subject(user), 1, client.to_vec());
+        };
+        note(1000, "default", b"a");
+        note(2000, "other", b"");
+        note(61_000, "default", b"b");
+        note(121_001, "default", b"");
+        let newest = refusals.newest(10);
+        let seen: Vec<_> = newest.iter().map(|entry| (entry.id, entry.count, entry.created_ms)).collect();
+        assert_eq!(seen, [(2, 1, 121_001), (0, 2, 1000), (1, 1, 2000)]);
+        assert_eq!(newest[1].client, b"b");
+        assert_eq!(refusals.newest(1).len(), 1);
+        let in_script = AclLogKey { place: AclLogContext::Lua, ..subject("default") };
+        refusals.note(128, 121_001, in_script, 7, Vec::new());
+        assert_eq!(refusals.newest(1)[0].count, 7);
+        for number in 0..200 {
+            note(121_001, &number.to_string(), b"");
+        }
+        assert_eq!(refusals.newest(1000).len(), 128);
+        refusals.note(3, 121_001, subject("last"), 1, Vec::new());
+        assert_eq!(refusals.newest(1000).len(), 3);
+        refusals.note(0, 121_001, subject("last"), 1, Vec::new());
+        assert!(refusals.newest(10).is_empty());
+        note(121_001, "last", b"");
+        refusals.clear();
+        assert!(refusals.newest(10).is_empty());
+    }
+}

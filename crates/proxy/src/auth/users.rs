@@ -1,0 +1,371 @@
+//! The users as this process knows them.
+//!
+//! They come with the cluster map and are changed by the meta group ([`change`]); what follows for connections here is
+//! seen to by [`follow`]. A session holds its account and asks before every command whether there are newer ones, which
+//! costs one look at a number.
+
+pub(crate) mod change;
+pub(crate) mod follow;
+mod proof;
+
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use meridian_command::{
+    Route,
+    acl::{Grant, User},
+};
+use meridian_router::Router;
+use meridian_topology::{AllowList, ClusterMap, DatabaseId, ReadLevel};
+use parking_lot::RwLock;
+use tokio::sync::watch;
+
+pub(crate) use meridian_topology::DEFAULT_USER;
+pub(crate) use proof::{Login, LoginError, LoginProof};
+
+/// The last use of a token is told so often, in milliseconds.
+const USE_REPORT_INTERVAL_MS: u64 = 60_000;
+
+/// A user and its rules.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(crate) name: Vec<u8>,
+    /// The epochs in which it was made and last changed; 0 for `default` as it is at first.
+    made: u64,
+    revision: u64,
+    pub(crate) rules: User,
+    /// How new what it reads has to be, if its rules say so.
+    pub(crate) reads: Option<ReadLevel>,
+    unrestricted: bool,
+    has_expired: bool,
+    /// A client has sent something as this user since that was last told, and when that was.
+    is_used: AtomicBool,
+    use_told_ms: AtomicU64,
+    grant: OnceLock<Vec<u8>>,
+}
+
+impl Account {
+    fn new(name: &[u8], made: u64, revision: u64, rules: User) -> Arc<Account> {
+        Arc::new(Account::of(name, made, revision, rules))
+    }
+
+    fn of(name: &[u8], made: u64, revision: u64, rules: User) -> Account {
+        let unrestricted = rules.is_unrestricted();
+        // A later version may know others.
+        let reads = rules.reads().and_then(|level| level.parse().ok());
+        let (name, grant) = (name.to_vec(), OnceLock::new());
+        let (has_expired, is_used, use_told_ms) = Default::default();
+        Account { name, made, revision, rules, reads, unrestricted, has_expired, is_used, use_told_ms, grant }
+    }
+
+    /// A client has sent something as this user.
+    pub(crate) fn note_use(&self) {
+        if !self.is_used.load(Ordering::Relaxed) {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether it may do everything.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.unrestricted
+    }
+
+    /// Whether this is a later state of the same user; `default` is always the same.
+    pub(crate) fn is_still(&self, earlier: &Account) -> bool {
+        !self.has_expired
+            && self.name == earlier.name
+            && (self.made == earlier.made || self.name == DEFAULT_USER)
+    }
+
+    /// What the shard that runs a script gets as its slots: those, and what the script may do where that is not
+    /// everything. Where somebody monitors, the shard is asked to tell what the script calls.
+    pub(crate) fn granted<'s>(&self, route: Route, slots: &'s str, monitored: bool) -> Cow<'s, [u8]> {
+        if route != Route::Script || self.unrestricted && !monitored {
+            return slots.as_bytes().into();
+        }
+        let asks: &[u8] = if monitored { b"!" } else { b"" };
+        if self.unrestricted {
+            return [asks, slots.as_bytes()].concat().into();
+        }
+        let grant = self.grant.get_or_init(|| Grant::encode(&self.name, &self.rules));
+        [asks, slots.as_bytes(), b"|", grant].concat().into()
+    }
+}
+
+/// All users, at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Accounts {
+    version: u64,
+    by_name: BTreeMap<Vec<u8>, Arc<Account>>,
+    /// Those of this process, see [`Users::add_own`].
+    own: BTreeMap<Vec<u8>, Arc<Account>>,
+    allowed: AllowList,
+}
+
+impl Accounts {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
+        self.by_name.get(name).or_else(|| self.own.get(name))
+    }
+
+    /// All of the cluster, by name.
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Account>> {
+        self.by_name.values()
+    }
+
+    /// The user that a connection is at first.
+    ///
+    /// # Panics
+    /// In any database but the first: only that has one.
+    pub(crate) fn default_account(&self) -> &Arc<Account> {
+        self.get(DEFAULT_USER).expect("the first database always has a default user")
+    }
+
+    /// Whether the database serves clients at this address.
+    pub(crate) fn allows(&self, address: IpAddr) -> bool {
+        self.allowed.allows(address)
+    }
+
+    /// Tells the cluster which users were used.
+    pub(crate) fn report_uses(&self, router: &Router, database: DatabaseId) {
+        let now_ms = router.wall_ms();
+        for account in self.by_name.values() {
+            if now_ms.abs_diff(account.use_told_ms.load(Ordering::Relaxed)) >= USE_REPORT_INTERVAL_MS
+                && account.is_used.swap(false, Ordering::Relaxed)
+            {
+                account.use_told_ms.store(now_ms, Ordering::Relaxed);
+                router.served().note_use(database, &account.name, now_ms);
+            }
+        }
+    }
+
+    /// Whether no user has a password.
+    pub(crate) fn have_no_password(&self) -> bool {
+        self.by_name.values().chain(self.own.values()).all(|account| account.rules.passwords().is_empty())
+    }
+
+    /// Grows with every change.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Users {
+    accounts: RwLock<Arc<Accounts>>,
+    version: AtomicU64,
+    /// The epoch of the map that they are from.
+    epoch: watch::Sender<u64>,
+    /// `default` as long as nobody has changed it; `None` in databases besides the first, which have no such user.
+    initial: Option<Arc<Account>>,
+    database: DatabaseId,
+}
+
+impl Users {
+    /// `password` is that of `default` as long as nobody has changed that user; empty is none.
+    pub(crate) fn new(password: &str) -> Users {
+        let password = Some(password.as_bytes()).filter(|password| !password.is_empty());
+        let initial = Account::new(DEFAULT_USER, 0, 0, User::all_powerful(password));
+        let by_name = [(DEFAULT_USER.to_vec(), Arc::clone(&initial))].into();
+        let accounts = RwLock::new(Arc::new(Accounts { by_name, ..Accounts::default() }));
+        let (version, epoch) = (AtomicU64::new(0), watch::Sender::new(0));
+        Users { accounts, version, epoch, initial: Some(initial), database: DatabaseId::DEFAULT }
+    }
+
+    /// Those of a database besides the first.
+    pub(crate) fn of(database: DatabaseId) -> Users {
+        let accounts = Accounts::default();
+        Users {
+            accounts: RwLock::new(Arc::new(accounts)),
+            version: AtomicU64::new(0),
+            epoch: watch::Sender::new(0),
+            initial: None,
+            database,
+        }
+    }
+
+    /// The users now.
+    pub(crate) fn load(&self) -> Arc<Accounts> {
+        Arc::clone(&self.accounts.read())
+    }
+
+    /// That of [`Accounts::version`].
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Whether the users are those of this epoch or later.
+    pub(crate) fn has_reached(&self, epoch: u64) -> bool {
+        epoch == 0 || *self.epoch.borrow() >= epoch
+    }
+
+    /// Waits until the users are those of this epoch or later, and connections know it.
+    pub(crate) async fn reached(&self, epoch: u64) {
+        let mut epochs = self.epoch.subscribe();
+        // The sender lives as long as this does.
+        let _ = epochs.wait_for(|reached| *reached >= epoch).await;
+    }
+
+    /// Lets a user in that only this process knows: neither the cluster map nor `ACL LIST` has it. False if the cluster has
+    /// one of that name, which comes first.
+    pub(crate) fn add_own(&self, name: &[u8], rules: User) -> bool {
+        let mut accounts = self.accounts.write();
+        let (mut own, version) = (accounts.own.clone(), accounts.version + 1);
+        own.insert(name.to_vec(), Account::new(name, 0, 0, rules));
+        let is_free = !accounts.by_name.contains_key(name);
+        *accounts = Arc::new(Accounts {
+            version,
+            by_name: accounts.by_name.clone(),
+            own,
+            allowed: accounts.allowed.clone(),
+        });
+        self.version.store(version, Ordering::Release);
+        is_free
+    }
+
+    /// Takes over the users of a map, as they are at `now_ms`. Answers those before, if they were others.
+    pub(crate) fn take(&self, map: &ClusterMap, now_ms: u64) -> Option<Arc<Accounts>> {
+        let before = self.load();
+        let none = BTreeMap::new();
+        let kept = map.databases.get(&self.database).map_or(&none, |database| &database.users);
+        let mut by_name = BTreeMap::new();
+        let allowed = map.databases.get(&self.database).map(|database| database.limits.allowed.clone());
+        let allowed = allowed.unwrap_or_default();
+        // Earlier versions let every database make a user `default`.
+        for (name, user) in kept.iter().filter(|(name, _)| self.initial.is_some() || *name != DEFAULT_USER) {
+            let has_expired = user.token.has_expired(now_ms);
+            let is_same = |account: &&Arc<Account>| {
+                (account.revision, account.has_expired) == (user.revision, has_expired)
+            };
+            let same = before.get(name).filter(is_same);
+            let account = same.cloned().unwrap_or_else(|| {
+                let rules = User::of_rules(user.rules.iter().map(Vec::as_slice));
+                let rules = rules.unwrap_or_else(|error| {
+                    let name = name.escape_ascii();
+                    tracing::error!(%name, reason = error.text(), "a user is off here: this version of the program does not understand its rules");
+                    User::default()
+                });
+                Arc::new(Account { has_expired, ..Account::of(name, user.made, user.revision, without_listing(rules)) })
+            });
+            by_name.insert(name.clone(), account);
+        }
+        if let Some(initial) = &self.initial {
+            by_name.entry(DEFAULT_USER.to_vec()).or_insert_with(|| Arc::clone(initial));
+        }
+        let unchanged = allowed == before.allowed
+            && by_name.len() == before.by_name.len()
+            && by_name.values().zip(before.by_name.values()).all(|(new, old)| Arc::ptr_eq(new, old));
+        if !unchanged {
+            let version = before.version + 1;
+            *self.accounts.write() =
+                Arc::new(Accounts { version, by_name, own: before.own.clone(), allowed });
+            self.version.store(version, Ordering::Release);
+        }
+        (!unchanged).then_some(before)
+    }
+
+    /// Says that the users of a map are taken over, and that whoever must not stay for it has been told.
+    pub(crate) fn arrived(&self, map: &ClusterMap) {
+        self.epoch.send_replace(map.epoch.0);
+    }
+}
+
+/// Takes RANDOMKEY from read-only tokens of earlier versions, whose rules left it in.
+fn without_listing(mut user: User) -> User {
+    const EARLIER: &str = "-@all +@read -@write -@dangerous -scan +ping +echo +@transaction";
+    if user.root().commands_text() == EARLIER {
+        user.set_all(&[b"-randomkey"], false).expect("the rule is known");
+    }
+    user
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::{Database, Epoch, ShardId, SlotMap, UserChange};
+
+    use super::*;
+
+    #[test]
+    fn a_user_that_was_made_again_is_another_and_the_default_user_stays_itself() {
+        let slots = SlotMap::spread(&[ShardId(1)]);
+        let database = Database::new("default", slots);
+        let databases = [(DatabaseId::DEFAULT, database.into())].into();
+        let mut map = ClusterMap { epoch: Epoch(3), databases, ..ClusterMap::default() };
+        let users = Users::new("secret");
+        assert!(users.take(&map, 0).is_none());
+        assert!(users.load().default_account().rules.admits(b"secret"));
+        let first = Arc::clone(users.load().default_account());
+        let change = |map: &mut ClusterMap, name: &[u8], revision, rules: Option<&[u8]>| {
+            let rules = rules.map(|rule| vec![b"on".to_vec(), rule.to_vec()]);
+            let change = UserChange {
+                name: name.to_vec(),
+                revision,
+                rules,
+                token: meridian_topology::Token::default(),
+            };
+            map.change_users(DatabaseId::DEFAULT, vec![change]).expect("as expected");
+            map.epoch.0 += 1;
+        };
+        change(&mut map, b"bob", 0, Some(b"+get"));
+        assert!(users.take(&map, 0).is_some());
+        let bob = Arc::clone(users.load().get(b"bob").expect("there"));
+        change(&mut map, b"bob", 4, Some(b"+set"));
+        change(&mut map, DEFAULT_USER, 0, Some(b"nopass"));
+        users.take(&map, 0).expect("changed");
+        assert!(users.load().get(b"bob").expect("there").is_still(&bob));
+        assert!(users.load().default_account().is_still(&first));
+        assert_eq!(users.version(), 2);
+        change(&mut map, b"bob", 5, None);
+        change(&mut map, b"bob", 0, Some(b"+set"));
+        users.take(&map, 0).expect("changed");
+        assert!(!users.load().get(b"bob").expect("there").is_still(&bob));
+        let same = Arc::clone(users.load().get(b"bob").expect("there"));
+        map.epoch.0 += 1;
+        assert!(users.take(&map, 0).is_none());
+        assert!(Arc::ptr_eq(&same, users.load().get(b"bob").expect("there")));
+    }
+
+    #[test]
+    fn a_user_of_this_process_is_found_and_not_listed_and_gives_way_to_one_of_the_cluster() {
+        let users = Users::new("");
+        assert!(users.add_own(b"bob", User::default()));
+        let own = Arc::clone(users.load().get(b"bob").expect("there"));
+        assert_eq!(users.load().iter().len(), 1, "only the default user is listed");
+        let slots = SlotMap::spread(&[ShardId(1)]);
+        let database = Database::new("default", slots);
+        let databases = [(DatabaseId::DEFAULT, database.into())].into();
+        let mut map = ClusterMap { epoch: Epoch(3), databases, ..ClusterMap::default() };
+        users.take(&map, 0);
+        assert!(users.load().get(b"bob").expect("still there").is_still(&own));
+        let rules = Some(vec![b"on".to_vec()]);
+        let change = UserChange {
+            name: b"bob".to_vec(),
+            revision: 0,
+            rules,
+            token: meridian_topology::Token::default(),
+        };
+        map.change_users(DatabaseId::DEFAULT, vec![change]).expect("as expected");
+        users.take(&map, 0).expect("changed");
+        assert!(!users.load().get(b"bob").expect("there").is_still(&own));
+        assert!(!users.add_own(b"bob", User::default()));
+    }
+
+    #[test]
+    fn only_scripts_of_the_restricted_carry_what_they_may_do() {
+        let users = Users::new("");
+        let accounts = users.load();
+        assert_eq!(&*accounts.default_account().granted(Route::Script, "0-9", false), b"0-9");
+        assert_eq!(&*accounts.default_account().granted(Route::Script, "0-9", true), b"!0-9");
+        let bob = Account::new(b"bob", 1, 1, User::default());
+        assert_eq!(&*bob.granted(Route::Keys, "0-9", true), b"0-9");
+        let granted = bob.granted(Route::Script, "0-9", false);
+        assert_eq!(Grant::decode(&granted[4..]).expect("a grant").name, b"bob");
+    }
+}

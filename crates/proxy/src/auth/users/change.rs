@@ -1,0 +1,84 @@
+//! Changes of users: made from what is known here, refused by the meta group if somebody else was faster, made anew.
+
+use std::sync::Arc;
+
+use meridian_command::{ReplyError, acl::User};
+use meridian_router::UsersChanged;
+use meridian_topology::{ReadLevel, Token, UserChange};
+
+use super::Accounts;
+use crate::DatabaseState;
+
+/// What is to become of one user: its rules, or nothing.
+pub(crate) type UserEdit = (Vec<u8>, Option<User>);
+
+/// Changes users for the whole cluster. `edit` says how, from the users as they are, and what to answer; it may be asked
+/// more than once. When this returns, every node that can be reached knows of the change.
+///
+/// # Errors
+/// That of `edit`, or if the meta group does not answer in time.
+pub(crate) async fn change<T>(
+    db: &Arc<DatabaseState>,
+    edit: impl Fn(&Accounts) -> Result<(Vec<UserEdit>, T), ReplyError>,
+) -> Result<T, ReplyError> {
+    loop {
+        let accounts = db.users.load();
+        let (edits, answer) = edit(&accounts)?;
+        if edits.is_empty() {
+            return Ok(answer);
+        }
+        edits.iter().try_for_each(|(_, user)| check_reads(db, user.as_ref()))?;
+        let changes: Vec<UserChange> = edits
+            .into_iter()
+            .map(|(name, user)| UserChange {
+                revision: accounts.get(&name).map_or(0, |account| account.revision),
+                rules: user.map(|user| user.rules()),
+                name,
+                token: Token::default(),
+            })
+            .collect();
+        // Before anything enters the log of the meta group, and also while that has an earlier format.
+        db.process.router.map().check_users(db.id, &changes).map_err(refused)?;
+        match db.cluster.change_users(changes.clone()).await {
+            UsersChanged::Made(epoch) => {
+                let here = tokio::time::timeout_at(db.process.router.deadline(), db.users.reached(epoch));
+                here.await.map_err(|_| ReplyError::USERS_NOT_HERE)?;
+                db.cluster.spread(epoch).await;
+                return Ok(answer);
+            }
+            UsersChanged::Conflict { again, epoch } => {
+                let here = tokio::time::timeout_at(db.process.router.deadline(), db.users.reached(epoch));
+                here.await.map_err(|_| ReplyError::USERS_NOT_CHANGED)?;
+                if again && is_made(&db.users.load(), &changes) {
+                    db.cluster.spread(epoch).await;
+                    return Ok(answer);
+                }
+            }
+            UsersChanged::Refused(reason) => return Err(refused(reason)),
+            UsersChanged::Unreachable { sent: true } => return Err(ReplyError::USERS_UNKNOWN),
+            UsersChanged::Unreachable { sent: false } => return Err(ReplyError::USERS_NOT_CHANGED),
+        }
+    }
+}
+
+fn refused(reason: impl std::fmt::Display) -> ReplyError {
+    ReplyError::from_text(format!("ERR {reason}"))
+}
+
+/// Refuses a read level that there is not, and any as long as there is a node that would take the rule for none.
+fn check_reads(db: &DatabaseState, user: Option<&User>) -> Result<(), ReplyError> {
+    let Some(level) = user.and_then(User::reads) else { return Ok(()) };
+    let known = level.parse::<ReadLevel>();
+    known.map_err(|error| ReplyError::from_text(format!("ERR Error in ACL SETUSER modifier: {error}")))?;
+    match db.process.router.reads_near() {
+        true => Ok(()),
+        false => Err(ReplyError::new("ERR users have read levels once all nodes run this version")),
+    }
+}
+
+/// Whether the users are as a change, whose outcome is not known, would have made them.
+fn is_made(accounts: &Accounts, changes: &[UserChange]) -> bool {
+    changes
+        .iter()
+        .all(|change| accounts.get(&change.name).map(|account| account.rules.rules()) == change.rules)
+}

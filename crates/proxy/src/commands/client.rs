@@ -1,0 +1,214 @@
+//! CLIENT, but for KILL and TRACKING: about the own connection, lists of all, and the end of waiting.
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt,
+    future::{Either, join_all, ready},
+};
+use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_rt::clock::Instant;
+
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler, handshake::is_printable_word, on_or_off};
+use crate::{
+    clients::{Client, ClientFilter, ClientKind, UnblockMode},
+    idempotency::key,
+};
+
+pub(super) fn id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.integer(context.session.id() as i64);
+    Ok(())
+}
+
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.verbatim("txt", &line(context.session.client()));
+    Ok(())
+}
+
+/// CLIENT LIST. Ids find clients of other processes too.
+pub(super) fn list(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
+    let registry = &context.db.clients;
+    let clients = match args.as_slice() {
+        [] => registry.list(),
+        [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
+            let kind = ClientKind::named(kind).ok_or_else(|| unknown_kind(kind))?;
+            let filter = ClientFilter { kind: Some(kind), ..ClientFilter::default() };
+            registry.list().into_iter().filter(|client| filter.matches(client)).collect()
+        }
+        [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
+            let ids = ids.iter().map(|id| parse_i64(id).ok_or(ReplyError::CLIENT_ID_INVALID));
+            let ids = ids.collect::<Result<Vec<i64>, _>>()?;
+            let ids: Vec<u64> = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
+            if ids.iter().any(|id| !registry.has_given_out(*id)) {
+                return Ok(list_everywhere(context, &ids, reply));
+            }
+            ids.into_iter().filter_map(|id| registry.get(id)).collect()
+        }
+        _ => return Err(ReplyError::SYNTAX),
+    };
+    let lines: Vec<u8> = clients.iter().flat_map(|client| line(client)).collect();
+    reply.verbatim("txt", &lines);
+    Ok(HandlerOutcome::Done)
+}
+
+/// A client as CLIENT LIST shows it.
+pub(super) fn line(client: &Client) -> Vec<u8> {
+    let mut line = Vec::new();
+    client.describe(Instant::now(), &mut line);
+    line.push(b'\n');
+    line
+}
+
+fn list_everywhere(context: &HandlerContext<'_>, ids: &[u64], reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    let lines = ids.iter().map(|id| match context.db.clients.get(*id) {
+        Some(client) => Either::Left(ready(Ok(Some(Bytes::from(line(&client)))))),
+        None => Either::Right(context.db.remote_clients.inquire(*id, &[b"LIST", id.to_string().as_bytes()])),
+    });
+    let (lines, protocol) = (join_all(lines), reply.protocol());
+    HandlerOutcome::Async(Box::pin(async move {
+        let lines: Result<Vec<Option<Bytes>>, ReplyError> = lines.await.into_iter().collect();
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        match lines {
+            Ok(lines) => reply.verbatim("txt", &lines.into_iter().flatten().collect::<Vec<_>>().concat()),
+            Err(error) => reply.error(&error),
+        }
+        bytes
+    }))
+}
+
+pub(super) fn unknown_kind(kind: &[u8]) -> ReplyError {
+    ReplyError::from_bytes([b"ERR Unknown client type '", kind, b"'"].concat())
+}
+
+pub(super) fn set_name(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    if !is_printable_word(&args[0]) {
+        return Err(ReplyError::CLIENT_NAME);
+    }
+    context.session.client().set_name(&args[0]);
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn get_name(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let name = context.session.client().name();
+    reply.bulk_or_null((!name.is_empty()).then_some(&name));
+    Ok(())
+}
+
+pub(super) fn set_info(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let (attribute, value) = (&args[0], &args[1]);
+    let (label, library) = if attribute.eq_ignore_ascii_case(b"lib-name") {
+        ("lib-name", true)
+    } else if attribute.eq_ignore_ascii_case(b"lib-ver") {
+        ("lib-ver", false)
+    } else {
+        return Err(ReplyError::from_bytes([b"ERR Unrecognized option '", attribute, b"'"].concat()));
+    };
+    if !is_printable_word(value) {
+        let text = format!("ERR {label} cannot contain spaces, newlines or special characters.");
+        return Err(ReplyError::from_text(text));
+    }
+    let client = context.session.client();
+    if library {
+        client.set_library(value);
+    } else {
+        client.set_library_version(value);
+    }
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn replies(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let mode = &args[0];
+    if mode.eq_ignore_ascii_case(b"skip") {
+        context.session.skip_next_reply();
+        return Ok(());
+    }
+    let on = on_or_off(mode)?;
+    context.session.set_replies(on);
+    if on {
+        reply.ok();
+    }
+    Ok(())
+}
+
+/// CLIENT IDEMPOTENCY.
+pub(super) fn idempotency(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    context.session.set_key(key(&args[0], 0)?);
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn no_evict(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    context.session.set_no_evict(on_or_off(&args[0])?);
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn no_touch(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    context.session.set_no_touch(on_or_off(&args[0])?);
+    reply.ok();
+    Ok(())
+}
+
+/// CLIENT UNBLOCK: answers once the command that waited is over and counted, as in Redis.
+pub(super) fn unblock(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<HandlerOutcome, ReplyError> {
+    let how = match args.as_slice() {
+        [_] => UnblockMode::TimeOut,
+        [_, word] if word.eq_ignore_ascii_case(b"timeout") => UnblockMode::TimeOut,
+        [_, word] if word.eq_ignore_ascii_case(b"error") => UnblockMode::Error,
+        [_, _] => {
+            return Err(ReplyError::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
+        }
+        _ => return Err(ReplyError::wrong_arity(meridian_command::ProxyCommand::ClientUnblock.spec())),
+    };
+    let id = parse_i64(&args[0]).ok_or(ReplyError::NOT_AN_INTEGER)?;
+    let Ok(id) = u64::try_from(id) else {
+        return Ok(HandlerOutcome::Async(Box::pin(ready(b":0\r\n".to_vec()))));
+    };
+    let ended = match context.db.clients.get(id) {
+        Some(client) => Either::Left(client.unblock(how).map(Ok)),
+        None => {
+            let reason: &[u8] = if how == UnblockMode::Error { b"ERROR" } else { b"TIMEOUT" };
+            let ended =
+                context.db.remote_clients.inquire(id, &[b"UNBLOCK", id.to_string().as_bytes(), reason]);
+            Either::Right(ended.map(|ended| ended.map(|ended| ended.is_some_and(|ended| ended == "1"))))
+        }
+    };
+    Ok(HandlerOutcome::Async(Box::pin(ended.map(|ended| match ended {
+        Ok(ended) => format!(":{}\r\n", u8::from(ended)).into_bytes(),
+        Err(error) => {
+            let mut reply = Vec::new();
+            error.write(&mut reply);
+            reply
+        }
+    }))))
+}

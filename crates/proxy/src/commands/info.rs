@@ -1,0 +1,155 @@
+//! INFO: sections are rows, each written by a small function from one [`InfoReport`].
+//!
+//! Fields have Redis' names and order. Those that describe parts which do not exist here (RDB files, forks, Redis' own
+//! replication) are shown as a Redis shows them that has the part and never used it, because dashboards read them; a
+//! value that exists here is always the true one. Numbers are of this process but for those of keys, which are the
+//! cluster's.
+
+mod process;
+mod sections;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use meridian_command::{Args, ReplyWriter};
+use meridian_rt::clock::Instant;
+
+use super::{HandlerContext, HandlerOutcome};
+use crate::{
+    DatabaseState,
+    cluster::{
+        nodes::ClusterNodes,
+        view::{ClusterSummary, KeyspaceContents},
+    },
+};
+pub(crate) use process::ProcessStats;
+pub(super) use sections::Excess;
+use sections::SECTIONS;
+
+/// What the sections are written from.
+struct InfoReport {
+    db: Arc<DatabaseState>,
+    summary: ClusterSummary,
+    process: ProcessStats,
+    contents: KeyspaceContents,
+    now: Instant,
+    /// The port that the client has come to.
+    port: u16,
+    /// What clients that know the cluster are told of it.
+    advertised: Option<ClusterNodes>,
+}
+
+/// When a section is shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SectionVisibility {
+    /// Without being asked for.
+    Default,
+    /// With `all`.
+    All,
+}
+
+/// The sections that tell what shards know.
+const ASKS_SHARDS: [&str; 6] = ["memory", "persistence", "stats", "replication", "commandstats", "keyspace"];
+
+struct InfoSection {
+    /// As it is asked for.
+    name: &'static str,
+    title: &'static str,
+    shown: SectionVisibility,
+    write: fn(&InfoReport, &mut String),
+}
+
+pub(super) fn info(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> HandlerOutcome {
+    let wanted = wanted(args);
+    let db = Arc::clone(context.db);
+    let advertised = ClusterNodes::of_cluster(&db, context.session);
+    let port = match advertised {
+        Some(_) => context.session.client().local_address.port(),
+        None => db.process.identity.address.port(),
+    };
+    if !ASKS_SHARDS.iter().any(|section| wanted.contains(section)) {
+        let report = report(db, KeyspaceContents::default(), port, advertised);
+        reply.verbatim("txt", render(&report, &wanted).as_bytes());
+        return HandlerOutcome::Done;
+    }
+    let protocol = context.session.protocol();
+    HandlerOutcome::Async(Box::pin(async move {
+        let contents = db.cluster.contents(advertised.as_ref().map(ClusterNodes::own_shards)).await;
+        let mut bytes = Vec::new();
+        let text = render(&report(db, contents, port, advertised), &wanted);
+        ReplyWriter::new(&mut bytes, protocol).verbatim("txt", text.as_bytes());
+        bytes
+    }))
+}
+
+fn report(
+    db: Arc<DatabaseState>,
+    mut contents: KeyspaceContents,
+    port: u16,
+    advertised: Option<ClusterNodes>,
+) -> InfoReport {
+    if let Some(advertised) = &advertised {
+        advertised.address(&mut contents.replication);
+    }
+    db.stats.since_reset(&mut contents.counted);
+    let summary = db.cluster.summary();
+    let process = match db.is_first() {
+        true => ProcessStats::read(),
+        // What others use is nobody else's business: to these users the process is their data.
+        false => ProcessStats { resident: contents.memory.used, ..ProcessStats::default() },
+    };
+    InfoReport { db, summary, process, contents, now: Instant::now(), port, advertised }
+}
+
+/// The names of the sections that the arguments ask for; unknown ones are nobody's.
+fn wanted(args: &Args<'_>) -> BTreeSet<&'static str> {
+    let of = |shown: &dyn Fn(SectionVisibility) -> bool| {
+        SECTIONS.iter().filter(|section| shown(section.shown)).collect()
+    };
+    if args.is_empty() {
+        let sections: Vec<&InfoSection> = of(&|shown| shown == SectionVisibility::Default);
+        return sections.iter().map(|section| section.name).collect();
+    }
+    let sections = args.iter().flat_map(|arg| {
+        let found: Vec<&InfoSection> = match arg.to_ascii_lowercase().as_slice() {
+            b"default" => of(&|shown| shown == SectionVisibility::Default),
+            b"all" | b"everything" => of(&|_| true),
+            name => SECTIONS.iter().filter(|section| section.name.as_bytes() == name).collect(),
+        };
+        found
+    });
+    sections.map(|section| section.name).collect()
+}
+
+fn render(report: &InfoReport, wanted: &BTreeSet<&str>) -> String {
+    let mut text = String::with_capacity(4096);
+    for section in SECTIONS.iter().filter(|section| wanted.contains(section.name)) {
+        if !text.is_empty() {
+            text.push_str("\r\n");
+        }
+        text.push_str("# ");
+        text.push_str(section.title);
+        text.push_str("\r\n");
+        (section.write)(report, &mut text);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sections_are_chosen_by_name_in_any_case() {
+        let chosen = |names: &[&[u8]]| wanted(&Args::new(names));
+        assert!(chosen(&[]).contains("keyspace"));
+        assert!(!chosen(&[]).contains("commandstats"));
+        assert_eq!(chosen(&[b"everything"]).len(), SECTIONS.len());
+        assert_eq!(chosen(&[b"CPU", b"Clients", b"nope"]).len(), 2);
+        assert!(chosen(&[b"default", b"commandstats"]).contains("commandstats"));
+        assert!(chosen(&[b"nope"]).is_empty());
+    }
+}

@@ -1,0 +1,168 @@
+//! MEMORY, but for USAGE, which the shard of the key answers.
+
+use std::{borrow::Cow, sync::Arc};
+
+use meridian_command::ReplyWriter;
+
+use super::{
+    HandlerContext, HandlerOutcome, ImmediateHandler,
+    info::{Excess, ProcessStats},
+};
+use crate::{KeyspaceContents, KeyspaceStats, cluster::nodes::ClusterNodes};
+
+/// What a process may need besides its data: the program, the newest entries of its logs, buffers of clients and of other
+/// nodes.
+const BESIDE_DATA: u64 = 256 << 20;
+
+/// How much of the memory that this process has is in use, as far as that is known: its data, and what it may need besides.
+/// The allocator does not count, so the rest is taken for fragments. Compared with the data alone, a process that holds
+/// little would always seem fragmented: its memory is the program itself.
+pub(super) fn in_use(resident: u64, data: u64) -> u64 {
+    data + resident.saturating_sub(data).min(BESIDE_DATA)
+}
+
+pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let process = if context.db.is_first() { ProcessStats::read() } else { ProcessStats::default() };
+    let share = process.resident as f64 * 100.0 / process.machine_memory.max(1) as f64;
+    let text = if share > 90.0 {
+        format!("This process has {share:.0} % of the machine's memory: it may be ended by the system.\n")
+    } else {
+        format!("This process has {share:.0} % of the machine's memory. Nothing is wrong with that.\n")
+    };
+    reply.verbatim("txt", text.as_bytes());
+    Ok(())
+}
+
+/// The allocator gives memory back by itself.
+pub(super) fn purge(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn allocator(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.verbatim("txt", b"Stats not supported for the current allocator");
+    Ok(())
+}
+
+/// What takes how much, of the node that holds the most data; keys are the cluster's, counted once.
+pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    let (db, protocol) = (Arc::clone(context.db), reply.protocol());
+    let only = ClusterNodes::of_cluster(&db, context.session).map(|told| told.own_shards());
+    HandlerOutcome::Async(Box::pin(async move {
+        let KeyspaceContents { db_index, memory, scripts, .. } = db.cluster.contents(only).await;
+        let sum = |of: fn(&KeyspaceStats) -> u64| db_index.iter().map(of).sum::<u64>();
+        let keys = sum(|db_index| db_index.keys);
+        let (resident, allocated) = match db.is_first() {
+            true => {
+                let resident = ProcessStats::read().resident;
+                (resident, in_use(resident, db.process.router.data_bytes()))
+            }
+            false => (memory.used, memory.used),
+        };
+        let fragmented = Excess::new(resident, allocated);
+        let nothing = Excess::new(resident, resident);
+        let mut bytes = Vec::new();
+        let mut out = StatPairs::default();
+        out.number("peak.allocated", memory.peak);
+        out.number("total.allocated", memory.used);
+        out.number("startup.allocated", 0);
+        out.number("replication.backlog", 0);
+        out.number("clients.slaves", 0);
+        out.number("clients.normal", db.clients.buffered());
+        out.number("cluster.links", 0);
+        out.number("aof.buffer", 0);
+        out.number("lua.caches", scripts.script_bytes);
+        out.number("functions.caches", scripts.library_bytes);
+        for db_index in &db_index {
+            out.database(db_index);
+        }
+        out.number("overhead.db.hashtable.lut", sum(|db_index| db_index.table_bytes));
+        // No table is in two places for a while.
+        out.number("overhead.db.hashtable.rehashing", 0);
+        out.number("overhead.total", memory.overhead);
+        out.number("db.dict.rehashing.count", 0);
+        out.number("keys.count", keys);
+        out.number("keys.bytes-per-key", memory.shards.checked_div(keys).unwrap_or(0));
+        out.number("dataset.bytes", memory.dataset());
+        out.share("dataset.percentage", memory.dataset_percentage());
+        out.share("peak.percentage", memory.used as f64 * 100.0 / memory.peak.max(1) as f64);
+        out.number("allocator.allocated", allocated);
+        out.number("allocator.active", resident);
+        out.number("allocator.resident", resident);
+        out.excess("allocator-fragmentation.ratio", "allocator-fragmentation.bytes", &fragmented);
+        out.excess("allocator-rss.ratio", "allocator-rss.bytes", &nothing);
+        out.excess("rss-overhead.ratio", "rss-overhead.bytes", &nothing);
+        // Without a word behind it, unlike the others.
+        out.excess("fragmentation", "fragmentation.bytes", &fragmented);
+        out.write(&mut ReplyWriter::new(&mut bytes, protocol));
+        bytes
+    }))
+}
+
+/// Names and values of a map whose length is known once all are there.
+#[derive(Default)]
+struct StatPairs(Vec<(Cow<'static, str>, StatValue)>);
+
+enum StatValue {
+    Number(i64),
+    Share(f64),
+    Pairs(StatPairs),
+}
+
+impl StatPairs {
+    fn number(&mut self, name: &'static str, value: u64) {
+        self.0.push((name.into(), StatValue::Number(value.cast_signed())));
+    }
+
+    fn share(&mut self, name: &'static str, value: f64) {
+        self.0.push((name.into(), StatValue::Share(value)));
+    }
+
+    fn excess(&mut self, ratio: &'static str, bytes: &'static str, excess: &Excess) {
+        self.share(ratio, excess.ratio);
+        self.0.push((bytes.into(), StatValue::Number(excess.bytes)));
+    }
+
+    fn database(&mut self, stats: &KeyspaceStats) {
+        let mut own = StatPairs::default();
+        own.number("overhead.hashtable.main", stats.table_bytes);
+        own.number("overhead.hashtable.expires", stats.expiry_bytes);
+        self.0.push((format!("db.{}", stats.db_index).into(), StatValue::Pairs(own)));
+    }
+
+    fn write(self, reply: &mut ReplyWriter<'_>) {
+        reply.map(self.0.len());
+        for (name, value) in self.0 {
+            reply.bulk(name.as_bytes());
+            match value {
+                StatValue::Number(number) => reply.integer(number),
+                StatValue::Share(share) => reply.double_text(&share.to_string()),
+                StatValue::Pairs(pairs) => pairs.write(reply),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+
+    #[test]
+    fn only_much_memory_beside_the_data_counts_as_fragments() {
+        for (resident, data, ratio) in [
+            // Hardly any data, and a proxy that has none.
+            (60 * MB, 100_000, 1.0),
+            (20 * MB, 0, 1.0),
+            (1100 * MB, 1000 * MB, 1.0),
+            // Most of the data was deleted, and the memory is still there.
+            (4000 * MB, 744 * MB, 4.0),
+            // Part of the data is swapped out.
+            (500 * MB, 1000 * MB, 0.5),
+        ] {
+            let fragmented = Excess::new(resident, in_use(resident, data));
+            assert!((fragmented.ratio - ratio).abs() < 0.01, "{resident} {data}: {}", fragmented.ratio);
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! SUBSCRIBE, PUBLISH, PUBSUB and their like.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use meridian_command::{Args, ReplyError, ReplyWriter, Steps};
+use meridian_router::pubsub::{Message, Space};
+
+use super::{HandlerContext, HandlerOutcome};
+use crate::{
+    DatabaseState,
+    pubsub::{ClientSubscriptions, leaders::other_leader},
+    session::Session,
+};
+
+fn own<'c>(context: &'c mut HandlerContext<'_>) -> &'c mut ClientSubscriptions {
+    let (db, output) = (context.db, context.output);
+    context.session.subscriptions(|client| {
+        ClientSubscriptions::new(
+            Arc::clone(&db.pubsub),
+            client,
+            Arc::clone(output),
+            db.stats.pools.requests.lease(),
+        )
+    })
+}
+
+/// What the first word of a confirmation is.
+fn word(space: Space, subscribes: bool) -> &'static [u8] {
+    match (space, subscribes) {
+        (Space::Channels, true) => b"subscribe",
+        (Space::Channels, false) => b"unsubscribe",
+        (Space::Patterns, true) => b"psubscribe",
+        (Space::Patterns, false) => b"punsubscribe",
+        (Space::ShardChannels, true) => b"ssubscribe",
+        (Space::ShardChannels, false) => b"sunsubscribe",
+    }
+}
+
+fn confirm(reply: &mut ReplyWriter<'_>, word: &[u8], name: Option<&[u8]>, count: usize) {
+    reply.push(3);
+    reply.bulk(word);
+    reply.bulk_or_null(name);
+    reply.integer(count as i64);
+}
+
+/// Subscribes; confirmed once the nodes know of it.
+///
+/// # Errors
+/// For shard channels in a transaction: Redis allows only the others there, as it always has.
+pub(super) fn subscribe(
+    context: &mut HandlerContext<'_>,
+    space: Space,
+    args: &Args<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
+    if space == Space::ShardChannels && context.session.executes() {
+        return Err(ReplyError::new("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
+    }
+    let protocol = context.session.protocol();
+    let (db, listener) = (context.db, context.session.listener());
+    let cluster_listener =
+        (space == Space::ShardChannels && listener.is_cluster()).then(|| listener.name.clone());
+    let own = own(context);
+    own.reserve(args)?;
+    let (mut bytes, mut new) = (Vec::new(), Vec::new());
+    let mut reply = ReplyWriter::new(&mut bytes, protocol);
+    for name in args.iter() {
+        let name = Bytes::copy_from_slice(name);
+        if own.add(space, &name) {
+            new.push(name.clone());
+        }
+        if let Some(listener) = &cluster_listener {
+            own.note_leader(name.clone(), other_leader(db, listener, &name));
+        }
+        confirm(&mut reply, word(space, true), Some(&name), own.shown_count(space));
+    }
+    let subscriber = Arc::clone(own.subscriber());
+    let pubsub = Arc::clone(&context.db.pubsub);
+    Ok(HandlerOutcome::Push(Box::pin(async move {
+        if !new.is_empty() {
+            pubsub.follower.known().await;
+            // Messages come behind the confirmation.
+            subscriber.output.hold();
+            pubsub.table.insert(space, &new, &subscriber);
+        }
+        bytes
+    })))
+}
+
+/// Unsubscribes from the names given, or from all.
+pub(super) fn unsubscribe(context: &mut HandlerContext<'_>, space: Space, args: &Args<'_>) -> HandlerOutcome {
+    let protocol = context.session.protocol();
+    let own = own(context);
+    let mut bytes = Vec::new();
+    let mut reply = ReplyWriter::new(&mut bytes, protocol);
+    let names = match args.is_empty() {
+        true => own.names(space),
+        false => args.iter().map(Bytes::copy_from_slice).collect(),
+    };
+    for name in &names {
+        own.remove(space, name);
+        confirm(&mut reply, word(space, false), Some(name), own.shown_count(space));
+    }
+    if names.is_empty() {
+        confirm(&mut reply, word(space, false), None, own.shown_count(space));
+    }
+    HandlerOutcome::Push(Box::pin(std::future::ready(bytes)))
+}
+
+/// Ends the subscriptions to shard channels whose slot another node has taken over. Returns what the client is to be sent.
+pub(crate) fn unsubscribe_moved(session: &mut Session, db: &DatabaseState) -> Vec<u8> {
+    let (protocol, listener) = (session.protocol(), session.listener().name.clone());
+    let (space, mut bytes) = (Space::ShardChannels, Vec::new());
+    let Some(own) = session.subscriptions_by_leader() else { return bytes };
+    let mut reply = ReplyWriter::new(&mut bytes, protocol);
+    for name in own.moved(|name| other_leader(db, &listener, name)) {
+        own.remove(space, &name);
+        confirm(&mut reply, word(space, false), Some(&name), own.shown_count(space));
+    }
+    bytes
+}
+
+pub(super) fn publish(
+    context: &HandlerContext<'_>,
+    space: Space,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> HandlerOutcome {
+    let message = Message {
+        database: context.db.id,
+        space,
+        channel: Bytes::copy_from_slice(&args[0]),
+        payload: Bytes::copy_from_slice(&args[1]),
+    };
+    let counting = context.db.pubsub.follower.publish(message, context.session.id());
+    match counting.now() {
+        Some(count) => {
+            reply.integer(count as i64);
+            HandlerOutcome::Done
+        }
+        None => {
+            HandlerOutcome::Async(Box::pin(
+                async move { format!(":{}\r\n", counting.count().await).into_bytes() },
+            ))
+        }
+    }
+}
+
+/// The names that have subscribers: in the whole cluster, but for clients that know the cluster and ask every node.
+fn names(context: &HandlerContext<'_>, space: Space) -> BoxFuture<'static, Vec<Bytes>> {
+    let pubsub = Arc::clone(&context.db.pubsub);
+    if context.session.listener().is_cluster() {
+        return Box::pin(std::future::ready(pubsub.table.all_names(space)));
+    }
+    Box::pin(async move { pubsub.follower.names(pubsub.database, space).await.into_iter().collect() })
+}
+
+/// The names that have subscribers.
+pub(super) fn channels(
+    context: &HandlerContext<'_>,
+    space: Space,
+    args: &Args<'_>,
+    reply: &ReplyWriter<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
+    let pattern = match args.as_slice() {
+        [] => b"*".to_vec(),
+        [pattern] => pattern.to_vec(),
+        _ => {
+            let name = if space == Space::ShardChannels { b"SHARDCHANNELS".as_slice() } else { b"CHANNELS" };
+            return Err(ReplyError::subcommand_syntax(name, "PUBSUB"));
+        }
+    };
+    let (names, protocol) = (names(context, space), reply.protocol());
+    Ok(HandlerOutcome::Async(Box::pin(async move {
+        let names = names.await;
+        let mut steps = Steps::for_patterns(names.len());
+        let found: Vec<&Bytes> = names.iter().filter(|name| steps.glob(&pattern, name, false)).collect();
+        let mut bytes = Vec::new();
+        if steps.is_exhausted() {
+            ReplyError::PATTERN_TOO_HARD.write(&mut bytes);
+            return bytes;
+        }
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        reply.array(found.len());
+        found.iter().for_each(|name| reply.bulk(name));
+        bytes
+    })))
+}
+
+/// How many patterns have subscribers.
+pub(super) fn pattern_count(context: &HandlerContext<'_>) -> HandlerOutcome {
+    let names = names(context, Space::Patterns);
+    HandlerOutcome::Async(Box::pin(async move { format!(":{}\r\n", names.await.len()).into_bytes() }))
+}
+
+/// How many subscribers channels have.
+pub(super) fn subscriber_counts(
+    context: &HandlerContext<'_>,
+    space: Space,
+    args: &Args<'_>,
+    reply: &ReplyWriter<'_>,
+) -> HandlerOutcome {
+    let names: Vec<Bytes> = args.iter().map(Bytes::copy_from_slice).collect();
+    let (pubsub, protocol) = (Arc::clone(&context.db.pubsub), reply.protocol());
+    let is_cluster = context.session.listener().is_cluster();
+    HandlerOutcome::Async(Box::pin(async move {
+        let counts: Vec<u64> = match is_cluster {
+            true => names.iter().map(|name| pubsub.table.census(space, name)).collect(),
+            false => {
+                let ask = |name: &Bytes| pubsub.follower.census(pubsub.database, space, name.clone()).count();
+                join_all(names.iter().map(ask)).await
+            }
+        };
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        reply.array(names.len() * 2);
+        for (name, count) in names.iter().zip(counts) {
+            reply.bulk(name);
+            reply.integer(count as i64);
+        }
+        bytes
+    }))
+}

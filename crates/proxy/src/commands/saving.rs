@@ -1,0 +1,171 @@
+//! SAVE, BGSAVE and LASTSAVE, and SYNC for programs that fetch a snapshot file, such as `redis-cli --rdb`.
+
+use std::sync::Arc;
+
+use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter};
+use meridian_router::DatabasePart;
+use meridian_rt::random;
+
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler, administration};
+use crate::{
+    DatabaseState,
+    connection::Output,
+    saving::{FILE, Snapshot},
+};
+
+/// So much may wait for the client to read it.
+const WAITING_BYTES: usize = 4 << 20;
+
+const SAVE_IN_PROGRESS: ReplyError = ReplyError::new("ERR Background save already in progress");
+
+/// What a program has said with REPLCONF that wants a snapshot file.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SyncOptions {
+    /// It understands a file whose length is not known before.
+    until_mark: bool,
+    /// It wants no keys.
+    functions_only: bool,
+    /// It is a server that would follow this one.
+    replicates: bool,
+    /// It fetches one file from each master, and was told that this one has these slots. Leaders may have changed since.
+    part: Option<Box<DatabasePart>>,
+}
+
+impl SyncOptions {
+    /// The client has asked a cluster listener for CLUSTER NODES. `redis-cli --cluster backup` does that before SYNC, and
+    /// understands the end mark without saying so.
+    pub(super) fn note_cluster_tool(&mut self, part: DatabasePart) {
+        self.until_mark = true;
+        self.part = Some(Box::new(part));
+    }
+}
+
+/// Writes the file before it answers.
+pub(super) fn save(context: &HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
+    check(context)?;
+    let db = Arc::clone(context.db);
+    let save = db.process.saving.begin().ok_or(SAVE_IN_PROGRESS)?;
+    Ok(HandlerOutcome::Async(Box::pin(async move {
+        match save.write(&db.process.router, &db.process.config.load().directory).await {
+            Ok(()) => b"+OK\r\n".to_vec(),
+            Err(error) => format!("-ERR {FILE} was not written: {error}\r\n").into_bytes(),
+        }
+    })))
+}
+
+pub(super) fn save_in_background(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    if !matches!(args.as_slice(), [] | [_]) || !args.iter().all(|word| word.eq_ignore_ascii_case(b"schedule"))
+    {
+        return Err(ReplyError::SYNTAX);
+    }
+    check(context)?;
+    let db = Arc::clone(context.db);
+    let save = db.process.saving.begin().ok_or(SAVE_IN_PROGRESS)?;
+    // What became of it stands in the log and in INFO.
+    tokio::spawn(async move { save.write(&db.process.router, &db.process.config.load().directory).await });
+    reply.simple("Background saving started");
+    Ok(())
+}
+
+/// The file is on a disk of the cluster's, whose room is not for all.
+fn check(context: &HandlerContext<'_>) -> Result<(), ReplyError> {
+    if context.db.is_first() {
+        return Ok(());
+    }
+    Err(ReplyError::new(
+        "NOPERM snapshot files are written for users of the database default; 'redis-cli --rdb FILE' fetches one of yours",
+    ))
+}
+
+pub(super) fn last_save(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.integer(context.db.process.saving.saved().at_s.cast_signed());
+    Ok(())
+}
+
+/// Notes what a program says of itself before SYNC.
+pub(super) fn configure(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let words = args.as_slice();
+    if !words.len().is_multiple_of(2) {
+        return Err(ReplyError::SYNTAX);
+    }
+    let wish = context.session.wish();
+    for pair in words.chunks_exact(2) {
+        match (pair[0].to_ascii_lowercase().as_slice(), pair[1]) {
+            (b"capa", b"eof") => wish.until_mark = true,
+            // Others are of use to replicas only.
+            (b"capa", _) | (b"rdb-only", _) => {}
+            (b"rdb-filter-only", what) => wish.functions_only = what == b"functions",
+            _ => {
+                wish.replicates = true;
+                return Err(administration::remote_clients(ProxyCommand::Replconf));
+            }
+        }
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// Sends a snapshot file, and closes the connection. A tool for clusters gets the slots of this member alone; any other
+/// client gets the whole database, since it would take a part for all of it.
+pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
+    let wish = context.session.wish().clone();
+    if wish.replicates {
+        return Err(administration::remote_clients(ProxyCommand::Sync));
+    }
+    if !wish.until_mark {
+        return Err(ReplyError::new(
+            "ERR snapshots are sent to programs that say REPLCONF capa eof before, as redis-cli does since 6.2",
+        ));
+    }
+    let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
+    let client = Arc::clone(context.session.client());
+    // What is sent comes behind the reply.
+    output.hold();
+    Ok(HandlerOutcome::Push(Box::pin(async move {
+        match Snapshot::of_shards(&db.process.router, db.id, wish.part.as_deref()).await {
+            Err(error) => format!("-ERR {error}\r\n").into_bytes(),
+            Ok(snapshot) => {
+                let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);
+                let head = format!("$EOF:{mark}\r\n").into_bytes();
+                tokio::spawn(async move {
+                    if let Err(error) = send(snapshot, wish, &mark, &output, &db).await {
+                        tracing::warn!(%error, client = client.id, "a snapshot was not sent to its end");
+                    }
+                    // Whoever asked sees by the mark whether the file is whole.
+                    client.kill();
+                });
+                head
+            }
+        }
+    })))
+}
+
+async fn send(
+    mut snapshot: Snapshot,
+    wish: SyncOptions,
+    mark: &str,
+    output: &Output,
+    db: &DatabaseState,
+) -> Result<(), meridian_router::CopyError> {
+    if wish.functions_only {
+        snapshot.leave_keys_out();
+    }
+    while let Some(piece) = snapshot.next().await? {
+        if output.send_message(&piece) > WAITING_BYTES && !output.drained().await || output.is_broken() {
+            return Ok(());
+        }
+    }
+    output.send_message(mark.as_bytes());
+    if output.drained().await {
+        tracing::info!(keys = snapshot.keys, database = %db.id, "snapshot sent to a client");
+    }
+    Ok(())
+}

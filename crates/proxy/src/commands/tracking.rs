@@ -1,0 +1,287 @@
+//! CLIENT TRACKING and its like: how the connection is told which keys change.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
+
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler, on_or_off};
+use crate::{
+    clients::ClientFlags,
+    tracking::{TrackingGuard, TrackingMode},
+};
+
+const SWITCHES_BCAST: ReplyError = ReplyError::new(
+    "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a \
+     different mode.",
+);
+const SWITCHES_OPT: ReplyError = ReplyError::new(
+    "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a \
+     different mode.",
+);
+const NO_SUCH_TARGET: ReplyError = ReplyError::new("ERR The client ID you want redirect to does not exist");
+
+/// What the words behind ON or OFF say.
+#[derive(Debug)]
+struct TrackingOptions {
+    mode: TrackingMode,
+    /// 0: to itself.
+    redirect: u64,
+    prefixes: Vec<Bytes>,
+}
+
+/// `remote_target` becomes the client to redirect to, if that is one of another process. Whether it exists is to be found out
+/// before anything that is wrong behind it is told.
+fn parse(
+    context: &HandlerContext<'_>,
+    words: &[&[u8]],
+    remote_target: &mut Option<u64>,
+) -> Result<TrackingOptions, ReplyError> {
+    let mut asked = TrackingOptions { mode: TrackingMode::empty(), redirect: 0, prefixes: Vec::new() };
+    let mut rest = words;
+    loop {
+        rest = match rest {
+            [] => return Ok(asked),
+            [option, id, tail @ ..] if option.eq_ignore_ascii_case(b"redirect") => {
+                if asked.redirect != 0 {
+                    return Err(ReplyError::new("ERR A client can only redirect to a single other client"));
+                }
+                let id = parse_i64(id).ok_or(ReplyError::NOT_AN_INTEGER)?;
+                asked.redirect = u64::try_from(id).ok().filter(|id| *id > 0).ok_or(NO_SUCH_TARGET)?;
+                if !context.db.clients.has_given_out(asked.redirect) {
+                    *remote_target = Some(asked.redirect);
+                } else if context.db.clients.get(asked.redirect).is_none() {
+                    return Err(NO_SUCH_TARGET);
+                }
+                tail
+            }
+            [option, prefix, tail @ ..] if option.eq_ignore_ascii_case(b"prefix") => {
+                asked.prefixes.push(Bytes::copy_from_slice(prefix));
+                tail
+            }
+            [option, tail @ ..] => {
+                let known = [
+                    (&b"bcast"[..], TrackingMode::BCAST),
+                    (b"optin", TrackingMode::OPTIN),
+                    (b"optout", TrackingMode::OPTOUT),
+                    (b"noloop", TrackingMode::NOLOOP),
+                ];
+                let mode = known.iter().find(|(name, _)| option.eq_ignore_ascii_case(name));
+                asked.mode |= mode.ok_or(ReplyError::SYNTAX)?.1;
+                tail
+            }
+        }
+    }
+}
+
+/// Whether what is asked fits together, and with what is (`now`).
+fn check(asked: &TrackingOptions, now: TrackingMode) -> Result<(), ReplyError> {
+    let has = |mode: TrackingMode| asked.mode.contains(mode);
+    let refusals = [
+        (
+            !has(TrackingMode::BCAST) && !asked.prefixes.is_empty(),
+            ReplyError::new("ERR PREFIX option requires BCAST mode to be enabled"),
+        ),
+        (
+            now.contains(TrackingMode::ON) && has(TrackingMode::BCAST) != now.contains(TrackingMode::BCAST),
+            SWITCHES_BCAST,
+        ),
+        (
+            has(TrackingMode::BCAST) && asked.mode.intersects(TrackingMode::OPTIN | TrackingMode::OPTOUT),
+            ReplyError::new("ERR OPTIN and OPTOUT are not compatible with BCAST"),
+        ),
+        (
+            has(TrackingMode::OPTIN | TrackingMode::OPTOUT),
+            ReplyError::new("ERR You can't specify both OPTIN mode and OPTOUT mode"),
+        ),
+        (
+            has(TrackingMode::OPTIN) && now.contains(TrackingMode::OPTOUT)
+                || has(TrackingMode::OPTOUT) && now.contains(TrackingMode::OPTIN),
+            SWITCHES_OPT,
+        ),
+    ];
+    refusals.into_iter().find(|(refused, _)| *refused).map_or(Ok(()), |(_, error)| Err(error))
+}
+
+/// Whether no key can have two of the prefixes; `known` are those that the client has.
+fn check_overlaps(prefixes: &[Bytes], known: &[Bytes]) -> Result<(), ReplyError> {
+    let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
+    for (at, prefix) in prefixes.iter().enumerate() {
+        if let Some(other) = known.iter().find(|other| overlap(prefix, other)) {
+            return Err(overlaps(prefix, b"an existing prefix", other));
+        }
+        if let Some(other) = prefixes[at + 1..].iter().find(|other| overlap(prefix, other)) {
+            return Err(overlaps(prefix, b"another provided prefix", other));
+        }
+    }
+    Ok(())
+}
+
+fn overlaps(prefix: &[u8], which: &[u8], other: &[u8]) -> ReplyError {
+    let end = b"'. Prefixes for a single client must not overlap.";
+    ReplyError::from_bytes([b"ERR Prefix '", prefix, b"' overlaps with ", which, b" '", other, end].concat())
+}
+
+/// What a call asks for, if it may; `None` is the end of tracking.
+fn understand(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    remote_target: &mut Option<u64>,
+) -> Result<Option<TrackingOptions>, ReplyError> {
+    let mut asked = parse(context, args.from(1).as_slice(), remote_target)?;
+    if !on_or_off(&args[0])? {
+        return Ok(None);
+    }
+    let now = context.session.tracked();
+    check(&asked, now.map_or(TrackingMode::empty(), |tracked| tracked.mode()))?;
+    if asked.mode.contains(TrackingMode::BCAST) {
+        check_overlaps(&asked.prefixes, &now.map(|tracked| tracked.prefixes()).unwrap_or_default())?;
+        if asked.prefixes.is_empty() {
+            asked.prefixes.push(Bytes::new());
+        }
+    }
+    Ok(Some(asked))
+}
+
+/// CLIENT TRACKING. ON is answered once no change can be missed.
+pub(super) fn tracking(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
+    let mut remote_target = None;
+    let asked = understand(context, args, &mut remote_target);
+    if remote_target.is_none()
+        && let Err(error) = asked
+    {
+        return Err(error);
+    }
+    let target =
+        remote_target.map(|id| context.db.remote_clients.inquire(id, &[b"LIST", id.to_string().as_bytes()]));
+    let tracking = Arc::clone(&context.db.tracking);
+    let (own, output) = (Arc::clone(&tracking), Arc::clone(context.output));
+    let tracked =
+        Arc::clone(context.session.begin_tracking(|client| TrackingGuard::new(own, client, output)));
+    let switched = async move {
+        if let Some(target) = target {
+            target.await?.ok_or(NO_SUCH_TARGET)?;
+        }
+        let Some(asked) = asked? else {
+            tracking.disable(&tracked);
+            return Ok(());
+        };
+        tracking.enable(&tracked, asked.mode, asked.redirect, &asked.prefixes);
+        let begun = tracking.router().tracked().await;
+        begun.inspect_err(|_| tracking.disable(&tracked))
+    };
+    Ok(HandlerOutcome::Async(Box::pin(async move {
+        let mut reply = Vec::new();
+        match switched.await {
+            Ok(()) => reply.extend_from_slice(b"+OK\r\n"),
+            Err(error) => error.write(&mut reply),
+        }
+        reply
+    })))
+}
+
+pub(super) fn caching(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    let tracked = context.session.tracked().ok_or(ReplyError::new(
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+    ))?;
+    let (mode, error) = match args[0].to_ascii_lowercase().as_slice() {
+        b"yes" => (
+            TrackingMode::OPTIN,
+            "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
+        ),
+        b"no" => (
+            TrackingMode::OPTOUT,
+            "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
+        ),
+        _ => return Err(ReplyError::SYNTAX),
+    };
+    if !tracked.mode().contains(mode) {
+        return Err(ReplyError::new(error));
+    }
+    tracked.set_caching(true);
+    reply.ok();
+    Ok(())
+}
+
+/// CLIENT GETREDIR.
+pub(super) fn redirection(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    reply.integer(context.session.client().redirect());
+    Ok(())
+}
+
+/// CLIENT TRACKINGINFO.
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+    let tracked = context.session.tracked();
+    let mode = tracked.map_or(TrackingMode::empty(), |tracked| tracked.mode());
+    let client = context.session.client();
+    let has = |what: TrackingMode| mode.contains(what);
+    let flags = [
+        (true, if has(TrackingMode::ON) { "on" } else { "off" }),
+        (has(TrackingMode::BCAST), "bcast"),
+        (has(TrackingMode::OPTIN), "optin"),
+        (has(TrackingMode::OPTIN | TrackingMode::CACHING), "caching-yes"),
+        (has(TrackingMode::OPTOUT), "optout"),
+        (has(TrackingMode::OPTOUT | TrackingMode::CACHING), "caching-no"),
+        (has(TrackingMode::NOLOOP), "noloop"),
+        (client.flags().contains(ClientFlags::BROKEN_REDIRECT), "broken_redirect"),
+    ];
+    let flags: Vec<&str> = flags.into_iter().filter(|(set, _)| *set).map(|(_, name)| name).collect();
+    reply.map(3);
+    reply.bulk(b"flags");
+    reply.set(flags.len());
+    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    reply.bulk(b"redirect");
+    reply.integer(client.redirect());
+    reply.bulk(b"prefixes");
+    let prefixes = tracked.map(|tracked| tracked.prefixes()).unwrap_or_default();
+    reply.array(prefixes.len());
+    prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bytes(names: &[&'static str]) -> Vec<Bytes> {
+        names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect()
+    }
+
+    #[test]
+    fn prefixes_of_one_client_must_not_overlap() {
+        let refused = |prefixes: &[&'static str], known: &[&'static str]| {
+            check_overlaps(&bytes(prefixes), &bytes(known)).err().map(|error| error.text().into_owned())
+        };
+        assert_eq!(refused(&["a", "b"], &["c"]), None);
+        assert_eq!(
+            refused(&["foo"], &["fo"]).as_deref(),
+            Some(
+                "ERR Prefix 'foo' overlaps with an existing prefix 'fo'. Prefixes for a single client must not overlap."
+            )
+        );
+        assert_eq!(
+            refused(&["x", "fo", "foo"], &[]).as_deref(),
+            Some(
+                "ERR Prefix 'fo' overlaps with another provided prefix 'foo'. Prefixes for a single client must not overlap."
+            )
+        );
+    }
+
+    #[test]
+    fn a_mode_is_left_by_off_only() {
+        let asked = |mode| TrackingOptions { mode, redirect: 0, prefixes: Vec::new() };
+        assert!(check(&asked(TrackingMode::OPTIN), TrackingMode::ON).is_ok());
+        assert!(check(&asked(TrackingMode::OPTIN), TrackingMode::ON | TrackingMode::OPTOUT).is_err());
+        assert!(check(&asked(TrackingMode::BCAST), TrackingMode::ON).is_err());
+        assert!(check(&asked(TrackingMode::BCAST), TrackingMode::empty()).is_ok());
+        assert!(check(&asked(TrackingMode::BCAST | TrackingMode::OPTIN), TrackingMode::empty()).is_err());
+        assert!(check(&asked(TrackingMode::OPTIN | TrackingMode::OPTOUT), TrackingMode::empty()).is_err());
+    }
+}

@@ -1,0 +1,108 @@
+//! WAIT and WAITAOF: until enough replicas have what this connection wrote.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use meridian_command::{Args, ReplyError, ReplyWriter, Wait};
+
+use meridian_topology::ShardId;
+
+use super::{HandlerContext, HandlerOutcome};
+use crate::clients::{Client, Interruption, UnblockMode, UnblockRequest};
+
+pub(super) fn wait(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<HandlerOutcome, ReplyError> {
+    Ok(until_replicated(context, Wait::of(args)?, |replicas, reply| reply.integer(replicas)))
+}
+
+/// WAITAOF. What is acknowledged is on the disks of a majority, so on one at least where it was executed.
+pub(super) fn wait_on_disk(
+    context: &HandlerContext<'_>,
+    args: &Args<'_>,
+) -> Result<HandlerOutcome, ReplyError> {
+    Ok(until_replicated(context, Wait::on_disk(args)?, |replicas, reply| {
+        reply.array(2);
+        reply.integer(1);
+        reply.integer(replicas);
+    }))
+}
+
+/// Waits until so many replicas besides the leader have what the connection wrote.
+fn until_replicated(
+    context: &HandlerContext<'_>,
+    wait: Wait,
+    write: fn(i64, &mut ReplyWriter<'_>),
+) -> HandlerOutcome {
+    // Whoever wants none is told at once how many have it.
+    let (wanted, timeout) = match u64::try_from(wait.replicas) {
+        // Inside a transaction nobody waits.
+        Ok(wanted) if wanted > 0 && !context.session.executes() => {
+            // No time-out: for ever.
+            (wanted, (wait.timeout_ms > 0).then(|| Duration::from_millis(wait.timeout_ms)))
+        }
+        _ => (0, Some(Duration::ZERO)),
+    };
+    let (cluster, written) = (Arc::clone(&context.db.cluster), written(context));
+    let protocol = context.session.protocol();
+    let client = Arc::clone(context.session.client());
+    client.set_blocked();
+    HandlerOutcome::Async(Box::pin(async move {
+        let awaited = cluster.replicas(written.clone(), wanted, timeout);
+        let (have, reported) = match or_unblocked(awaited, &client).await {
+            ReplicaWaitEnd::Counted(have) => (Ok(have), None),
+            ReplicaWaitEnd::Unblocked(UnblockRequest { how: UnblockMode::TimeOut, reported }) => {
+                (Ok(cluster.replicas(written, 0, Some(Duration::ZERO)).await), Some(reported))
+            }
+            ReplicaWaitEnd::Unblocked(UnblockRequest {
+                how: UnblockMode::Error | UnblockMode::Kill,
+                reported,
+            }) => (Err(ReplyError::UNBLOCKED), Some(reported)),
+        };
+        client.end_waiting();
+        let mut bytes = Vec::new();
+        let mut reply = ReplyWriter::new(&mut bytes, protocol);
+        match have {
+            Ok(have) => write(i64::try_from(have).unwrap_or(i64::MAX), &mut reply),
+            Err(error) => reply.error(&error),
+        }
+        if let Some(reported) = reported {
+            // Nothing is missing if the client has gone that wanted the end.
+            let _ = reported.send(true);
+        }
+        bytes
+    }))
+}
+
+/// The shards that have what the connection wrote. If its database has moved since, the shard that it is on has it too.
+fn written(context: &HandlerContext<'_>) -> Vec<ShardId> {
+    let mut written = context.session.written();
+    let table = context.db.process.router.table();
+    let owners = || table.owners(context.db.id).map(|link| table.link(link).shard());
+    if !written.iter().all(|shard| owners().any(|owner| owner == *shard)) {
+        written.extend(owners());
+        written.sort_unstable();
+        written.dedup();
+    }
+    written
+}
+
+/// How the waiting ended.
+enum ReplicaWaitEnd {
+    /// Enough replicas have it, or the time is over: so many have.
+    Counted(u64),
+    Unblocked(UnblockRequest),
+}
+
+/// Waits for the replicas, but no longer than until CLIENT UNBLOCK.
+async fn or_unblocked(mut replicas: BoxFuture<'static, u64>, client: &Client) -> ReplicaWaitEnd {
+    loop {
+        tokio::select! {
+            biased;
+            have = &mut replicas => return ReplicaWaitEnd::Counted(have),
+            interruption = client.interrupted() => match interruption {
+                Interruption::Unblock(unblocking) => return ReplicaWaitEnd::Unblocked(unblocking),
+                // It reads no key that could be denied.
+                Interruption::UsersChanged => {}
+            },
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! The state that the connections to one database share.
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, atomic::Ordering},
+};
+
+use meridian_command::acl::{RuleError, User};
+use meridian_router::Router;
+use meridian_topology::{ClusterMap, DatabaseId, ReadLevel};
+use parking_lot::RwLock;
+
+use crate::{
+    ClusterView, ProcessState,
+    admission::{pause::ClientPause, quota::QuotaLimiter},
+    auth::{acl_log::AclLog, users::Users},
+    clients::{ClientRegistry, RemoteClients},
+    follower_read::{access_samples::AccessSamples, session_token::TokenScope},
+    pubsub::PubSub,
+    script_sync::ScriptPresence,
+    stats::{counters::Stats, diagnostics::Diagnostics, held_keys::HeldKeys},
+    tracking::Tracking,
+};
+
+/// What all connections to a database share.
+pub struct DatabaseState {
+    pub(crate) id: DatabaseId,
+    pub(crate) process: Arc<ProcessState>,
+    /// The name of the database.
+    pub(crate) name: String,
+    pub(crate) limiter: Arc<QuotaLimiter>,
+    /// How its users read unless they say so themselves.
+    reads: RwLock<ReadLevel>,
+    /// What replicas were read for.
+    pub(crate) access_samples: AccessSamples,
+
+    pub(crate) clients: ClientRegistry,
+    /// The clients of other processes.
+    pub(crate) remote_clients: Arc<RemoteClients>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) pubsub: Arc<PubSub>,
+    pub(crate) users: Users,
+
+    /// What clients may have cached.
+    pub(crate) tracking: Arc<Tracking>,
+    pub(crate) diagnostics: Diagnostics,
+    pub(crate) pause: ClientPause,
+    pub(crate) acl_log: AclLog,
+    /// What clients watch.
+    pub(crate) watched_keys: Arc<HeldKeys>,
+    /// What clients wait for.
+    pub(crate) blocking_keys: Arc<HeldKeys>,
+    /// Of these, those whose removal ends the wait too.
+    pub(crate) blocking_keys_on_none: Arc<HeldKeys>,
+    /// Which shards know which scripts.
+    pub(crate) known_scripts: ScriptPresence,
+    pub(crate) cluster: Arc<dyn ClusterView>,
+}
+
+impl DatabaseState {
+    /// The first database. Nobody is connected yet.
+    pub(crate) fn first(process: Arc<ProcessState>, cluster: Arc<dyn ClusterView>) -> DatabaseState {
+        let (router, users) = (&process.router, Users::new(&process.config.load().password));
+        // Before the first client: a password that was set must not be forgotten even for a moment.
+        users.take(&router.map(), router.wall_ms());
+        let stats = Arc::new(Stats::new());
+        let pubsub = PubSub::new(Arc::clone(router), Arc::clone(&process.config), Arc::clone(&stats));
+        DatabaseState::new(
+            process,
+            "default".to_owned(),
+            users,
+            ClientRegistry::new(),
+            pubsub,
+            stats,
+            cluster,
+        )
+    }
+
+    /// The same for another database of this process.
+    pub(crate) fn of_database(&self, id: DatabaseId) -> DatabaseState {
+        let (process, stats) = (Arc::clone(&self.process), Arc::new(Stats::new()));
+        let pubsub = self.pubsub.of(id, Arc::clone(&process.config), Arc::clone(&stats));
+        let (users, map) = (Users::of(id), process.router.map());
+        users.take(&map, process.router.wall_ms());
+        users.arrived(&map);
+        let name = map.databases.get(&id).map(|known| known.name.clone()).unwrap_or_default();
+        let db =
+            DatabaseState::new(process, name, users, self.clients.of(id), pubsub, stats, self.cluster.of(id));
+        db.follow_limits(&map);
+        db
+    }
+
+    /// The state of the database that `pubsub` belongs to.
+    fn new(
+        process: Arc<ProcessState>,
+        name: String,
+        users: Users,
+        clients: ClientRegistry,
+        pubsub: PubSub,
+        stats: Arc<Stats>,
+        cluster: Arc<dyn ClusterView>,
+    ) -> DatabaseState {
+        let id = pubsub.database;
+        let remote_clients = Arc::new(RemoteClients::new(Arc::clone(&pubsub.follower), clients.clone(), id));
+        DatabaseState {
+            id,
+            name,
+            limiter: limiter(&process.router, id),
+            reads: RwLock::default(),
+            access_samples: AccessSamples::default(),
+            tracking: Tracking::new(
+                &process,
+                id,
+                clients.clone(),
+                Arc::clone(&remote_clients),
+                Arc::clone(&stats),
+            ),
+            clients,
+            remote_clients,
+            stats,
+            pubsub: Arc::new(pubsub),
+            users,
+            diagnostics: Diagnostics::default(),
+            pause: ClientPause::default(),
+            acl_log: AclLog::default(),
+            watched_keys: Arc::default(),
+            blocking_keys: Arc::default(),
+            blocking_keys_on_none: Arc::default(),
+            known_scripts: ScriptPresence::default(),
+            cluster,
+            process,
+        }
+    }
+
+    /// The state that all databases of the process share.
+    pub fn process(&self) -> &Arc<ProcessState> {
+        &self.process
+    }
+
+    /// Whether this is the first database, whose users may administrate the process and the cluster.
+    pub(crate) fn is_first(&self) -> bool {
+        self.id == DatabaseId::DEFAULT
+    }
+
+    /// How the users of the database read unless they say so themselves.
+    pub(crate) fn read_level(&self) -> ReadLevel {
+        *self.reads.read()
+    }
+
+    /// Puts into force what the cluster map says of the database: its limits, and how its users read.
+    pub(crate) fn follow_limits(&self, map: &ClusterMap) {
+        let Some(database) = map.databases.get(&self.id) else { return };
+        *self.reads.write() = database.reads;
+        let load = self.process.router.served().load(self.id);
+        self.limiter.set(&database.limits, load.as_ref(), self.clients.count() as u64);
+        if !self.is_first() {
+            self.stats.pools.bound_by(database.limits.memory_bytes);
+        }
+    }
+
+    /// Lets a user in that only this process knows. False if the cluster has one of that name, which comes first.
+    ///
+    /// # Errors
+    /// If a rule is not one of `ACL SETUSER`.
+    pub fn add_own_user(&self, name: &str, rules: &[&str]) -> Result<bool, RuleError> {
+        let rules = User::of_rules(rules.iter().map(|rule| rule.as_bytes()))?;
+        Ok(self.users.add_own(name.as_bytes(), rules))
+    }
+
+    /// What tokens of this database's clients are good for.
+    pub(crate) fn scope(&self) -> TokenScope {
+        let slot_version = self.process.router.newest_slot_version(self.id);
+        TokenScope { cluster: self.process.router.map().cluster, database: self.id, slot_version }
+    }
+
+    /// Closes the connections of all databases at once, whatever they wait for, as the end of the process would.
+    pub fn cut_off(&self) {
+        self.clients.everybody().iter().for_each(|client| client.kill());
+    }
+
+    /// Whether a client that has come from `peer` to `local` is refused for that reason.
+    pub(crate) fn keeps_out(&self, peer: IpAddr, local: IpAddr) -> bool {
+        let keeps_out = !is_same_host(peer, local)
+            && self.users.load().default_account().rules.needs_no_password()
+            && self.process.is_protected();
+        if keeps_out {
+            self.stats.totals.rejected_connections.fetch_add(1, Ordering::Relaxed);
+        }
+        keeps_out
+    }
+
+    /// Whether somebody who has come from `peer` to `local`, and has to have a password, cannot have one for that reason: there
+    /// is none.
+    pub fn lacks_passwords(&self, peer: IpAddr, local: IpAddr) -> bool {
+        !is_same_host(peer, local) && self.process.is_protected() && self.users.load().have_no_password()
+    }
+
+    /// Tells administrators if clients of other machines need no password and nobody has said that it is to be so.
+    /// `is_reachable`: they can connect at all.
+    pub(crate) fn warn_if_open(&self, is_reachable: bool) {
+        let is_open = is_reachable
+            && self.process.config.load().protected_mode.is_none()
+            && self.users.load().default_account().rules.needs_no_password()
+            && !self.process.is_protected();
+        if self.process.router.cross_slot().set_open(is_open) && is_open {
+            tracing::warn!(
+                "clients of other machines need no password. Set one with CONFIG SET requirepass, or protected_mode if this \
+                 is how it should be"
+            );
+        }
+    }
+
+    /// Whether a new connection is one too many; it is counted as refused then. `connections` are those that a listener has
+    /// by its own count: with other protocols than RESP there may be connections that are no clients yet.
+    pub fn turns_away(&self, connections: usize) -> bool {
+        let is_full = self.clients.len().max(connections) as u64 >= self.process.config.load().max_clients;
+        if is_full {
+            self.stats.totals.rejected_connections.fetch_add(1, Ordering::Relaxed);
+        }
+        is_full
+    }
+}
+
+// COMPAT
+impl DatabaseState {
+    /// See [`ProcessState::send_clients_away`].
+    pub fn send_clients_away(&self) {
+        self.process.send_clients_away();
+    }
+
+    /// See [`ProcessState::audit`].
+    pub fn audit(&self) -> &meridian_audit::Audit {
+        self.process.audit()
+    }
+
+    /// See [`ProcessState::settings`].
+    pub fn settings(&self) -> Arc<crate::Settings> {
+        self.process.settings()
+    }
+
+    /// See [`ProcessState::metrics`].
+    pub fn metrics(&self) -> Vec<crate::DatabaseMetrics> {
+        self.process.metrics()
+    }
+
+    /// See [`ProcessState::unseen_errors`].
+    pub fn unseen_errors(&self, metrics: &[crate::DatabaseMetrics]) -> Vec<(String, &'static str)> {
+        self.process.unseen_errors(metrics)
+    }
+
+    /// See [`ProcessState::map`].
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.process.map()
+    }
+
+    /// See [`ProcessState::ready`].
+    ///
+    /// # Errors
+    /// If the process is not ready.
+    pub async fn ready(&self) -> Result<(), String> {
+        self.process.ready().await
+    }
+}
+
+/// A limiter whose share of the rate is kept up to date.
+fn limiter(router: &Router, database: DatabaseId) -> Arc<QuotaLimiter> {
+    let limiter = Arc::new(QuotaLimiter::default());
+    router.served().rates().add(database, Arc::downgrade(&limiter) as _);
+    limiter
+}
+
+/// Whether both are the same machine. What comes from the address that it goes to has not left it.
+fn is_same_host(peer: IpAddr, local: IpAddr) -> bool {
+    peer.to_canonical().is_loopback() || peer == local
+}
+
+impl std::fmt::Debug for DatabaseState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DatabaseState").field("id", &self.id).finish_non_exhaustive()
+    }
+}

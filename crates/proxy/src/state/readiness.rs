@@ -1,0 +1,73 @@
+//! Whether this process can serve its clients now: for load balancers, and for those who look after it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_rt::clock::Instant;
+use meridian_topology::ShardId;
+use tokio::sync::Mutex;
+
+use crate::ProcessState;
+
+/// How long a shard may be without a leader: another node takes over within that time, and all processes would turn their
+/// clients away meanwhile.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Pause before the leaders are asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// For so long an answer is given again: anybody may ask, and each time all leaders have to answer.
+const CACHE_TTL: Duration = Duration::from_millis(500);
+
+/// The last answer, and when it was found.
+#[derive(Debug, Default)]
+pub(crate) struct Readiness(Mutex<Option<(Instant, Result<(), String>)>>);
+
+impl ProcessState {
+    /// Whether this process serves clients as well as any other: it reaches the leader of every shard that has slots, but for
+    /// those that no node can serve. Taking it out of a load balancer would not help with these.
+    ///
+    /// # Errors
+    /// Says in a few words why not.
+    pub async fn ready(&self) -> Result<(), String> {
+        if self.drain.is_cancelled() {
+            return Err("the process is stopping".to_owned());
+        }
+        let mut last = self.readiness.0.lock().await;
+        if let Some((found, answer)) = &*last
+            && found.elapsed() < CACHE_TTL
+        {
+            return answer.clone();
+        }
+        let answer = self.reach_leaders().await;
+        *last = Some((Instant::now(), answer.clone()));
+        answer
+    }
+
+    async fn reach_leaders(&self) -> Result<(), String> {
+        let map = self.router.map();
+        let databases = map.databases.values().filter(|database| !database.dropped);
+        let mut needed: BTreeSet<ShardId> = databases.flat_map(|database| database.slots.shards()).collect();
+        needed.retain(|shard| map.shards.get(shard).is_some_and(|info| info.leader_term > 0));
+        if needed.is_empty() {
+            return Err("the cluster has no shards yet".to_owned());
+        }
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        loop {
+            let mut missing = self.router.without_leader().await;
+            missing.retain(|shard| needed.contains(shard) && !map.is_abandoned(*shard));
+            let is_late = Instant::now() >= deadline;
+            // Without an answer this process may be the one that is cut off.
+            if is_late
+                && let Ok(Ok(down)) = tokio::time::timeout(LEADER_TIMEOUT, self.router.shards_down()).await
+            {
+                missing.retain(|shard| !down.contains(shard));
+            }
+            if missing.is_empty() {
+                return Ok(());
+            }
+            if is_late {
+                let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
+                return Err(format!("no leader answers for these shards: {}", missing.join(", ")));
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
