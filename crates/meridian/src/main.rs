@@ -35,7 +35,6 @@ mod start;
 mod status;
 mod telemetry;
 mod tls;
-mod transfer;
 mod wan;
 
 use std::process::ExitCode;

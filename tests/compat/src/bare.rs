@@ -1,17 +1,10 @@
 //! The engine alone, called like a server: no log, no shard, no network.
 
 use bytes::Bytes;
-use meridian_command::{
-    Command, EngineCommand, Protocol, Route,
-    acl::ScriptReport,
-    resolve,
-    wire::{self, Head},
-};
-use meridian_engine::{
-    Effect, Engine, ReadError, SectionResult,
-    entry::{Builder, Header, SectionHead},
-};
+use meridian_command::{Command, EngineCommand, Protocol, resolve};
+use meridian_engine::{Effect, Engine, ReadError};
 use meridian_topology::DatabaseId;
+use meridian_transfer::BareEngine;
 
 use crate::case::Target;
 
@@ -21,7 +14,7 @@ const HASH_SEED: u128 = 7;
 /// An engine, and every entry that it applied.
 #[derive(Debug)]
 pub struct Bare {
-    engine: Engine,
+    bare: BareEngine,
     entries: Vec<Bytes>,
     events: Vec<String>,
     /// Of the calls to come.
@@ -37,9 +30,8 @@ pub struct Bare {
 impl Bare {
     /// An empty engine; calls speak this protocol and take place at this time.
     pub fn new(protocol: Protocol, now_ms: u64) -> Bare {
-        let engine = Engine::new(HASH_SEED);
         Bare {
-            engine,
+            bare: BareEngine { engine: Engine::new(HASH_SEED) },
             entries: Vec::new(),
             events: Vec::new(),
             protocol,
@@ -63,31 +55,18 @@ impl Bare {
                 return reply;
             }
         };
-        let head = Head { command, protocol: self.protocol, numbered: self.numbered };
-        let mut record = Vec::new();
-        // As the router does: SCAN is told the last slot of the run that the shard is to scan.
-        let routed = match command.spec().route {
-            Route::Cursor => Some(&b"16383"[..]),
-            Route::Script => Some(&b"0-16383"[..]),
-            _ => None,
-        };
-        let args: Vec<&[u8]> = routed.into_iter().chain(call[name_len..].iter().copied()).collect();
-        wire::encode(&mut record, head, args.into_iter());
-        let framed = if command.spec().is_write() || !self.read_outside {
+        let record = BareEngine::record(command, self.protocol, self.numbered, &call[name_len..]);
+        let reply = if command.spec().is_write() || !self.read_outside {
             self.apply(&record)
         } else {
             self.read(&record)
         };
-        let (length, reply) = framed.split_first_chunk::<4>().expect("a reply stands behind its length");
-        assert_eq!(u32::from_le_bytes(*length) as usize, reply.len());
-        // What scripts have done is for the proxy.
-        let reply = ScriptReport::split(reply).map_or(reply, |(_, reply)| reply);
         // The router sends a call whose keys it cannot find to any shard, which must refuse it.
         assert!(
             reply[0] == b'-' || command.spec().key_positions(call).is_ok(),
             "{call:?} has keys that nobody finds"
         );
-        reply.to_vec()
+        reply
     }
 
     /// Changes a replicated setting, as CONFIG SET does through the proxy.
@@ -95,11 +74,8 @@ impl Bare {
     /// # Panics
     /// If the engine does not take it.
     pub fn set(&mut self, name: &[u8], value: &[u8]) {
-        let head = Head { command: EngineCommand::Setting, protocol: self.protocol, numbered: self.numbered };
-        let mut record = Vec::new();
-        wire::encode(&mut record, head, [name, value].into_iter());
-        let framed = self.apply(&record);
-        assert_eq!(framed[4..].escape_ascii().to_string(), "+OK\\r\\n");
+        let record = BareEngine::record(EngineCommand::Setting, self.protocol, self.numbered, &[name, value]);
+        assert_eq!(self.apply(&record).escape_ascii().to_string(), "+OK\\r\\n");
     }
 
     /// The keyspace events since the last call, each with its key, as `notify-keyspace-events` has chosen them.
@@ -116,38 +92,24 @@ impl Bare {
         for (index, entry) in self.entries.iter().enumerate() {
             again.apply(index as u64 + 1, entry).expect("the entry was applied before");
         }
-        assert_eq!(again.digest(), self.engine.digest());
+        assert_eq!(again.digest(), self.bare.engine.digest());
     }
 
     fn apply(&mut self, record: &[u8]) -> Vec<u8> {
-        let mut builder = Builder::new(Header { time_ms: self.now_ms, seed: self.entries.len() as u64 });
-        builder.section(
-            SectionHead { database: DatabaseId::DEFAULT, count: 1, ..SectionHead::default() },
-            record,
-        );
-        let mut applied = self.propose(builder.finish());
-        match applied.pop() {
-            Some(SectionResult::Done(replies)) => replies.to_vec(),
-            other => panic!("a section without a session is executed: {other:?}"),
-        }
-    }
-
-    fn propose(&mut self, entry: Bytes) -> Vec<SectionResult> {
-        let index = self.entries.len() as u64 + 1;
-        let applied = self.engine.apply(index, &entry).expect("the entry is well formed");
-        self.entries.push(entry);
+        let applied = self.bare.apply(record, self.now_ms).expect("a section without a session is executed");
+        self.entries.push(applied.entry);
         self.events.extend(applied.effects.iter().filter_map(|effect| match effect {
             Effect::Event { name, key, .. } => Some(format!("{name} {}", key.key.escape_ascii())),
             _ => None,
         }));
-        applied.sections
+        applied.reply
     }
 
     fn read(&mut self, record: &[u8]) -> Vec<u8> {
         let mut replies = Vec::new();
-        let read = self.engine.read(DatabaseId::DEFAULT, self.now_ms, record, &mut replies);
+        let read = self.bare.engine.read(DatabaseId::DEFAULT, self.now_ms, record, &mut replies);
         match read {
-            Ok(()) => replies,
+            Ok(()) => BareEngine::reply(&replies).expect("a read has one reply").to_vec(),
             Err(ReadError::NeedsTick) => self.apply(record),
             Err(error) => panic!("{error}"),
         }

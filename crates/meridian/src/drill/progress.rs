@@ -6,7 +6,7 @@ use tokio::time::interval;
 use super::traffic::Traffic;
 use crate::{
     output,
-    progress::{self, REDRAW},
+    progress::{self, REDRAW_INTERVAL},
 };
 
 pub(super) struct Progress(progress::Progress);
@@ -22,7 +22,7 @@ impl Progress {
             output::note(step);
             return done.await;
         }
-        let (began, mut ticks) = (Instant::now(), interval(REDRAW));
+        let (began, mut ticks) = (Instant::now(), interval(REDRAW_INTERVAL));
         let mut done = std::pin::pin!(done);
         loop {
             tokio::select! {

@@ -9,7 +9,7 @@ mod expiry;
 #[cfg(feature = "p521")]
 mod p521;
 mod peers;
-mod pem;
+pub mod pem;
 mod stream;
 
 use std::{

@@ -12,9 +12,17 @@ use super::Finding;
 /// Our crates from the lowest layer to the highest. A crate may use those of lower layers, and earlier ones of its own.
 const LAYERS: &[&[&str]] = &[
     &["meridian-topology", "meridian-command", "meridian-resp", "meridian-rt"],
-    &["meridian-script", "meridian-engine", "meridian-storage", "meridian-proto", "meridian-audit"],
+    &[
+        "meridian-script",
+        "meridian-engine",
+        "meridian-storage",
+        "meridian-proto",
+        "meridian-audit",
+        "meridian-client",
+    ],
     &["meridian-raft", "meridian-meta", "meridian-admin", "meridian-router"],
-    &["meridian-node", "meridian-proxy", "meridian-backup"],
+    &["meridian-transfer", "meridian-backup", "meridian-drill"],
+    &["meridian-node", "meridian-proxy"],
     &["meridian-http"],
     &["meridian"],
     &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "xtask"],
@@ -72,8 +80,6 @@ const APART: &[(&str, &str, &str)] = &[
     ("meridian-engine", "meridian-resp", "the engine knows no wire protocol"),
     ("meridian-raft", "meridian-engine", "raft carries bytes"),
     ("meridian-admin", "meridian-meta", "the proxy would wait for raft to compile"),
-    ("meridian-backup", "meridian-proxy", "a node makes backups without a proxy"),
-    ("meridian-backup", "meridian-node", "a node calls backup, not the reverse"),
 ];
 
 /// Crates without a runtime.

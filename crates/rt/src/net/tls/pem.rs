@@ -23,7 +23,10 @@ pub fn without_byte_order_marks(text: &[u8]) -> String {
 }
 
 /// The certificates in a file, of which there is at least one.
-pub(super) fn certificates(path: &Path, text: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
+///
+/// # Errors
+/// If `text`, the contents of `path`, has none in PEM format.
+pub fn certificates(path: &Path, text: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     let pem = without_byte_order_marks(text);
     let convert = "convert it with `openssl x509 -in FILE -out NEW`";
     if pem.contains("BEGIN TRUSTED CERTIFICATE") || pem.contains("BEGIN X509 CERTIFICATE") {
@@ -70,7 +73,11 @@ pub(super) fn certified(
     Ok(CertifiedKey::new(chain, key))
 }
 
-fn private_key(
+/// The private key in a file. `for_peers` allows only the kinds that other processes of the cluster verify.
+///
+/// # Errors
+/// If `text`, the contents of `path`, has no key of a supported kind, or an encrypted one.
+pub fn private_key(
     path: &Path,
     text: &[u8],
     provider: &CryptoProvider,

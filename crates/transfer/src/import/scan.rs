@@ -4,22 +4,25 @@ use bytes::Bytes;
 use meridian_resp::Value;
 
 use super::{
-    request::Request,
-    server::{Server, bytes_of, field_of},
-    url::Address,
+    request::RoutedRequest,
+    server::{ServerClient, bytes_of, field_of},
+    url::ServerAddress,
 };
-use crate::{
-    failure::Failure,
-    transfer::{Key, snapshot::Contents},
-};
+use crate::{DumpedKey, Inventory, TransferError};
 
 /// Keys that are asked for at once.
-const PAGE: &[u8] = b"200";
+const SCAN_COUNT: &[u8] = b"200";
 /// How often the scan of one node may begin again.
 const RESTARTS_MAX: u32 = 10;
 
-/// A key, or its name and the reason why the server does not give it.
-pub(super) type Scanned = Result<Key, (u64, Vec<u8>, String)>;
+/// A key whose value the server does not give.
+pub(super) struct RefusedKey {
+    pub(super) db: u64,
+    pub(super) name: Vec<u8>,
+    pub(super) reason: String,
+}
+
+pub(super) type Scanned = Result<DumpedKey, RefusedKey>;
 
 /// A line of INFO about a numbered database.
 pub(super) struct KeyCount {
@@ -44,15 +47,15 @@ pub(super) fn key_counts(info: &str) -> impl Iterator<Item = KeyCount> {
 ///
 /// # Errors
 /// If it refuses INFO, without which neither its databases nor other nodes of its cluster are known.
-pub(super) fn contents(server: &mut Server) -> Result<Contents, Failure> {
+pub(super) fn contents(server: &mut ServerClient) -> Result<Inventory, TransferError> {
     if let Err(refusal) = &server.info {
         return Err(server.failed(format!(
             "{refusal}; the import needs INFO, SCAN, PTTL, DUMP, SELECT and FUNCTION LIST there"
         )));
     }
-    let mut contents = Contents::default();
+    let mut contents = Inventory::default();
     for node in server.masters() {
-        let info = server.call(0, Request::at(&node, &[b"INFO", b"keyspace"]))?;
+        let info = server.call(0, RoutedRequest::at(&node, &[b"INFO", b"keyspace"]))?;
         if let Value::Error(refusal) = info {
             return Err(server.failed(format!("INFO: {refusal}")));
         }
@@ -61,7 +64,7 @@ pub(super) fn contents(server: &mut Server) -> Result<Contents, Failure> {
         }
     }
     if server.info.as_ref().is_ok_and(|info| info.contains("module:name=search")) {
-        let indexes = server.call(0, Request::at(&server.entry, &[b"FT._LIST"]))?;
+        let indexes = server.call(0, RoutedRequest::at(&server.entry, &[b"FT._LIST"]))?;
         contents.modules.extend(
             indexes.as_array().is_none_or(|indexes| !indexes.is_empty()).then(|| "search".to_owned()),
         );
@@ -70,13 +73,16 @@ pub(super) fn contents(server: &mut Server) -> Result<Contents, Failure> {
 }
 
 /// The source code of a node's libraries of functions, or its refusal.
-pub(super) fn libraries(server: &mut Server, node: &Address) -> Result<Result<Vec<Bytes>, String>, Failure> {
+pub(super) fn libraries(
+    server: &mut ServerClient,
+    node: &ServerAddress,
+) -> Result<Result<Vec<Bytes>, String>, TransferError> {
     let major =
         server.field("redis_version").and_then(|version| version.split('.').next()?.parse::<u32>().ok());
     if major.is_some_and(|major| major < 7) {
         return Ok(Ok(Vec::new()));
     }
-    let reply = server.call(0, Request::at(node, &[b"FUNCTION", b"LIST", b"WITHCODE"]))?;
+    let reply = server.call(0, RoutedRequest::at(node, &[b"FUNCTION", b"LIST", b"WITHCODE"]))?;
     let code = |library| field_of(library, "library_code").and_then(bytes_of).map(Bytes::copy_from_slice);
     let all = reply.as_array().and_then(|libraries| libraries.iter().map(code).collect());
     Ok(all.ok_or_else(|| reply.as_str().unwrap_or("the reply to FUNCTION LIST is not understood").to_owned()))
@@ -88,15 +94,16 @@ pub(super) fn libraries(server: &mut Server, node: &Address) -> Result<Result<Ve
 /// # Errors
 /// If a master refuses SCAN or stays away; or the error of `each`.
 pub(super) fn each_key(
-    server: &mut Server,
+    server: &mut ServerClient,
     db: u64,
     clock_offset_ms: i64,
-    each: &mut dyn FnMut(Scanned) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    each: &mut dyn FnMut(Scanned) -> Result<(), TransferError>,
+) -> Result<(), TransferError> {
     for node in server.masters() {
         let (mut cursor, mut breaks, mut restarts) = (b"0".to_vec(), server.breaks, 0);
         loop {
-            let page = server.call(db, Request::at(&node, &[b"SCAN", &cursor, b"COUNT", PAGE]))?;
+            let page =
+                server.call(db, RoutedRequest::at(&node, &[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]))?;
             // A cursor of Redis means nothing after a restart or a failover.
             if std::mem::replace(&mut breaks, server.breaks) != server.breaks
                 && cursor != b"0"
@@ -114,19 +121,21 @@ pub(super) fn each_key(
                 Some((bytes_of(page.first()?)?, names?))
             });
             let refused = || {
-                Failure::running(format!(
-                    "{node}: SCAN: {}",
-                    page.as_str().unwrap_or("the reply is not understood")
-                ))
+                TransferError::server(
+                    &node,
+                    format!("SCAN: {}", page.as_str().unwrap_or("the reply is not understood")),
+                )
             };
             let (next, names) = parsed.ok_or_else(refused)?;
             for (name, key) in names.iter().zip(fetch(server, db, &names, clock_offset_ms)?) {
                 match key {
                     Ok(Some(key)) => each(Ok(key))?,
                     Ok(None) => {}
-                    Err(refusal) => {
-                        each(Err((db, name.to_vec(), format!("the source refuses it: {refusal}"))))?
-                    }
+                    Err(refusal) => each(Err(RefusedKey {
+                        db,
+                        name: name.to_vec(),
+                        reason: format!("the source refuses it: {refusal}"),
+                    }))?,
                 }
             }
             if next == b"0" {
@@ -139,26 +148,26 @@ pub(super) fn each_key(
 }
 
 /// A key, `None` if it does not exist, or the refusal.
-pub(super) type Fetched = Result<Option<Key>, String>;
+pub(super) type Fetched = Result<Option<DumpedKey>, String>;
 
 /// The values and expiry times of keys.
 pub(super) fn fetch(
-    server: &mut Server,
+    server: &mut ServerClient,
     db: u64,
     names: &[&[u8]],
     clock_offset_ms: i64,
-) -> Result<Vec<Fetched>, Failure> {
+) -> Result<Vec<Fetched>, TransferError> {
     // PEXPIRETIME is exact; PTTL is older, and is off by the time that its reply takes.
-    if let (None, Some(name)) = (server.tells_expiry_times, names.first()) {
-        server.tells_expiry_times =
-            Some(server.call(db, Request::keyed(&[b"PEXPIRETIME", name]))?.as_integer().is_some());
+    if let (None, Some(name)) = (server.has_pexpiretime, names.first()) {
+        server.has_pexpiretime =
+            Some(server.call(db, RoutedRequest::keyed(&[b"PEXPIRETIME", name]))?.as_integer().is_some());
     }
-    let is_absolute = server.tells_expiry_times == Some(true);
+    let is_absolute = server.has_pexpiretime == Some(true);
     let expiry: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
     // The times come first: behind large values they would be read late.
     let requests = [expiry, b"DUMP"]
         .into_iter()
-        .flat_map(|command| names.iter().map(move |name| Request::keyed(&[command, name])));
+        .flat_map(|command| names.iter().map(move |name| RoutedRequest::keyed(&[command, name])));
     let replies = server.run(db, &requests.collect::<Vec<_>>())?;
     let (times, dumps) = replies.split_at(names.len());
     let keys = names.iter().zip(times.iter().zip(dumps)).map(|(name, (time, dump))| {
@@ -168,7 +177,7 @@ pub(super) fn fetch(
             (Value::Integer(left), Value::Bulk(payload)) => {
                 let base = if is_absolute { 0 } else { time.at_ms.saturating_add_signed(clock_offset_ms) };
                 let expires_at = u64::try_from(*left).ok().map(|left| base.saturating_add(left));
-                Ok(Some(Key { db, name: name.to_vec(), payload: payload.to_vec(), expires_at }))
+                Ok(Some(DumpedKey { db, name: name.to_vec(), payload: payload.to_vec(), expires_at }))
             }
             _ => Err("the reply to PTTL or DUMP is not understood".to_owned()),
         }

@@ -3,18 +3,18 @@
 use meridian_engine::{Plain, PlainStream};
 use meridian_resp::Value;
 
-use super::{pieces, request::Request, scan, server::Server};
-use crate::{failure::Failure, transfer::Key};
+use super::{pieces, request::RoutedRequest, scan, server::ServerClient};
+use crate::{DumpedKey, TransferError};
 
 /// Expiry times count as equal within so many milliseconds: a server tells them as durations. Keys and fields that expire as
 /// soon as this may be missing.
-const TOLERANCE_MS: u64 = 5000;
+const EXPIRY_TOLERANCE_MS: u64 = 5000;
 /// The version and checksum behind a payload.
-const FOOTER: usize = 10;
+const FOOTER_BYTES: usize = 10;
 
 /// How a key of the target differs.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Difference {
+pub(super) enum KeyDifference {
     Missing,
     Value,
     Expiry,
@@ -24,13 +24,13 @@ pub(super) enum Difference {
 
 /// The clock of the target, as its offset from this machine's in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Clock(pub(super) i64);
+pub(super) struct TargetClock(pub(super) i64);
 
-impl Clock {
+impl TargetClock {
     /// That of this machine, if the server does not tell its time.
-    pub(super) fn of(server: &Server) -> Clock {
+    pub(super) fn of(server: &ServerClient) -> TargetClock {
         let micros = server.field("server_time_usec").and_then(|micros| micros.parse::<i64>().ok());
-        Clock(micros.map_or(0, |micros| micros / 1000 - server.info_at_ms.cast_signed()))
+        TargetClock(micros.map_or(0, |micros| micros / 1000 - server.info_at_ms.cast_signed()))
     }
 
     pub(super) fn now_ms(self) -> u64 {
@@ -41,62 +41,63 @@ impl Clock {
 /// The difference for each of these keys, in the numbered database `db` of the target. Keys that it does not DUMP are read in
 /// pieces of `piece` bytes.
 pub(super) fn compare(
-    target: &mut Server,
+    target: &mut ServerClient,
     db: u64,
-    keys: &[Key],
-    clock: Clock,
+    keys: &[DumpedKey],
+    clock: TargetClock,
     piece: usize,
-) -> Result<Vec<Option<Difference>>, Failure> {
+) -> Result<Vec<Option<KeyDifference>>, TransferError> {
     let names: Vec<&[u8]> = keys.iter().map(|key| &key.name[..]).collect();
     let arrived = scan::fetch(target, db, &names, clock.0)?;
-    let soon = clock.now_ms() + TOLERANCE_MS;
+    let soon = clock.now_ms() + EXPIRY_TOLERANCE_MS;
     let differences = keys.iter().zip(arrived).map(|(key, arrived)| match arrived {
         _ if key.expires_at.is_some_and(|at| at <= soon) && arrived == Ok(None) => Ok(None),
         Ok(arrived) => Ok(difference(key, arrived.as_ref(), soon)),
         Err(refusal) => match Plain::of_payload(&key.payload) {
             Some(value) => compare_in_pieces(target, db, key, &normalized(value, soon), clock, piece),
-            None => Ok(Some(Difference::Unknown(refusal))),
+            None => Ok(Some(KeyDifference::Unknown(refusal))),
         },
     });
     differences.collect()
 }
 
-fn difference(key: &Key, arrived: Option<&Key>, soon: u64) -> Option<Difference> {
-    let value = |key: &Key| Plain::of_payload(&key.payload).map(|value| normalized(value, soon));
+fn difference(key: &DumpedKey, arrived: Option<&DumpedKey>, soon: u64) -> Option<KeyDifference> {
+    let value = |key: &DumpedKey| Plain::of_payload(&key.payload).map(|value| normalized(value, soon));
     let Some(arrived) = arrived else {
-        return (value(key) != Some(Plain::Hash(Vec::new()))).then_some(Difference::Missing);
+        return (value(key) != Some(Plain::Hash(Vec::new()))).then_some(KeyDifference::Missing);
     };
-    let body = |key: &'_ Key| key.payload.len().saturating_sub(FOOTER);
+    let body = |key: &'_ DumpedKey| key.payload.len().saturating_sub(FOOTER_BYTES);
     let is_same = key.payload[..body(key)] == arrived.payload[..body(arrived)]
         || value(key).is_some_and(|own| Some(own) == value(arrived));
-    if is_same { expiry_difference(key.expires_at, arrived.expires_at) } else { Some(Difference::Value) }
+    if is_same { expiry_difference(key.expires_at, arrived.expires_at) } else { Some(KeyDifference::Value) }
 }
 
-fn expiry_difference(one: Option<u64>, other: Option<u64>) -> Option<Difference> {
-    let is_same = one.zip(other).map_or(one == other, |(one, other)| one.abs_diff(other) <= TOLERANCE_MS);
-    (!is_same).then_some(Difference::Expiry)
+fn expiry_difference(one: Option<u64>, other: Option<u64>) -> Option<KeyDifference> {
+    let is_same =
+        one.zip(other).map_or(one == other, |(one, other)| one.abs_diff(other) <= EXPIRY_TOLERANCE_MS);
+    (!is_same).then_some(KeyDifference::Expiry)
 }
 
 fn compare_in_pieces(
-    target: &mut Server,
+    target: &mut ServerClient,
     db: u64,
-    key: &Key,
+    key: &DumpedKey,
     value: &Plain,
-    clock: Clock,
+    clock: TargetClock,
     piece: usize,
-) -> Result<Option<Difference>, Failure> {
-    let expires_at = match target.call(db, Request::keyed(&[b"PTTL", &key.name]))? {
-        Value::Error(refusal) => return Ok(Some(Difference::Unknown(refusal))),
-        Value::Integer(-2) => return Ok(Some(Difference::Missing)),
+) -> Result<Option<KeyDifference>, TransferError> {
+    let expires_at = match target.call(db, RoutedRequest::keyed(&[b"PTTL", &key.name]))? {
+        Value::Error(refusal) => return Ok(Some(KeyDifference::Unknown(refusal))),
+        Value::Integer(-2) => return Ok(Some(KeyDifference::Missing)),
         left => left.as_integer().and_then(|left| u64::try_from(left).ok()).map(|left| clock.now_ms() + left),
     };
     for check in pieces::checks(&key.name, value, piece) {
         let words: Vec<&[u8]> = check.command.iter().map(Vec::as_slice).collect();
-        match target.call(db, Request::keyed(&words))? {
+        match target.call(db, RoutedRequest::keyed(&words))? {
             Value::Error(refusal) if !refusal.starts_with("WRONGTYPE") => {
-                return Ok(Some(Difference::Unknown(refusal)));
+                return Ok(Some(KeyDifference::Unknown(refusal)));
             }
-            reply if !check.holds(&reply) => return Ok(Some(Difference::Value)),
+            reply if !check.holds(&reply) => return Ok(Some(KeyDifference::Value)),
             _ => {}
         }
     }
@@ -145,9 +146,9 @@ mod tests {
 
     use super::*;
 
-    fn hash(fields: &[(&str, Option<u64>)], expires_at: Option<u64>) -> Key {
+    fn hash(fields: &[(&str, Option<u64>)], expires_at: Option<u64>) -> DumpedKey {
         let fields = fields.iter().map(|(name, expiry)| (name.as_bytes().to_vec(), b"v".to_vec(), *expiry));
-        Key {
+        DumpedKey {
             db: 0,
             name: b"k".to_vec(),
             payload: Plain::Hash(fields.collect()).payload(Dialect::Redis),
@@ -158,11 +159,11 @@ mod tests {
     #[test]
     fn only_order_and_time_may_differ() {
         let own = hash(&[("a", None), ("b", Some(900)), ("due", Some(5))], Some(60_000));
-        let differs = |arrived: Key| difference(&own, Some(&arrived), 10);
+        let differs = |arrived: DumpedKey| difference(&own, Some(&arrived), 10);
         assert_eq!(differs(hash(&[("b", Some(900)), ("a", None)], Some(61_000))), None);
-        assert_eq!(differs(hash(&[("a", None), ("b", None)], Some(60_000))), Some(Difference::Value));
-        assert_eq!(differs(hash(&[("a", None), ("b", Some(900))], None)), Some(Difference::Expiry));
-        assert_eq!(difference(&own, None, 10), Some(Difference::Missing));
+        assert_eq!(differs(hash(&[("a", None), ("b", None)], Some(60_000))), Some(KeyDifference::Value));
+        assert_eq!(differs(hash(&[("a", None), ("b", Some(900))], None)), Some(KeyDifference::Expiry));
+        assert_eq!(difference(&own, None, 10), Some(KeyDifference::Missing));
         assert_eq!(difference(&hash(&[("due", Some(5))], None), None, 10), None);
     }
 }

@@ -1,41 +1,45 @@
 //! URLs of Redis servers, in the forms that clients and providers use.
+//!
+//! The `url` crate cannot parse them: they may list several hosts with ports, and passwords may have an unescaped `/`, `?` or `#`.
 
 use std::{fmt, str::FromStr};
 
 use percent_encoding::percent_decode_str;
 
-const FORM: &str = "write redis://user:password@host:port/number, or rediss:// for TLS";
+use crate::TransferError;
+
+const URL_FORM: &str = "write redis://user:password@host:port/number, or rediss:// for TLS";
 
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Address {
+pub(super) struct ServerAddress {
     pub(super) host: String,
     pub(super) port: u16,
 }
 
-impl Address {
+impl ServerAddress {
     /// Reads `host`, `host:port` or `[v6]:port`.
-    fn parse(text: &str, usual_port: u16) -> Option<Address> {
+    fn parse(text: &str, usual_port: u16) -> Option<ServerAddress> {
         let (host, port) =
             match text.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']')) {
                 Some((host, port)) => (host, port.parse().ok()?),
                 None => (text, usual_port),
             };
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        (!host.is_empty()).then(|| Address { host: host.to_owned(), port })
+        (!host.is_empty()).then(|| ServerAddress { host: host.to_owned(), port })
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ServerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Address { host, port } = self;
+        let ServerAddress { host, port } = self;
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
 }
 
 /// Credentials. It has no `Debug`, so that no message shows them.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) enum Login {
+pub(super) enum UrlLogin {
     #[default]
     None,
     /// One word before the `@`: a password for `redis-cli`, a user without a password for other clients.
@@ -46,22 +50,28 @@ pub(super) enum Login {
 
 /// A server and how to log in. Parse errors quote no part of the text, which may hold a password.
 #[derive(Clone)]
-pub(super) struct Url {
+pub struct RedisUrl {
     pub(super) tls: bool,
     /// At least one. Several are nodes of one cluster, or its sentinels.
-    pub(super) addresses: Vec<Address>,
-    pub(super) login: Login,
+    pub(super) addresses: Vec<ServerAddress>,
+    pub(super) login: UrlLogin,
     pub(super) db: Option<u64>,
     /// The name of a master at a sentinel.
     pub(super) master: Option<String>,
     pub(super) sentinel_password: Option<String>,
 }
 
-impl FromStr for Url {
-    type Err = String;
+impl FromStr for RedisUrl {
+    type Err = TransferError;
 
-    fn from_str(text: &str) -> Result<Url, String> {
-        let (scheme, rest) = text.trim().trim_matches(['"', '\'']).split_once("://").ok_or(FORM)?;
+    fn from_str(text: &str) -> Result<RedisUrl, TransferError> {
+        RedisUrl::parse(text).map_err(TransferError::Invalid)
+    }
+}
+
+impl RedisUrl {
+    fn parse(text: &str) -> Result<RedisUrl, String> {
+        let (scheme, rest) = text.trim().trim_matches(['"', '\'']).split_once("://").ok_or(URL_FORM)?;
         let scheme = scheme.to_ascii_lowercase();
         let (scheme, is_sentinel) = match scheme.strip_suffix("sentinel") {
             Some("") => ("redis", true),
@@ -72,17 +82,18 @@ impl FromStr for Url {
             "redis" | "valkey" | "tcp" => false,
             "rediss" | "valkeys" | "tls" => true,
             "http" | "https" => {
-                return Err(format!("this is the URL of an HTTP API, not of the Redis protocol: {FORM}"));
+                return Err(format!("this is the URL of an HTTP API, not of the Redis protocol: {URL_FORM}"));
             }
-            _ => return Err(FORM.to_owned()),
+            _ => return Err(URL_FORM.to_owned()),
         };
         let (rest, query) = split_query(rest);
         let (login, place) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (hosts, path) = place.split_once('/').unwrap_or((place, ""));
         let addresses =
-            hosts.split(',').map(|host| Address::parse(host, if is_sentinel { 26379 } else { 6379 }));
-        let addresses =
-            addresses.collect::<Option<_>>().ok_or_else(|| format!("the host or port is wrong: {FORM}"))?;
+            hosts.split(',').map(|host| ServerAddress::parse(host, if is_sentinel { 26379 } else { 6379 }));
+        let addresses = addresses
+            .collect::<Option<_>>()
+            .ok_or_else(|| format!("the host or port is wrong: {URL_FORM}"))?;
         let mut path = path.split('/').filter(|part| !part.is_empty()).map(decoded);
         let master = if is_sentinel { path.next() } else { None };
         let (mut number, beyond) = (path.next(), path.next());
@@ -90,7 +101,8 @@ impl FromStr for Url {
             Some((user, password)) => (decoded(user), Some(decoded(password))),
             None => (decoded(login), None),
         };
-        let mut url = Url { tls, addresses, login: Login::None, db: None, master, sentinel_password: None };
+        let mut url =
+            RedisUrl { tls, addresses, login: UrlLogin::None, db: None, master, sentinel_password: None };
         for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             let value = decoded(value);
             match &name.to_ascii_lowercase().replace('_', "")[..] {
@@ -104,14 +116,14 @@ impl FromStr for Url {
                 _ => {}
             }
         }
-        let wrong_number = || format!("the number of the database is wrong: {FORM}");
+        let wrong_number = || format!("the number of the database is wrong: {URL_FORM}");
         url.db = number
             .map(|number| number.parse().ok().filter(|_| beyond.is_none()).ok_or_else(wrong_number))
             .transpose()?;
         url.login = match password {
-            Some(password) if !(user.is_empty() && password.is_empty()) => Login::Both { user, password },
-            _ if user.is_empty() => Login::None,
-            _ => Login::Word(user),
+            Some(password) if !(user.is_empty() && password.is_empty()) => UrlLogin::Both { user, password },
+            _ if user.is_empty() => UrlLogin::None,
+            _ => UrlLogin::Word(user),
         };
         Ok(url)
     }
@@ -136,11 +148,11 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> String {
-        let url: Url = text.parse().unwrap();
+        let url: RedisUrl = text.parse().unwrap();
         let login = match url.login {
-            Login::None => String::new(),
-            Login::Word(word) => word,
-            Login::Both { user, password } => format!("{user}|{password}"),
+            UrlLogin::None => String::new(),
+            UrlLogin::Word(word) => word,
+            UrlLogin::Both { user, password } => format!("{user}|{password}"),
         };
         let addresses: Vec<String> = url.addresses.iter().map(ToString::to_string).collect();
         format!("{} {} {login} {:?} {}", url.tls, addresses.join(","), url.db, url.master.unwrap_or_default())
@@ -172,7 +184,10 @@ mod tests {
             "redis://a/s3cret",
             "redis://a/1/2",
         ] {
-            assert!(wrong.parse::<Url>().is_err_and(|error| !error.contains("s3cret")), "{wrong}");
+            assert!(
+                wrong.parse::<RedisUrl>().is_err_and(|error| !error.to_string().contains("s3cret")),
+                "{wrong}"
+            );
         }
     }
 }

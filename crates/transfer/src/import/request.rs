@@ -3,47 +3,47 @@
 use meridian_resp::{Value, write_command};
 use meridian_topology::{Slot, slot_of};
 
-use super::url::Address;
+use super::url::ServerAddress;
 
 /// The words of a command.
 pub(super) type Words = Vec<Vec<u8>>;
 
 /// The node that gets a request.
 #[derive(Clone, Debug)]
-pub(super) enum Route {
+pub(super) enum RequestRoute {
     Slot(Slot),
-    Node(Address),
+    Node(ServerAddress),
 }
 
 /// One command, or a transaction.
 #[derive(Debug)]
-pub(super) struct Request {
-    pub(super) route: Route,
+pub(super) struct RoutedRequest {
+    pub(super) route: RequestRoute,
     pub(super) bytes: Vec<u8>,
     pub(super) replies: usize,
     /// It may be retried when its outcome is unknown.
     pub(super) is_idempotent: bool,
 }
 
-impl Request {
+impl RoutedRequest {
     /// An idempotent command whose second word is its key.
-    pub(super) fn keyed(words: &[&[u8]]) -> Request {
-        Request::new(Route::Slot(slot_of(words[1])), words)
+    pub(super) fn keyed(words: &[&[u8]]) -> RoutedRequest {
+        RoutedRequest::new(RequestRoute::Slot(slot_of(words[1])), words)
     }
 
     /// An idempotent command for one node.
-    pub(super) fn at(node: &Address, words: &[&[u8]]) -> Request {
-        Request::new(Route::Node(node.clone()), words)
+    pub(super) fn at(node: &ServerAddress, words: &[&[u8]]) -> RoutedRequest {
+        RoutedRequest::new(RequestRoute::Node(node.clone()), words)
     }
 
-    fn new(route: Route, words: &[&[u8]]) -> Request {
+    fn new(route: RequestRoute, words: &[&[u8]]) -> RoutedRequest {
         let mut bytes = Vec::new();
         write_command(&mut bytes, words.iter().copied());
-        Request { route, bytes, replies: 1, is_idempotent: true }
+        RoutedRequest { route, bytes, replies: 1, is_idempotent: true }
     }
 
     /// Commands on the slot of `key` that are applied together and at most once.
-    pub(super) fn atomic(key: &[u8], commands: &[Words]) -> Request {
+    pub(super) fn atomic(key: &[u8], commands: &[Words]) -> RoutedRequest {
         let (multi, exec) = ([vec![b"MULTI".to_vec()]], [vec![b"EXEC".to_vec()]]);
         let all: Vec<&Words> = if commands.len() > 1 {
             multi.iter().chain(commands).chain(&exec).collect()
@@ -54,25 +54,30 @@ impl Request {
         for words in &all {
             write_command(&mut bytes, words.iter().map(Vec::as_slice));
         }
-        Request { route: Route::Slot(slot_of(key)), bytes, replies: all.len(), is_idempotent: false }
+        RoutedRequest {
+            route: RequestRoute::Slot(slot_of(key)),
+            bytes,
+            replies: all.len(),
+            is_idempotent: false,
+        }
     }
 }
 
 /// A reply, and when it was read, in milliseconds since 1970.
 #[derive(Debug)]
-pub(super) struct Reply {
+pub(super) struct TimedReply {
     pub(super) value: Value,
     pub(super) at_ms: u64,
 }
 
 /// The error of a request whose connection broke before the reply.
-pub(super) const BROKEN: &str = "TIMEOUT the connection broke";
+pub(super) const CONNECTION_LOST: &str = "TIMEOUT the connection broke";
 
 /// The class of an error reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum ErrorClass {
     /// The slot is at another node, whose host may be empty. `is_ask` means: only for this request.
-    Redirect { to: Address, is_ask: bool },
+    Redirect { to: ServerAddress, is_ask: bool },
     /// Nothing was applied, because of a rate limit.
     Throttled,
     /// Nothing was applied, and a retry may succeed.
@@ -87,27 +92,30 @@ pub(super) enum Refusal {
     Final,
 }
 
-impl Refusal {
-    pub(super) fn of(error: &str) -> Refusal {
+impl ErrorClass {
+    pub(super) fn of(error: &str) -> ErrorClass {
         let error = error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
         let has = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
         match error.split(' ').next().unwrap_or_default() {
             code @ ("MOVED" | "ASK") => {
                 let place = error.rsplit(' ').next().and_then(|place| place.rsplit_once(':'));
                 let to = place.and_then(|(host, port)| {
-                    Some(Address { host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
+                    Some(ServerAddress {
+                        host: host.trim_matches(['[', ']']).to_owned(),
+                        port: port.parse().ok()?,
+                    })
                 });
-                to.map_or(Refusal::Fatal, |to| Refusal::Redirect { to, is_ask: code == "ASK" })
+                to.map_or(ErrorClass::Fatal, |to| ErrorClass::Redirect { to, is_ask: code == "ASK" })
             }
             "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "BUSY" | "MASTERDOWN" | "NOREPLICAS" => {
-                Refusal::Unavailable
+                ErrorClass::Unavailable
             }
-            "TIMEOUT" => Refusal::Unknown,
-            "OOM" | "READONLY" | "NOAUTH" | "WRONGPASS" | "MISCONF" | "DENIED" => Refusal::Fatal,
-            _ if has(&["max daily request limit", "max requests limit"]) => Refusal::Fatal,
-            _ if has(&["per second exceeded", "rate limit"]) => Refusal::Throttled,
+            "TIMEOUT" => ErrorClass::Unknown,
+            "OOM" | "READONLY" | "NOAUTH" | "WRONGPASS" | "MISCONF" | "DENIED" => ErrorClass::Fatal,
+            _ if has(&["max daily request limit", "max requests limit"]) => ErrorClass::Fatal,
+            _ if has(&["per second exceeded", "rate limit"]) => ErrorClass::Throttled,
             _ if has(&["max concurrent connections", "max number of clients", "max client buffers"]) => {
-                Refusal::Unavailable
+                ErrorClass::Unavailable
             }
             _ if has(&[
                 "size exceeded",
@@ -116,9 +124,9 @@ impl Refusal {
                 "Protocol error: invalid",
             ]) =>
             {
-                Refusal::TooLarge
+                ErrorClass::TooLarge
             }
-            _ => Refusal::Final,
+            _ => ErrorClass::Final,
         }
     }
 }
@@ -129,17 +137,17 @@ mod tests {
 
     #[test]
     fn errors_are_classified() {
-        let to = Address { host: "::1".to_owned(), port: 7001 };
+        let to = ServerAddress { host: "::1".to_owned(), port: 7001 };
         for (error, class) in [
-            ("ASK 12 ::1:7001", Refusal::Redirect { to, is_ask: true }),
-            ("ERR max requests per second exceeded. Limit: 5", Refusal::Throttled),
-            ("ERR max request size exceeded. Limit: 5 bytes, Actual: 6 bytes", Refusal::TooLarge),
-            ("ERR max daily request limit exceeded. Limit: 10, Usage: 10.", Refusal::Fatal),
-            ("EXECABORT Transaction discarded because of: OOM command not allowed", Refusal::Fatal),
-            ("BUSYKEY Target key name already exists.", Refusal::Final),
-            (BROKEN, Refusal::Unknown),
+            ("ASK 12 ::1:7001", ErrorClass::Redirect { to, is_ask: true }),
+            ("ERR max requests per second exceeded. Limit: 5", ErrorClass::Throttled),
+            ("ERR max request size exceeded. Limit: 5 bytes, Actual: 6 bytes", ErrorClass::TooLarge),
+            ("ERR max daily request limit exceeded. Limit: 10, Usage: 10.", ErrorClass::Fatal),
+            ("EXECABORT Transaction discarded because of: OOM command not allowed", ErrorClass::Fatal),
+            ("BUSYKEY Target key name already exists.", ErrorClass::Final),
+            (CONNECTION_LOST, ErrorClass::Unknown),
         ] {
-            assert_eq!(Refusal::of(error), class);
+            assert_eq!(ErrorClass::of(error), class);
         }
     }
 }

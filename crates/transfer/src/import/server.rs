@@ -8,22 +8,22 @@ use std::{
 };
 
 use meridian_resp::Value;
-use meridian_rt::clock::wall_ms;
+use meridian_rt::{Backoff, clock::wall_ms};
 use meridian_topology::Slot;
 use rustls::ClientConfig;
 
 use super::{
-    connection::Connection,
-    request::{BROKEN, Refusal, Reply, Request, Route},
-    tls::{TlsOptions, explained},
-    url::{Address, Login, Url},
+    connection::ServerConnection,
+    request::{CONNECTION_LOST, ErrorClass, RequestRoute, RoutedRequest, TimedReply},
+    tls::{ImportTls, explained},
+    url::{RedisUrl, ServerAddress, UrlLogin},
 };
-use crate::{failure::Failure, output};
+use crate::{TransferError, TransferEvent, TransferReporter};
 
 /// How long requests are retried while none succeeds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// After so long without progress the user is told, and a sentinel is asked for the master again.
-const NOTE_AFTER: Duration = Duration::from_secs(3);
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Requests in one pipeline.
@@ -33,41 +33,42 @@ const BREAKS_MAX: u32 = 4;
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
 /// The masters of a cluster, by the first and last slot of their ranges.
-pub(super) type SlotMap = BTreeMap<(usize, usize), Address>;
+pub(super) type MastersBySlots = BTreeMap<(usize, usize), ServerAddress>;
 
-pub(super) struct Server {
-    url: Url,
+pub(super) struct ServerClient {
+    reporter: TransferReporter,
+    url: RedisUrl,
     tls: Option<Arc<ClientConfig>>,
     /// The server of the URL, or the master that its sentinel names.
-    pub(super) entry: Address,
+    pub(super) entry: ServerAddress,
     /// The text of INFO, or the refusal.
     pub(super) info: Result<String, String>,
     /// When that was read, in milliseconds since 1970.
     pub(super) info_at_ms: u64,
     /// Empty unless it is a cluster.
-    pub(super) slots: SlotMap,
-    connections: BTreeMap<Address, Connection>,
+    pub(super) slots: MastersBySlots,
+    connections: BTreeMap<ServerAddress, ServerConnection>,
     /// How often a connection has broken.
     pub(super) breaks: u64,
     /// Whether it answers PEXPIRETIME, once that was tried.
-    pub(super) tells_expiry_times: Option<bool>,
+    pub(super) has_pexpiretime: Option<bool>,
     /// It shrinks while the server refuses requests.
     window: usize,
 }
 
 /// A request that has no final reply yet.
-struct Pending {
+struct PendingRequest {
     index: usize,
     /// The node of its last redirect, which gets ASKING first.
-    ask: Option<Address>,
+    ask: Option<ServerAddress>,
     breaks: u32,
 }
 
-impl Pending {
+impl PendingRequest {
     /// Whether its request is sent again after this refusal by `node`. Notes the node of a redirect.
-    fn is_retried(&mut self, request: &Request, refusal: Refusal, node: &Address) -> bool {
+    fn is_retried(&mut self, request: &RoutedRequest, refusal: ErrorClass, node: &ServerAddress) -> bool {
         match refusal {
-            Refusal::Redirect { mut to, .. } => {
+            ErrorClass::Redirect { mut to, .. } => {
                 if to.host.is_empty() {
                     to.host.clone_from(&node.host);
                 }
@@ -75,22 +76,27 @@ impl Pending {
                 true
             }
             // A transaction may be longer than a rate limit ever allows.
-            Refusal::Throttled => request.replies == 1,
-            Refusal::Unavailable => true,
-            Refusal::Unknown => request.is_idempotent && self.breaks < BREAKS_MAX,
-            Refusal::Fatal | Refusal::TooLarge | Refusal::Final => false,
+            ErrorClass::Throttled => request.replies == 1,
+            ErrorClass::Unavailable => true,
+            ErrorClass::Unknown => request.is_idempotent && self.breaks < BREAKS_MAX,
+            ErrorClass::Fatal | ErrorClass::TooLarge | ErrorClass::Final => false,
         }
     }
 }
 
-impl Server {
+impl ServerClient {
     /// # Errors
     /// If no address of the URL answers, or it refuses the login.
-    pub(super) fn connect(url: Url, options: &TlsOptions) -> Result<Server, Failure> {
+    pub(super) fn connect(
+        url: RedisUrl,
+        options: &ImportTls,
+        reporter: TransferReporter,
+    ) -> Result<ServerClient, TransferError> {
         let entry = url.addresses[0].clone();
         let tls = url.tls.then(|| options.config(&entry.host)).transpose()?;
-        let (slots, connections) = (SlotMap::new(), BTreeMap::new());
-        let mut server = Server {
+        let (slots, connections) = (MastersBySlots::new(), BTreeMap::new());
+        let mut server = ServerClient {
+            reporter,
             url,
             tls,
             entry,
@@ -99,7 +105,7 @@ impl Server {
             slots,
             connections,
             breaks: 0,
-            tells_expiry_times: None,
+            has_pexpiretime: None,
             window: WINDOW_MAX,
         };
         let mut entered = Ok(());
@@ -110,7 +116,7 @@ impl Server {
             }
         }
         entered?;
-        server.info = match server.call(0, Request::at(&server.entry, &[b"INFO"]))? {
+        server.info = match server.call(0, RoutedRequest::at(&server.entry, &[b"INFO"]))? {
             Value::Error(refusal) => Err(refusal),
             text => Ok(String::from_utf8_lossy(bytes_of(&text).unwrap_or_default()).into_owned()),
         };
@@ -122,15 +128,17 @@ impl Server {
     }
 
     /// Makes `address` the entry, or the master that it names if it is a sentinel.
-    fn enter(&mut self, address: Address, may_be_sentinel: bool) -> Result<(), Failure> {
-        let failed = |error: &dyn fmt::Display| Failure::running(format!("{address}: {error}"));
+    fn enter(&mut self, address: ServerAddress, may_be_sentinel: bool) -> Result<(), TransferError> {
+        let failed = |error: &dyn fmt::Display| TransferError::server(&address, error);
         let has_tls = self.tls.is_some();
         let broken = |error: io::Error| failed(&described(&error, has_tls));
-        let mut connection = Connection::open(&address, self.tls.as_ref()).map_err(broken)?;
+        let mut connection = ServerConnection::open(&address, self.tls.as_ref()).map_err(broken)?;
         // A sentinel has its own password, or none.
         let own = self.url.sentinel_password.clone().filter(|_| may_be_sentinel);
-        let login = own
-            .map_or_else(|| self.url.login.clone(), |password| Login::Both { user: String::new(), password });
+        let login = own.map_or_else(
+            || self.url.login.clone(),
+            |password| UrlLogin::Both { user: String::new(), password },
+        );
         let refusal = connection.log_in(&login).map_err(broken)?;
         let info = connection.call(&[b"INFO", b"server"]).map_err(broken)?;
         if !(may_be_sentinel && info.as_str().is_some_and(|info| info.contains("_mode:sentinel"))) {
@@ -153,13 +161,13 @@ impl Server {
         };
         let [master] = masters.iter().filter(is_wanted).collect::<Vec<_>>()[..] else {
             let names: Vec<&str> = masters.iter().map(|master| text(master, "name")).collect();
-            return Err(Failure::usage(format!(
+            return Err(TransferError::invalid(format!(
                 "{address} is a sentinel with the masters [{}]: add ?master=NAME to the URL",
                 names.join(", ")
             )));
         };
         let port = text(master, "port").parse().map_err(|_| failed(&"it names no port of the master"))?;
-        self.enter(Address { host: text(master, "ip").to_owned(), port }, false)
+        self.enter(ServerAddress { host: text(master, "ip").to_owned(), port }, false)
     }
 
     /// Takes the master that a sentinel names now. If none answers, the caller's retries go on with the last one.
@@ -179,7 +187,7 @@ impl Server {
         self.field("meridian_version").is_some()
     }
 
-    pub(super) fn masters(&self) -> BTreeSet<Address> {
+    pub(super) fn masters(&self) -> BTreeSet<ServerAddress> {
         if self.slots.is_empty() {
             [self.entry.clone()].into()
         } else {
@@ -187,16 +195,16 @@ impl Server {
         }
     }
 
-    pub(super) fn failed(&self, error: impl fmt::Display) -> Failure {
-        Failure::running(format!("{}: {error}", self.entry))
+    pub(super) fn failed(&self, error: impl fmt::Display) -> TransferError {
+        TransferError::server(&self.entry, error)
     }
 
     /// The present masters of a cluster.
     ///
     /// # Errors
     /// If the server refuses to tell them, or a slot has none.
-    pub(super) fn read_slots(&mut self) -> Result<SlotMap, Failure> {
-        let reply = self.call(0, Request::at(&self.entry, &[b"CLUSTER", b"SLOTS"]))?;
+    pub(super) fn read_slots(&mut self) -> Result<MastersBySlots, TransferError> {
+        let reply = self.call(0, RoutedRequest::at(&self.entry, &[b"CLUSTER", b"SLOTS"]))?;
         let slots = slot_map(&reply, &self.entry);
         slots.ok_or_else(|| {
             self.failed(format!("CLUSTER SLOTS: {}", reply.as_str().unwrap_or("not every slot has a master")))
@@ -204,7 +212,7 @@ impl Server {
     }
 
     /// The reply to one request.
-    pub(super) fn call(&mut self, db: u64, request: Request) -> Result<Value, Failure> {
+    pub(super) fn call(&mut self, db: u64, request: RoutedRequest) -> Result<Value, TransferError> {
         Ok(self.run(db, &[request])?.pop().map_or(Value::Null, |reply| reply.value))
     }
 
@@ -213,13 +221,18 @@ impl Server {
     ///
     /// # Errors
     /// If the server stays unavailable, or gives an error that other requests would get too.
-    pub(super) fn run(&mut self, db: u64, requests: &[Request]) -> Result<Vec<Reply>, Failure> {
-        let mut replies: BTreeMap<usize, Reply> = BTreeMap::new();
-        let mut pending: VecDeque<Pending> =
-            (0..requests.len()).map(|index| Pending { index, ask: None, breaks: 0 }).collect();
-        let (mut backoff, mut progressed, mut is_noted) = (BACKOFF_MIN, Instant::now(), false);
+    pub(super) fn run(
+        &mut self,
+        db: u64,
+        requests: &[RoutedRequest],
+    ) -> Result<Vec<TimedReply>, TransferError> {
+        let mut replies: BTreeMap<usize, TimedReply> = BTreeMap::new();
+        let mut pending: VecDeque<PendingRequest> =
+            (0..requests.len()).map(|index| PendingRequest { index, ask: None, breaks: 0 }).collect();
+        let (mut backoff, mut progressed, mut is_noted) =
+            (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), Instant::now(), false);
         while !pending.is_empty() {
-            let mut by_node: BTreeMap<Address, Vec<Pending>> = BTreeMap::new();
+            let mut by_node: BTreeMap<ServerAddress, Vec<PendingRequest>> = BTreeMap::new();
             for one in pending.drain(..pending.len().min(self.window)) {
                 by_node
                     .entry(one.ask.clone().unwrap_or_else(|| self.node(&requests[one.index].route)))
@@ -238,15 +251,15 @@ impl Server {
                         continue;
                     };
                     one.ask = None;
-                    one.breaks += u32::from(error == BROKEN && std::mem::take(&mut is_first_lost));
-                    let refusal = Refusal::of(error);
-                    if refusal == Refusal::Fatal {
-                        return Err(Failure::running(format!("{node}: {error}")));
+                    one.breaks += u32::from(error == CONNECTION_LOST && std::mem::take(&mut is_first_lost));
+                    let refusal = ErrorClass::of(error);
+                    if refusal == ErrorClass::Fatal {
+                        return Err(TransferError::server(&node, error));
                     }
-                    has_moved |= matches!(refusal, Refusal::Redirect { is_ask: false, .. })
-                        || refusal == Refusal::Unavailable && !self.slots.is_empty();
+                    has_moved |= matches!(refusal, ErrorClass::Redirect { is_ask: false, .. })
+                        || refusal == ErrorClass::Unavailable && !self.slots.is_empty();
                     if one.is_retried(request, refusal, &node) {
-                        trouble = Some(format!("{node}: {error}"));
+                        trouble = Some(TransferError::server(&node, error));
                         pending.push_back(one);
                     } else {
                         replies.insert(one.index, reply);
@@ -258,32 +271,32 @@ impl Server {
             }
             let done = replies.len() - before;
             if done > 0 {
-                (backoff, progressed) = ((backoff / 2).max(BACKOFF_MIN), Instant::now());
+                backoff.reset();
+                progressed = Instant::now();
             }
             self.window = (2 * if trouble.is_some() { done } else { self.window }).clamp(8, WINDOW_MAX);
             if let Some(trouble) = trouble {
                 if progressed.elapsed() > RETRY_TIMEOUT {
-                    return Err(Failure::running(trouble));
+                    return Err(trouble);
                 }
-                if progressed.elapsed() > NOTE_AFTER {
+                if progressed.elapsed() > STALL_TIMEOUT {
                     if !std::mem::replace(&mut is_noted, true) {
-                        output::note(&format!("{trouble}; retrying"));
+                        (self.reporter)(TransferEvent::Note(format!("{trouble}; retrying")));
                     }
                     self.follow_sentinel();
                 }
-                std::thread::sleep(backoff);
-                backoff = (backoff * 2).min(BACKOFF_MAX);
+                std::thread::sleep(backoff.next_delay());
             }
         }
         Ok(replies.into_values().collect())
     }
 
-    fn node(&self, route: &Route) -> Address {
+    fn node(&self, route: &RequestRoute) -> ServerAddress {
         match route {
-            Route::Node(node) if !self.slots.is_empty() => node,
+            RequestRoute::Node(node) if !self.slots.is_empty() => node,
             // The entry changes at a failover that a sentinel tells of.
-            Route::Node(_) => &self.entry,
-            Route::Slot(slot) => self
+            RequestRoute::Node(_) => &self.entry,
+            RequestRoute::Slot(slot) => self
                 .slots
                 .range(..=(slot.index(), usize::MAX))
                 .next_back()
@@ -306,13 +319,17 @@ impl Server {
     }
 
     /// A connection that has logged in and selected `db`, or the error reply that stands for its absence.
-    fn take_connection(&mut self, node: &Address, db: u64) -> Result<Result<Connection, String>, Failure> {
+    fn take_connection(
+        &mut self,
+        node: &ServerAddress,
+        db: u64,
+    ) -> Result<Result<ServerConnection, String>, TransferError> {
         let known = self.connections.remove(node);
-        let prepare = || -> io::Result<Result<Connection, String>> {
+        let prepare = || -> io::Result<Result<ServerConnection, String>> {
             let mut connection = match known {
                 Some(connection) => connection,
                 None => {
-                    let mut connection = Connection::open(node, self.tls.as_ref())?;
+                    let mut connection = ServerConnection::open(node, self.tls.as_ref())?;
                     match connection.log_in(&self.url.login)? {
                         Some(refusal) => return Ok(Err(refusal)),
                         None => connection,
@@ -328,12 +345,12 @@ impl Server {
             Ok(Ok(connection))
         };
         match prepare() {
-            Ok(Err(refusal)) if Refusal::of(&refusal) == Refusal::Final => {
-                Err(Failure::running(format!("{node}, database {db}: {refusal}")))
+            Ok(Err(refusal)) if ErrorClass::of(&refusal) == ErrorClass::Final => {
+                Err(TransferError::server(format!("{node}, database {db}"), refusal))
             }
             Ok(prepared) => Ok(prepared),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(Failure::running(format!("{node}: {}", described(&error, true))))
+                Err(TransferError::server(node, described(&error, true)))
             }
             Err(error) => {
                 self.breaks += 1;
@@ -345,12 +362,12 @@ impl Server {
     /// Sends a pipeline. Returns one reply for each request.
     fn exchange(
         &mut self,
-        node: &Address,
+        node: &ServerAddress,
         db: u64,
-        requests: &[Request],
-        sent: &[Pending],
-    ) -> Result<Vec<Reply>, Failure> {
-        let error = |text: &str| Reply { value: Value::Error(text.to_owned()), at_ms: 0 };
+        requests: &[RoutedRequest],
+        sent: &[PendingRequest],
+    ) -> Result<Vec<TimedReply>, TransferError> {
+        let error = |text: &str| TimedReply { value: Value::Error(text.to_owned()), at_ms: 0 };
         let mut connection = match self.take_connection(node, db)? {
             Ok(connection) => connection,
             Err(refusal) => return Ok(sent.iter().map(|_| error(&refusal)).collect()),
@@ -360,7 +377,7 @@ impl Server {
             .flat_map(|one| [if one.ask.is_some() { ASKING } else { &[] }, &requests[one.index].bytes]);
         // After an error of the write, the replies up to the cause may still be there.
         let mut is_sound = connection.write(&parts.collect::<Vec<_>>().concat()).is_ok();
-        let mut read = |one: &Pending| -> io::Result<Reply> {
+        let mut read = |one: &PendingRequest| -> io::Result<TimedReply> {
             if one.ask.is_some() {
                 connection.read()?;
             }
@@ -371,26 +388,26 @@ impl Server {
             }
             let at =
                 values.iter().position(|value| matches!(value, Value::Error(_))).unwrap_or(values.len() - 1);
-            Ok(Reply { value: values.swap_remove(at), at_ms: wall_ms() })
+            Ok(TimedReply { value: values.swap_remove(at), at_ms: wall_ms() })
         };
-        let mut replies: Vec<Reply> = sent.iter().map_while(|one| read(one).ok()).collect();
+        let mut replies: Vec<TimedReply> = sent.iter().map_while(|one| read(one).ok()).collect();
         is_sound &= replies.len() == sent.len();
-        is_sound &= !matches!(replies.last(), Some(Reply { value: Value::Error(text), .. }) if text.contains("Protocol error"));
+        is_sound &= !matches!(replies.last(), Some(TimedReply { value: Value::Error(text), .. }) if text.contains("Protocol error"));
         if is_sound {
             self.connections.insert(node.clone(), connection);
         } else {
             self.breaks += 1;
-            replies.resize_with(sent.len(), || error(BROKEN));
+            replies.resize_with(sent.len(), || error(CONNECTION_LOST));
         }
         Ok(replies)
     }
 }
 
-impl fmt::Display for Server {
+impl fmt::Display for ServerClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://", if self.url.tls { "rediss" } else { "redis" })?;
         match &self.url.login {
-            Login::Both { user, .. } if !user.is_empty() => write!(f, "{user}@{}", self.entry)?,
+            UrlLogin::Both { user, .. } if !user.is_empty() => write!(f, "{user}@{}", self.entry)?,
             _ => write!(f, "{}", self.entry)?,
         }
         if let Some(db) = self.url.db {
@@ -424,16 +441,16 @@ fn described(error: &io::Error, has_tls: bool) -> String {
 }
 
 /// `None` unless the reply of CLUSTER SLOTS gives every slot a master.
-fn slot_map(reply: &Value, asked: &Address) -> Option<SlotMap> {
+fn slot_map(reply: &Value, asked: &ServerAddress) -> Option<MastersBySlots> {
     let ranges = reply.as_array()?.iter().map(|range| {
         let [first, last, master, ..] = range.as_array()? else { return None };
         let [host, port, ..] = master.as_array()? else { return None };
         let host =
             host.as_str().filter(|host| !host.is_empty() && *host != "?").unwrap_or(&asked.host).to_owned();
         let slot = |value: &Value| usize::try_from(value.as_integer()?).ok();
-        Some(((slot(first)?, slot(last)?), Address { host, port: port.as_integer()?.try_into().ok()? }))
+        Some(((slot(first)?, slot(last)?), ServerAddress { host, port: port.as_integer()?.try_into().ok()? }))
     });
-    let slots: SlotMap = ranges.collect::<Option<_>>()?;
+    let slots: MastersBySlots = ranges.collect::<Option<_>>()?;
     let end = slots.keys().try_fold(0, |next, (first, last)| (*first == next).then_some(last + 1));
     (end == Some(Slot::all().count())).then_some(slots)
 }

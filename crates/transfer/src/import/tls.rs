@@ -1,10 +1,12 @@
 //! TLS to the source and the target of an import.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use meridian_rt::net::tls::pem;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
@@ -12,93 +14,85 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, ServerName, UnixTime},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 
-use crate::failure::Failure;
+use crate::TransferError;
 
 /// The system's authorities on Debian, Red Hat and macOS.
-const SYSTEM: [&str; 3] =
+const SYSTEM_CA_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-#[derive(Debug, clap::Args)]
-pub(super) struct TlsOptions {
-    /// File with authorities (CA), or a server's self-signed certificate, to trust with rediss:// besides those of the system.
-    /// Can be given several times
-    #[arg(long, value_name = "FILE", alias = "cacert")]
-    ca: Vec<PathBuf>,
-    /// Client certificate, for a server that asks for one
-    #[arg(long, value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// Private key of the client certificate, unless it is in the same file
-    #[arg(long, value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
-    /// Do not verify the certificates of servers
-    #[arg(long)]
-    insecure: bool,
+/// The TLS settings for `rediss://` URLs. All files are in PEM format.
+#[derive(Clone, Debug, Default)]
+pub struct ImportTls {
+    /// Authorities, or self-signed certificates of servers, that are trusted besides those of the system.
+    pub ca: Vec<PathBuf>,
+    /// The client certificate.
+    pub cert: Option<PathBuf>,
+    /// Its private key, unless that is in the same file.
+    pub key: Option<PathBuf>,
+    /// Certificates of servers are not verified.
+    pub insecure: bool,
 }
 
-impl TlsOptions {
+impl ImportTls {
     /// For the server of a URL with this host, and the other nodes of its cluster.
     ///
     /// # Errors
     /// If a file cannot be used.
-    pub(super) fn config(&self, host: &str) -> Result<Arc<ClientConfig>, Failure> {
+    pub(super) fn config(&self, host: &str) -> Result<Arc<ClientConfig>, TransferError> {
         #[expect(deprecated, reason = "the same library as in the rest of the program")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let pinned =
             self.ca.iter().map(|file| certificates("--ca", file)).collect::<Result<Vec<_>, _>>()?.concat();
-        let system =
-            std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter().chain(SYSTEM.map(PathBuf::from));
+        let system = std::env::var_os("SSL_CERT_FILE")
+            .map(PathBuf::from)
+            .into_iter()
+            .chain(SYSTEM_CA_FILES.map(PathBuf::from));
         let system = system.filter_map(|file| certificates("", &file).ok()).next().unwrap_or_default();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(pinned.iter().cloned().chain(system));
-        let verifier = Verifier {
+        let verifier = ServerVerifier {
             // Without any authority, no chain is accepted.
             chains: WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
                 .build()
                 .ok(),
             pinned,
-            name_in_url: ServerName::try_from(host.to_owned()).map_err(Failure::usage)?,
+            name_in_url: ServerName::try_from(host.to_owned()).map_err(TransferError::invalid)?,
             insecure: self.insecure,
             algorithms: provider.signature_verification_algorithms,
         };
         let config =
             ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let config = config
-            .map_err(Failure::running)?
+            .map_err(TransferError::invalid)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let Some(cert) = &self.cert else { return Ok(Arc::new(config.with_no_client_auth())) };
         let file = self.key.as_ref().unwrap_or(cert);
-        let no_key = || {
-            Failure::usage(format!(
-                "--key {}: it needs an RSA, P-256, P-384 or Ed25519 key in PEM, without a passphrase",
-                file.display()
-            ))
-        };
-        let key = PrivateKeyDer::from_pem_slice(&pem("--key", file)?).map_err(|_| no_key())?;
-        let key = provider.key_provider.load_private_key(key).map_err(|_| no_key())?;
+        let key = pem::private_key(file, &read("--key", file)?, &provider, false)
+            .map_err(|error| invalid("--key", &error))?;
         let identity = SingleCertAndKey::from(CertifiedKey::new(certificates("--cert", cert)?, key));
         Ok(Arc::new(config.with_client_cert_resolver(Arc::new(identity))))
     }
 }
 
-fn pem(flag: &str, file: &Path) -> Result<Vec<u8>, Failure> {
-    let text =
-        std::fs::read(file).map_err(|error| Failure::usage(format!("{flag} {}: {error}", file.display())))?;
-    Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec())
+fn invalid(flag: &str, error: &io::Error) -> TransferError {
+    TransferError::invalid(format!("{flag} {error}"))
 }
 
-fn certificates(flag: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let all = CertificateDer::pem_slice_iter(&pem(flag, file)?).collect::<Result<Vec<_>, _>>().ok();
-    all.filter(|all| !all.is_empty())
-        .ok_or_else(|| Failure::usage(format!("{flag} {}: it has no certificate in PEM", file.display())))
+fn read(flag: &str, file: &Path) -> Result<Vec<u8>, TransferError> {
+    std::fs::read(file).map_err(|error| TransferError::invalid(format!("{flag} {}: {error}", file.display())))
+}
+
+fn certificates(flag: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, TransferError> {
+    pem::certificates(file, &read(flag, file)?).map_err(|error| invalid(flag, &error))
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct ServerVerifier {
     chains: Option<Arc<WebPkiServerVerifier>>,
     /// A server may show one of these itself.
     pinned: Vec<CertificateDer<'static>>,
@@ -108,7 +102,7 @@ struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,

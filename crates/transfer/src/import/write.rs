@@ -1,42 +1,39 @@
 //! Writes keys to the target: with RESTORE where that works, otherwise in pieces under another name that is renamed at the end.
 
-use std::{
-    collections::BTreeMap,
-    sync::LazyLock,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use meridian_engine::{Dialect, Plain};
 use meridian_resp::Value;
-use meridian_topology::{Slot, hash_tag, slot_of};
+use meridian_topology::{hash_tag, slot_of};
 
 use super::{
     pieces::{self, words},
-    request::{Refusal, Request},
-    server::Server,
+    request::{ErrorClass, RoutedRequest},
+    server::ServerClient,
 };
-use crate::{failure::Failure, transfer::Key};
+use crate::{DumpedKey, TransferError, name_in_slot};
 
 /// The longest payload that is tried with RESTORE, which occupies the target while it runs.
 const RESTORE_BYTES_MAX: usize = 8 << 20;
 /// Pieces begin at the first size, in bytes, and shrink to the second while the target refuses them.
-const PIECE_BYTES: (usize, usize) = (512 << 10, 128);
+const PIECE_BYTES_MAX: usize = 512 << 10;
+const PIECE_BYTES_MIN: usize = 128;
 const TRANSACTION_COMMANDS_MAX: usize = 1000;
 /// An interrupted import leaves its staging key for so long. The expiry is renewed every minute.
 const STAGING_TTL: Duration = Duration::from_secs(15 * 60);
-const STAGING_RENEWAL: Duration = Duration::from_secs(60);
+const STAGING_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a key in pieces begins again because the outcome of a piece is unknown.
-const ATTEMPTS: u32 = 10;
+const ATTEMPTS_MAX: u32 = 10;
 
 /// The outcome for one key.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum WriteOutcome {
     Written,
     Exists,
     Refused(String),
 }
 
-pub(super) struct Writer {
+pub(super) struct ImportWriter {
     replace: bool,
     dialect: Dialect,
     /// The size of pieces, in bytes.
@@ -44,19 +41,24 @@ pub(super) struct Writer {
     transaction_commands: usize,
 }
 
-impl Writer {
-    pub(super) fn new(target: &Server, replace: bool) -> Writer {
+impl ImportWriter {
+    pub(super) fn new(target: &ServerClient, replace: bool) -> ImportWriter {
         let dialect = if target.field("valkey_version").is_some() { Dialect::Valkey } else { Dialect::Redis };
-        Writer { replace, dialect, piece: PIECE_BYTES.0, transaction_commands: TRANSACTION_COMMANDS_MAX }
+        ImportWriter {
+            replace,
+            dialect,
+            piece: PIECE_BYTES_MAX,
+            transaction_commands: TRANSACTION_COMMANDS_MAX,
+        }
     }
 
     /// Writes keys into the numbered database `db`.
     pub(super) fn write(
         &mut self,
-        target: &mut Server,
+        target: &mut ServerClient,
         db: u64,
-        keys: &[Key],
-    ) -> Result<Vec<Outcome>, Failure> {
+        keys: &[DumpedKey],
+    ) -> Result<Vec<WriteOutcome>, TransferError> {
         let values: Vec<Option<Plain>> = keys.iter().map(|key| Plain::of_payload(&key.payload)).collect();
         let (mut requests, mut is_sent) = (Vec::new(), Vec::new());
         for (key, value) in keys.iter().zip(&values) {
@@ -66,19 +68,19 @@ impl Writer {
                 (plain.as_ref().unwrap_or(&key.payload), key.expires_at.unwrap_or(0).to_string());
             let fits = payload.len() <= RESTORE_BYTES_MAX || value.is_none();
             let words: [&[u8]; 6] = [b"RESTORE", &key.name, at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
-            requests.extend(fits.then(|| Request::keyed(&words[..5 + usize::from(self.replace)])));
+            requests.extend(fits.then(|| RoutedRequest::keyed(&words[..5 + usize::from(self.replace)])));
             is_sent.push(fits);
         }
         let mut replies = target.run(db, &requests)?.into_iter();
         let outcomes = keys.iter().zip(values).zip(is_sent).map(|((key, value), is_sent)| {
             let reply = if is_sent { replies.next().map(|reply| reply.value) } else { None };
             match (reply, value) {
-                (Some(Value::Error(error)), _) if error.starts_with("BUSYKEY") => Ok(Outcome::Exists),
-                (Some(Value::Error(error)), None) => {
-                    Ok(Outcome::Refused(format!("{error} (a vector set, the value of a module, or damaged)")))
-                }
+                (Some(Value::Error(error)), _) if error.starts_with("BUSYKEY") => Ok(WriteOutcome::Exists),
+                (Some(Value::Error(error)), None) => Ok(WriteOutcome::Refused(format!(
+                    "{error} (a vector set, the value of a module, or damaged)"
+                ))),
                 (Some(Value::Error(_)) | None, Some(value)) => self.write_in_pieces(target, db, key, &value),
-                _ => Ok(Outcome::Written),
+                _ => Ok(WriteOutcome::Written),
             }
         });
         outcomes.collect()
@@ -86,18 +88,20 @@ impl Writer {
 
     fn write_in_pieces(
         &mut self,
-        target: &mut Server,
+        target: &mut ServerClient,
         db: u64,
-        key: &Key,
+        key: &DumpedKey,
         value: &Plain,
-    ) -> Result<Outcome, Failure> {
-        if !self.replace && target.call(db, Request::keyed(&[b"EXISTS", &key.name]))? == Value::Integer(1) {
-            return Ok(Outcome::Exists);
+    ) -> Result<WriteOutcome, TransferError> {
+        if !self.replace
+            && target.call(db, RoutedRequest::keyed(&[b"EXISTS", &key.name]))? == Value::Integer(1)
+        {
+            return Ok(WriteOutcome::Exists);
         }
         let staging = staging_name(&key.name);
         let mut attempts = 0;
         loop {
-            let cleared = target.call(db, Request::keyed(&[b"UNLINK", &staging]))?;
+            let cleared = target.call(db, RoutedRequest::keyed(&[b"UNLINK", &staging]))?;
             let built = if let Value::Error(error) = cleared {
                 Err(error)
             } else {
@@ -108,28 +112,28 @@ impl Writer {
                 Err(error) => Value::Error(error),
             };
             let outcome = match renamed {
-                Value::Error(error) => match Refusal::of(&error) {
-                    Refusal::TooLarge if self.piece > PIECE_BYTES.1 && attempts < ATTEMPTS => {
+                Value::Error(error) => match ErrorClass::of(&error) {
+                    ErrorClass::TooLarge if self.piece > PIECE_BYTES_MIN && attempts < ATTEMPTS_MAX => {
                         self.piece /= 4;
                         continue;
                     }
-                    Refusal::Unknown if attempts < ATTEMPTS => {
+                    ErrorClass::Unknown if attempts < ATTEMPTS_MAX => {
                         attempts += 1;
                         continue;
                     }
                     class => {
-                        if class == Refusal::TooLarge {
+                        if class == ErrorClass::TooLarge {
                             // One element is the cause, so other keys need no small pieces.
-                            self.piece = PIECE_BYTES.0;
+                            self.piece = PIECE_BYTES_MAX;
                         }
-                        Outcome::Refused(format!("the target cannot take it: {error}"))
+                        WriteOutcome::Refused(format!("the target cannot take it: {error}"))
                     }
                 },
-                Value::Integer(0) => Outcome::Exists,
-                _ => return Ok(Outcome::Written),
+                Value::Integer(0) => WriteOutcome::Exists,
+                _ => return Ok(WriteOutcome::Written),
             };
             // If this is refused too, the key has never been made or expires.
-            target.call(db, Request::keyed(&[b"UNLINK", &staging]))?;
+            target.call(db, RoutedRequest::keyed(&[b"UNLINK", &staging]))?;
             return Ok(outcome);
         }
     }
@@ -137,25 +141,25 @@ impl Writer {
     /// Builds a value at the staging key. Returns the first error reply.
     fn build(
         &mut self,
-        target: &mut Server,
+        target: &mut ServerClient,
         db: u64,
         staging: &[u8],
         value: &Plain,
-    ) -> Result<Result<(), String>, Failure> {
+    ) -> Result<Result<(), String>, TransferError> {
         let commands = pieces::commands(staging, value, self.piece);
         let (mut rest, mut renewed) = (&commands[..], None::<Instant>);
         while !rest.is_empty() {
             let transaction = pieces::next_transaction(rest, self.piece, self.transaction_commands);
-            match target.call(db, Request::atomic(staging, transaction))? {
-                Value::Error(error) if Refusal::of(&error) == Refusal::Throttled => {
+            match target.call(db, RoutedRequest::atomic(staging, transaction))? {
+                Value::Error(error) if ErrorClass::of(&error) == ErrorClass::Throttled => {
                     self.transaction_commands = transaction.len().div_ceil(2)
                 }
                 Value::Error(error) => return Ok(Err(error)),
                 _ => rest = &rest[transaction.len()..],
             }
-            if renewed.is_none_or(|at| at.elapsed() > STAGING_RENEWAL) {
+            if renewed.is_none_or(|at| at.elapsed() > STAGING_RENEWAL_INTERVAL) {
                 let ttl = STAGING_TTL.as_secs().to_string();
-                if target.call(db, Request::keyed(&[b"EXPIRE", staging, ttl.as_bytes()]))?
+                if target.call(db, RoutedRequest::keyed(&[b"EXPIRE", staging, ttl.as_bytes()]))?
                     == Value::Integer(1)
                 {
                     renewed = Some(Instant::now());
@@ -163,7 +167,7 @@ impl Writer {
             }
         }
         let Some(check) = pieces::length_check(staging, value) else { return Ok(Ok(())) };
-        let length = target.call(db, Request::keyed(&[&check.command[0], staging]))?;
+        let length = target.call(db, RoutedRequest::keyed(&[&check.command[0], staging]))?;
         Ok(if check.holds(&length) {
             Ok(())
         } else {
@@ -172,14 +176,20 @@ impl Writer {
     }
 
     /// Gives the staging key its expiry and its name. The reply is 0 if that name is taken.
-    fn rename(&self, target: &mut Server, db: u64, staging: &[u8], key: &Key) -> Result<Value, Failure> {
+    fn rename(
+        &self,
+        target: &mut ServerClient,
+        db: u64,
+        staging: &[u8],
+        key: &DumpedKey,
+    ) -> Result<Value, TransferError> {
         let expiry = key
             .expires_at
             .map_or(words!["PERSIST", staging], |at| words!["PEXPIREAT", staging, at.to_string()]);
         let rename = words![if self.replace { "RENAME" } else { "RENAMENX" }, staging, key.name];
-        let reply = match target.call(db, Request::atomic(staging, &[expiry]))? {
+        let reply = match target.call(db, RoutedRequest::atomic(staging, &[expiry]))? {
             Value::Error(error) => Value::Error(error),
-            _ => target.call(db, Request::atomic(staging, &[rename]))?,
+            _ => target.call(db, RoutedRequest::atomic(staging, &[rename]))?,
         };
         // The key has expired meanwhile, unless the comparison finds it missing.
         Ok(if reply.as_str() == Some("ERR no such key") { Value::Integer(1) } else { reply })
@@ -189,22 +199,11 @@ impl Writer {
 /// A name in the slot of `key` that begins like it, so that ACL patterns allow it. Every run takes the same one, and so clears
 /// the pieces of an interrupted run.
 fn staging_name(key: &[u8]) -> Vec<u8> {
-    /// For each slot, a hash tag in it.
-    static TAGS: LazyLock<BTreeMap<Slot, u32>> = LazyLock::new(|| {
-        let (mut tags, slots) = (BTreeMap::new(), Slot::all().count());
-        for number in 0_u32.. {
-            tags.entry(slot_of(number.to_string().as_bytes())).or_insert(number);
-            if tags.len() == slots {
-                break;
-            }
-        }
-        tags
-    });
     if hash_tag(key).is_some() {
         return [key, b":meridian-import:"].concat();
     }
     let prefix = key.split(|byte| *byte == b'{').next().unwrap_or_default();
-    [prefix, format!(":meridian-import:{{{}}}", TAGS[&slot_of(key)]).as_bytes()].concat()
+    name_in_slot(&[prefix, b":meridian-import:"].concat(), slot_of(key))
 }
 
 #[cfg(test)]

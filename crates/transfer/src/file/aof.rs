@@ -7,31 +7,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::{
-    Command, EngineCommand, Protocol, Route,
-    acl::ScriptReport,
-    resolve,
-    wire::{self, Head},
-};
-use meridian_engine::{
-    Engine, SectionResult,
-    entry::{Builder, Header, SectionHead},
-};
+use meridian_command::{Command, EngineCommand, Protocol, resolve};
+use meridian_engine::Engine;
 use meridian_resp::{Limits, Progress, RequestParser};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::{DatabaseId, Slot};
 
-use super::snapshot::{Input, Verified, spool};
-use crate::failure::Failure;
+use super::snapshot::{InputFile, VerifiedSnapshot, spool};
+use crate::{BareEngine, TransferError};
 
 /// The engine's time. As in Redis, no key expires during the replay: a later command may still change or persist it.
-const TIME_MS: u64 = 1;
+const REPLAY_TIME_MS: u64 = 1;
 /// Expiry times below this, in 2001, come from a relative time in a command, which counts from the replay as in Redis.
 const RELATIVE_BELOW_MS: u64 = 1_000_000_000_000;
 /// Bytes that are read, or copied out of the engine, at once.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
-const NUMBERED: u8 = 16;
+const DB_INDEX_COUNT: u8 = 16;
 const ADVICE: &str = "nothing was imported: load the file into a Redis, and import from that server";
 
 /// Whether a file that begins with these bytes begins with a snapshot.
@@ -43,15 +35,15 @@ pub(super) fn has_preamble(head: &[u8]) -> bool {
 ///
 /// # Errors
 /// If it is another folder, or only one of the files of a manifest.
-pub(super) fn parts(path: &Path) -> Result<Option<Vec<PathBuf>>, Failure> {
+pub(super) fn parts(path: &Path) -> Result<Option<Vec<PathBuf>>, TransferError> {
     let shown = path.display();
     if path.is_dir() {
         return match &[manifests(path), manifests(&path.join("appendonlydir"))].concat()[..] {
             [manifest] => listed(manifest).map(Some),
-            [] => Err(Failure::usage(format!(
+            [] => Err(TransferError::invalid(format!(
                 "{shown} is a folder without a manifest of append-only files: name a file"
             ))),
-            _ => Err(Failure::usage(format!("{shown} has several manifests: name one"))),
+            _ => Err(TransferError::invalid(format!("{shown} has several manifests: name one"))),
         };
     }
     if is_manifest(path) {
@@ -62,7 +54,7 @@ pub(super) fn parts(path: &Path) -> Result<Option<Vec<PathBuf>>, Failure> {
     let mut siblings = manifests(folder).into_iter().filter_map(|manifest| listed(&manifest).ok());
     if siblings.any(|parts| parts.len() > 1 && parts.iter().any(|part| part.file_name() == path.file_name()))
     {
-        return Err(Failure::usage(format!(
+        return Err(TransferError::invalid(format!(
             "{shown} holds only a part of the data: import the folder {}",
             folder.display()
         )));
@@ -80,16 +72,26 @@ fn manifests(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// The base file of a manifest, then its incremental files.
-fn listed(manifest: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let failed = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", manifest.display()));
+fn listed(manifest: &Path) -> Result<Vec<PathBuf>, TransferError> {
+    let failed =
+        |error: &dyn std::fmt::Display| TransferError::invalid(format!("{}: {error}", manifest.display()));
     let mut text = Vec::new();
     let read =
         std::fs::File::open(manifest).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|error| failed(&error))?;
-    text.push(b'\n');
+    let names = parse_aof_manifest(&text).map_err(|error| failed(&error))?;
+    Ok(names.iter().map(|name| manifest.with_file_name(name)).collect())
+}
+
+/// The file names in a manifest of append-only files: the base file, then the incremental ones.
+///
+/// # Errors
+/// [`TransferError::Invalid`] if the text is no such manifest, or lists no files.
+pub fn parse_aof_manifest(text: &[u8]) -> Result<Vec<String>, TransferError> {
+    let text = [text, b"\n"].concat();
     // Its lines are quoted like inline commands.
     let (mut parser, mut parts) = (RequestParser::new(), Vec::new());
-    while parser.parse(&text, &Limits::default()).map_err(|error| failed(&error))? == Progress::Command {
+    while parser.parse(&text, &Limits::default()).map_err(TransferError::invalid)? == Progress::Command {
         let words: Vec<&[u8]> = parser.args(&text).collect();
         if words.first().is_none_or(|word| word.starts_with(b"#")) {
             continue;
@@ -98,28 +100,29 @@ fn listed(manifest: &Path) -> Result<Vec<PathBuf>, Failure> {
         let name =
             field(b"file").and_then(|name| std::str::from_utf8(name).ok()).filter(|name| !name.contains('/'));
         match (name, field(b"type")) {
-            (Some(name), Some(b"b")) => parts.insert(0, manifest.with_file_name(name)),
-            (Some(name), Some(b"i")) => parts.push(manifest.with_file_name(name)),
+            (Some(name), Some(b"b")) => parts.insert(0, name.to_owned()),
+            (Some(name), Some(b"i")) => parts.push(name.to_owned()),
             (Some(_), Some(b"h")) => {}
-            _ => return Err(failed(&"this is no manifest of append-only files")),
+            _ => return Err(TransferError::invalid("this is no manifest of append-only files")),
         }
     }
-    if parts.is_empty() { Err(failed(&"the manifest lists no files")) } else { Ok(parts) }
+    if parts.is_empty() { Err(TransferError::invalid("the manifest lists no files")) } else { Ok(parts) }
 }
 
-/// The state after all commands of the files.
+/// The state after all commands of the files, written into the empty file `scratch`.
 ///
 /// # Errors
 /// If a file is damaged or cut short, or one of its commands fails here.
-pub(super) fn replay(name: &str, parts: &[Input]) -> Result<Verified, Failure> {
-    let mut replay = Replay { engine: Engine::new(0), db: 0, is_in_transaction: false };
+pub(super) fn replay(scratch: InputFile, parts: &[InputFile]) -> Result<VerifiedSnapshot, TransferError> {
+    let mut replay =
+        AofReplay { bare: BareEngine { engine: Engine::new(0) }, db: 0, is_in_transaction: false };
     let now = wall_ms();
-    replay.engine.load_foreign_log(now);
+    replay.bare.engine.load_foreign_log(now);
     for setting in ["batch-max-work", "command-max-work", "command-max-memory"] {
         let unlimited = i64::MAX.to_string();
         replay
             .execute(EngineCommand::Setting, &[setting.as_bytes(), unlimited.as_bytes()])
-            .map_err(Failure::running)?;
+            .map_err(|error| scratch.failed(error))?;
     }
     let mut modules = Vec::new();
     for part in parts {
@@ -147,22 +150,25 @@ pub(super) fn replay(name: &str, parts: &[Input]) -> Result<Verified, Failure> {
         replay.db = 0;
         replay.commands(reader).map_err(|error| part.failed(error))?;
     }
-    let mut state = replay.into_snapshot(name)?.with_relative_times(RELATIVE_BELOW_MS, now);
+    let mut state = replay.into_snapshot(scratch)?.with_relative_times(RELATIVE_BELOW_MS, now);
     state.contents.modules = modules;
     Ok(state)
 }
 
-struct Replay {
-    engine: Engine,
+struct AofReplay {
+    bare: BareEngine,
     db: u8,
     is_in_transaction: bool,
 }
 
-impl Replay {
+impl AofReplay {
     fn commands(&mut self, mut reader: impl Read) -> Result<(), String> {
         let limits = Limits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..Limits::default() };
         let (mut parser, mut buffer) = (RequestParser::new(), Vec::new());
-        while (&mut reader).take(CHUNK as u64).read_to_end(&mut buffer).map_err(|error| error.to_string())?
+        while (&mut reader)
+            .take(CHUNK_BYTES as u64)
+            .read_to_end(&mut buffer)
+            .map_err(|error| error.to_string())?
             > 0
         {
             while parser.parse(&buffer, &limits).map_err(|error| format!("the file is damaged: {error}"))?
@@ -186,8 +192,9 @@ impl Replay {
         match (&words[0].to_ascii_uppercase()[..], &words[1..]) {
             (b"SELECT", [number]) => {
                 let number = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
-                self.db =
-                    number.filter(|number| *number < NUMBERED).ok_or("meridian has the databases 0 to 15")?;
+                self.db = number
+                    .filter(|number| *number < DB_INDEX_COUNT)
+                    .ok_or("meridian has the databases 0 to 15")?;
             }
             (b"MULTI", []) => self.is_in_transaction = true,
             (b"EXEC", []) => self.is_in_transaction = false,
@@ -201,41 +208,28 @@ impl Replay {
     }
 
     fn execute(&mut self, command: EngineCommand, args: &[&[u8]]) -> Result<(), String> {
-        // A script is told which slots its shard has.
-        let slots = (command.spec().route == Route::Script).then_some(&b"0-16383"[..]);
-        let args: Vec<&[u8]> = slots.into_iter().chain(args.iter().copied()).collect();
-        let mut record = Vec::new();
-        wire::encode(
-            &mut record,
-            Head { command, protocol: Protocol::Resp2, numbered: self.db },
-            args.into_iter(),
-        );
-        let index = self.engine.index() + 1;
-        let mut entry = Builder::new(Header { time_ms: TIME_MS, seed: index });
-        entry.section(
-            SectionHead { database: DatabaseId::DEFAULT, count: 1, ..SectionHead::default() },
-            &record,
-        );
-        let mut applied = self.engine.apply(index, &entry.finish()).map_err(|error| error.to_string())?;
-        let Some(SectionResult::Done(framed)) = applied.sections.pop() else {
-            return Err("it was not executed".to_owned());
-        };
-        let reply = framed.get(size_of::<u32>()..).ok_or("it has no reply")?;
-        match ScriptReport::split(reply).map_or(reply, |(_, reply)| reply) {
+        let record = BareEngine::record(command, Protocol::Resp2, self.db, args);
+        match &self.bare.apply(&record, REPLAY_TIME_MS).map_err(|error| error.to_string())?.reply[..] {
             [b'-', error @ ..] => Err(String::from_utf8_lossy(error).trim_end().to_owned()),
             _ => Ok(()),
         }
     }
 
-    fn into_snapshot(mut self, name: &str) -> Result<Verified, Failure> {
+    fn into_snapshot(mut self, scratch: InputFile) -> Result<VerifiedSnapshot, TransferError> {
+        let name = scratch.name.clone();
         let slots: BTreeSet<Slot> = Slot::all().collect();
-        let copying = self.engine.begin_copy(DatabaseId::DEFAULT, 0, &slots, 1);
-        let copying = copying.ok_or_else(|| Failure::running("the replayed data cannot be copied"))?;
+        let copying = self.bare.engine.begin_copy(DatabaseId::DEFAULT, 0, &slots, 1);
+        let copying = copying.ok_or_else(|| scratch.failed("the replayed data cannot be copied"))?;
         let libraries: Vec<Bytes> = copying.libraries.iter().cloned().map(Bytes::from).collect();
-        spool(name, &libraries, |add| {
-            while let Some(mut copied) = self.engine.copied(&copying, CHUNK).map_err(Failure::running)? {
+        spool(scratch, &libraries, |add| {
+            while let Some(mut copied) = self
+                .bare
+                .engine
+                .copied(&copying, CHUNK_BYTES)
+                .map_err(|error| TransferError::input(&name, error))?
+            {
                 while let Some(items) = copied.next_items(&slots) {
-                    add(&items.map_err(Failure::running)?.0)?;
+                    add(&items.map_err(|error| TransferError::input(&name, error))?.0)?;
                 }
             }
             Ok(())

@@ -44,8 +44,11 @@ pub(super) fn next_transaction(commands: &[Words], piece: usize, count_max: usiz
     runs(&commands[..commands.len().min(count_max)], piece, size).next().unwrap_or_default()
 }
 
-fn id((ms, sequence): (u64, u64)) -> String {
-    format!("{ms}-{sequence}")
+/// The id of a stream entry: milliseconds and a sequence number.
+type EntryId = (u64, u64);
+
+fn id(entry: EntryId) -> String {
+    format!("{}-{}", entry.0, entry.1)
 }
 
 /// The commands, of about `piece` bytes, that build `value` at a key that does not exist.
@@ -123,7 +126,7 @@ fn json(commands: &mut Vec<Words>, key: &[u8], path: &str, document: &PlainJson,
 
 fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
     let add = |entry, fields: &Words| [words!["XADD", key, id(entry)], fields.clone()].concat();
-    let mut entries: Vec<((u64, u64), Words)> =
+    let mut entries: Vec<(EntryId, Words)> =
         stream.entries.iter().map(|(entry, fields)| (*entry, add(*entry, fields))).collect();
     // Only an entry that exists can be made pending: the deleted ones stand in until their groups are built.
     let pending = stream.groups.iter().flat_map(|group| {
@@ -198,12 +201,12 @@ fn group(key: &[u8], group: &PlainGroup) -> Vec<Words> {
 }
 
 /// A command that reads a part of a key, and the texts of its right reply.
-pub(super) struct Check {
+pub(super) struct ReadCheck {
     pub(super) command: Words,
     wanted: Words,
 }
 
-impl Check {
+impl ReadCheck {
     pub(super) fn holds(&self, reply: &Value) -> bool {
         let mut texts = Vec::new();
         flatten(reply, &mut texts);
@@ -224,7 +227,7 @@ fn flatten(reply: &Value, texts: &mut Words) {
 }
 
 /// The check of a value's length. A JSON document has none, and a hash whose fields expire has no fixed one.
-pub(super) fn length_check(key: &[u8], value: &Plain) -> Option<Check> {
+pub(super) fn length_check(key: &[u8], value: &Plain) -> Option<ReadCheck> {
     let (command, length) = match value {
         Plain::Text(text) => ("STRLEN", text.len()),
         Plain::List(elements) => ("LLEN", elements.len()),
@@ -235,24 +238,27 @@ pub(super) fn length_check(key: &[u8], value: &Plain) -> Option<Check> {
         Plain::Array(array) => ("ARCOUNT", array.elements.len()),
         Plain::Hash(_) | Plain::Json(_) => return None,
     };
-    Some(Check { command: words![command, key], wanted: words![length.to_string()] })
+    Some(ReadCheck { command: words![command, key], wanted: words![length.to_string()] })
 }
 
 /// Checks that together read all elements of a value, about `piece` bytes each.
-pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<Check> {
-    let lookups = |command: &str, pairs: Vec<(Vec<u8>, Vec<u8>)>| -> Vec<Check> {
+pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<ReadCheck> {
+    let lookups = |command: &str, pairs: Vec<(Vec<u8>, Vec<u8>)>| -> Vec<ReadCheck> {
         let check = |run: &[(Vec<u8>, Vec<u8>)]| {
             let (asked, wanted): (Words, Words) = run.iter().cloned().unzip();
-            Check { command: [words![command, key], asked].concat(), wanted }
+            ReadCheck { command: [words![command, key], asked].concat(), wanted }
         };
         runs(&pairs, piece, |(asked, wanted)| asked.len() + wanted.len()).map(check).collect()
     };
     let mut start = 0;
     let mut range = |command: &str, length: usize, wanted: Words| {
         start += length;
-        Check { command: words![command, key, (start - length).to_string(), (start - 1).to_string()], wanted }
+        ReadCheck {
+            command: words![command, key, (start - length).to_string(), (start - 1).to_string()],
+            wanted,
+        }
     };
-    let mut checks: Vec<Check> = match value {
+    let mut checks: Vec<ReadCheck> = match value {
         Plain::Text(text) => {
             text.chunks(piece).map(|part| range("GETRANGE", part.len(), words![part])).collect()
         }
@@ -281,7 +287,7 @@ pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<Check> {
                 .collect(),
         ),
         Plain::Stream(stream) => runs(&stream.entries, piece, |(_, fields)| size(fields))
-            .map(|run| Check {
+            .map(|run| ReadCheck {
                 command: words!["XRANGE", key, id(run[0].0), id(run[run.len() - 1].0)],
                 wanted: run
                     .iter()
@@ -290,7 +296,7 @@ pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<Check> {
             })
             .collect(),
         Plain::Json(document) => {
-            vec![Check { command: words!["JSON.GET", key], wanted: vec![document.text()] }]
+            vec![ReadCheck { command: words!["JSON.GET", key], wanted: vec![document.text()] }]
         }
     };
     checks.extend(length_check(key, value));

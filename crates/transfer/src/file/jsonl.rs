@@ -10,8 +10,8 @@ use bytes::Bytes;
 use meridian_engine::{Dialect, Plain, PlainArray, PlainJson, PlainStream};
 use serde::{Deserialize, Serialize};
 
-use super::snapshot::{Input, Verified, spool};
-use crate::failure::Failure;
+use super::snapshot::{InputFile, VerifiedSnapshot, spool};
+use crate::TransferError;
 
 pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 const VERSION: u32 = 1;
@@ -43,7 +43,7 @@ impl Text {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Keyed<T> {
+struct KeyLine<T> {
     #[serde(default)]
     db: u64,
     key: Text,
@@ -54,7 +54,7 @@ struct Keyed<T> {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
-enum Line {
+enum JsonlLine {
     Begin {
         version: u32,
     },
@@ -62,15 +62,15 @@ enum Line {
     Function {
         value: Text,
     },
-    String(Keyed<Text>),
-    List(Keyed<Vec<Text>>),
-    Set(Keyed<Vec<Text>>),
-    Hash(Keyed<Hash>),
-    Zset(Keyed<Vec<(Text, Score)>>),
-    Stream(Keyed<Stream>),
-    Array(Keyed<Array>),
+    String(KeyLine<Text>),
+    List(KeyLine<Vec<Text>>),
+    Set(KeyLine<Vec<Text>>),
+    Hash(KeyLine<Hash>),
+    Zset(KeyLine<Vec<(Text, Score)>>),
+    Stream(KeyLine<Stream>),
+    Array(KeyLine<Array>),
     /// The document as a string, which keeps the order of its members.
-    Json(Keyed<String>),
+    Json(KeyLine<String>),
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -123,36 +123,36 @@ fn bytes(all: Vec<Text>) -> Result<Vec<Vec<u8>>, String> {
     all.into_iter().map(Text::bytes).collect()
 }
 
-fn put(out: &mut dyn Write, line: &Line) -> io::Result<()> {
+fn put(out: &mut dyn Write, line: &JsonlLine) -> io::Result<()> {
     serde_json::to_writer(&mut *out, line)?;
     out.write_all(b"\n")
 }
 
 /// Writes the first line and the libraries of functions.
 pub(crate) fn begin(out: &mut dyn Write, libraries: &[Bytes]) -> io::Result<()> {
-    put(out, &Line::Begin { version: VERSION })?;
-    libraries.iter().try_for_each(|library| put(out, &Line::Function { value: library.to_vec().into() }))
+    put(out, &JsonlLine::Begin { version: VERSION })?;
+    libraries.iter().try_for_each(|library| put(out, &JsonlLine::Function { value: library.to_vec().into() }))
 }
 
 /// Writes the last line.
 pub(crate) fn end(out: &mut dyn Write) -> io::Result<()> {
-    put(out, &Line::End)
+    put(out, &JsonlLine::End)
 }
 
 /// Writes the line of a key.
-pub(crate) fn write(out: &mut dyn Write, key: &super::Key, value: Plain) -> io::Result<()> {
-    fn keyed<T>(key: &super::Key, value: T) -> Keyed<T> {
-        Keyed { db: key.db, key: key.name.clone().into(), expires_at: key.expires_at, value }
+pub(crate) fn write(out: &mut dyn Write, key: &super::DumpedKey, value: Plain) -> io::Result<()> {
+    fn keyed<T>(key: &super::DumpedKey, value: T) -> KeyLine<T> {
+        KeyLine { db: key.db, key: key.name.clone().into(), expires_at: key.expires_at, value }
     }
     let line = match value {
-        Plain::Text(text) => Line::String(keyed(key, text.into())),
-        Plain::List(elements) => Line::List(keyed(key, texts(elements))),
-        Plain::Set(members) => Line::Set(keyed(key, texts(members))),
+        Plain::Text(text) => JsonlLine::String(keyed(key, text.into())),
+        Plain::List(elements) => JsonlLine::List(keyed(key, texts(elements))),
+        Plain::Set(members) => JsonlLine::Set(keyed(key, texts(members))),
         Plain::Hash(fields) => {
             let is_simple =
                 fields.iter().all(|(name, _, expiry)| expiry.is_none() && std::str::from_utf8(name).is_ok());
             let fields = fields.into_iter();
-            Line::Hash(keyed(
+            JsonlLine::Hash(keyed(
                 key,
                 if is_simple {
                     Hash::Object(
@@ -179,7 +179,7 @@ pub(crate) fn write(out: &mut dyn Write, key: &super::Key, value: Plain) -> io::
             let score = |score: f64| {
                 if score.is_finite() { Score::Number(score) } else { Score::Text(score.to_string()) }
             };
-            Line::Zset(keyed(
+            JsonlLine::Zset(keyed(
                 key,
                 members.into_iter().map(|(member, number)| (member.into(), score(number))).collect(),
             ))
@@ -189,21 +189,21 @@ pub(crate) fn write(out: &mut dyn Write, key: &super::Key, value: Plain) -> io::
             let entries =
                 entries.map(|((ms, sequence), fields)| (format!("{ms}-{sequence}"), texts(fields))).collect();
             let state = Some(BASE64.encode(Plain::Stream(stream).payload(Dialect::Redis)));
-            Line::Stream(keyed(key, Stream { entries, state }))
+            JsonlLine::Stream(keyed(key, Stream { entries, state }))
         }
         Plain::Array(PlainArray { next, elements }) => {
             let elements = elements.into_iter().map(|(index, text)| (index, text.into())).collect();
-            Line::Array(keyed(key, Array { next, elements }))
+            JsonlLine::Array(keyed(key, Array { next, elements }))
         }
         Plain::Json(document) => {
-            Line::Json(keyed(key, String::from_utf8_lossy(&document.text()).into_owned()))
+            JsonlLine::Json(keyed(key, String::from_utf8_lossy(&document.text()).into_owned()))
         }
     };
     put(out, &line)
 }
 
 /// The bytes of a snapshot file for a key.
-fn item<T>(keyed: Keyed<T>, plain: impl FnOnce(T) -> Result<Plain, String>) -> Result<Vec<u8>, String> {
+fn item<T>(keyed: KeyLine<T>, plain: impl FnOnce(T) -> Result<Plain, String>) -> Result<Vec<u8>, String> {
     let value = Plain::of_payload(&plain(keyed.value)?.payload(Dialect::Redis));
     let value = value.ok_or("the value is empty, has a member twice, or has entries out of order")?;
     Ok(value.item(Dialect::Redis, keyed.db, &keyed.key.bytes()?, keyed.expires_at))
@@ -262,32 +262,32 @@ fn array(Array { next, elements }: Array) -> Result<Plain, String> {
 
 /// The state of reading a file.
 #[derive(Default)]
-struct Reading {
+struct JsonlReader {
     libraries: Vec<Bytes>,
     needs_end: bool,
 }
 
-impl Reading {
+impl JsonlReader {
     /// The bytes of a snapshot file for this line; none unless it is a key.
     fn take(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
         match serde_json::from_slice(text)
             .map_err(|error| error.to_string().replace(" at line 1 column", " at column"))?
         {
-            Line::Begin { .. } if self.needs_end => {
+            JsonlLine::Begin { .. } if self.needs_end => {
                 return Err("the export before this one is cut short".to_owned());
             }
-            Line::Begin { version: VERSION } => self.needs_end = true,
-            Line::Begin { version } => return Err(format!("version {version} needs a later meridian")),
-            Line::End => self.needs_end = false,
-            Line::Function { value } => self.libraries.push(value.bytes()?.into()),
-            Line::String(key) => return item(key, |text| text.bytes().map(Plain::Text)),
-            Line::List(key) => return item(key, |elements| bytes(elements).map(Plain::List)),
-            Line::Set(key) => return item(key, |members| bytes(members).map(Plain::Set)),
-            Line::Hash(key) => return item(key, hash),
-            Line::Zset(key) => return item(key, sorted_set),
-            Line::Stream(key) => return item(key, stream),
-            Line::Array(key) => return item(key, array),
-            Line::Json(key) => {
+            JsonlLine::Begin { version: VERSION } => self.needs_end = true,
+            JsonlLine::Begin { version } => return Err(format!("version {version} needs a later meridian")),
+            JsonlLine::End => self.needs_end = false,
+            JsonlLine::Function { value } => self.libraries.push(value.bytes()?.into()),
+            JsonlLine::String(key) => return item(key, |text| text.bytes().map(Plain::Text)),
+            JsonlLine::List(key) => return item(key, |elements| bytes(elements).map(Plain::List)),
+            JsonlLine::Set(key) => return item(key, |members| bytes(members).map(Plain::Set)),
+            JsonlLine::Hash(key) => return item(key, hash),
+            JsonlLine::Zset(key) => return item(key, sorted_set),
+            JsonlLine::Stream(key) => return item(key, stream),
+            JsonlLine::Array(key) => return item(key, array),
+            JsonlLine::Json(key) => {
                 return item(key, |text| {
                     PlainJson::parse(text.as_bytes())
                         .map(Plain::Json)
@@ -301,9 +301,9 @@ impl Reading {
 
 /// # Errors
 /// The first wrong line, by its number; or if the last line of an export is missing.
-pub(super) fn read(input: &Input) -> Result<Verified, Failure> {
-    let (mut reading, mut reader, mut line) = (Reading::default(), input.reader()?, Vec::new());
-    let mut keys = spool(&input.name, &[], |add| {
+pub(super) fn read(input: &InputFile) -> Result<VerifiedSnapshot, TransferError> {
+    let (mut reading, mut reader, mut line) = (JsonlReader::default(), input.reader()?, Vec::new());
+    let mut keys = spool(input.scratch(&input.name)?, &[], |add| {
         for number in 1_u64.. {
             line.clear();
             if (&mut reader)
@@ -331,7 +331,7 @@ pub(super) fn read(input: &Input) -> Result<Verified, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transfer::Key;
+    use crate::DumpedKey;
 
     #[test]
     fn every_type_comes_back_from_its_line() {
@@ -354,11 +354,11 @@ mod tests {
             Plain::Array(PlainArray { next: 3, elements: vec![(1 << 60, binary())] }),
             Plain::Json(PlainJson::parse(br#"{"b":1.0,"a":[null]}"#).unwrap()),
         ] {
-            let key = Key { db: 3, name: binary(), payload: Vec::new(), expires_at: Some(99) };
+            let key = DumpedKey { db: 3, name: binary(), payload: Vec::new(), expires_at: Some(99) };
             let mut line = Vec::new();
             write(&mut line, &key, value.clone()).unwrap();
             assert_eq!(
-                Reading::default().take(&line),
+                JsonlReader::default().take(&line),
                 Ok(value.item(Dialect::Redis, 3, &binary(), Some(99))),
                 "{value:?}"
             );
@@ -375,7 +375,7 @@ mod tests {
             r#"{"type":"stream","key":"k","value":{"entries":[["1-0",["f"]]]}}"#,
             r#"{"type":"begin","version":2}"#,
         ] {
-            assert!(Reading::default().take(line.as_bytes()).is_err(), "{line}");
+            assert!(JsonlReader::default().take(line.as_bytes()).is_err(), "{line}");
         }
     }
 }

@@ -7,15 +7,19 @@ use meridian_resp::Value;
 use meridian_rt::random;
 
 use super::{
-    request::Request,
-    server::{Server, SlotMap, bytes_of},
-    url::Address,
+    request::RoutedRequest,
+    server::{MastersBySlots, ServerClient, bytes_of},
+    url::ServerAddress,
 };
-use crate::failure::Failure;
+use crate::TransferError;
 
 /// The text of a section of INFO at a node, or the refusal.
-fn info(server: &mut Server, node: &Address, section: &str) -> Result<Result<String, String>, Failure> {
-    Ok(match server.call(0, Request::at(node, &[b"INFO", section.as_bytes()]))? {
+fn info(
+    server: &mut ServerClient,
+    node: &ServerAddress,
+    section: &str,
+) -> Result<Result<String, String>, TransferError> {
+    Ok(match server.call(0, RoutedRequest::at(node, &[b"INFO", section.as_bytes()]))? {
         Value::Error(refusal) => Err(refusal),
         text => Ok(String::from_utf8_lossy(bytes_of(&text).unwrap_or_default()).into_owned()),
     })
@@ -29,7 +33,7 @@ fn field<'t>(info: &'t str, name: &str) -> Option<&'t str> {
 #[derive(Debug)]
 pub(super) struct SourceState {
     /// Of its masters. A meridian keeps its data through restarts, so it has none here.
-    run_ids: BTreeMap<Address, String>,
+    run_ids: BTreeMap<ServerAddress, String>,
     /// Keys without an expiry, in the numbered databases that are imported.
     lasting_keys: u64,
 }
@@ -37,7 +41,7 @@ pub(super) struct SourceState {
 impl SourceState {
     /// # Errors
     /// If the source is a replica without its master's data.
-    pub(super) fn read(source: &mut Server, only: Option<u64>) -> Result<SourceState, Failure> {
+    pub(super) fn read(source: &mut ServerClient, only: Option<u64>) -> Result<SourceState, TransferError> {
         let mut state = SourceState { run_ids: BTreeMap::new(), lasting_keys: 0 };
         for node in source.masters() {
             let text = info(source, &node, "default")?
@@ -59,7 +63,11 @@ impl SourceState {
 
     /// # Errors
     /// If keys that the source had in this state may have vanished before they were read.
-    pub(super) fn check_kept(&self, source: &mut Server, only: Option<u64>) -> Result<(), Failure> {
+    pub(super) fn check_kept(
+        &self,
+        source: &mut ServerClient,
+        only: Option<u64>,
+    ) -> Result<(), TransferError> {
         let now = SourceState::read(source, only)?;
         if now.run_ids != self.run_ids {
             return Err(source.failed("the source has restarted or failed over, and may have lost keys"));
@@ -77,7 +85,10 @@ impl SourceState {
 ///
 /// # Errors
 /// If a slot has moved since `before`, or is moving.
-pub(super) fn check_slots_at_rest(source: &mut Server, before: &SlotMap) -> Result<(), Failure> {
+pub(super) fn check_slots_at_rest(
+    source: &mut ServerClient,
+    before: &MastersBySlots,
+) -> Result<(), TransferError> {
     if before.is_empty() {
         return Ok(());
     }
@@ -85,15 +96,16 @@ pub(super) fn check_slots_at_rest(source: &mut Server, before: &SlotMap) -> Resu
         return Err(source.failed("slots of the source have moved during the comparison"));
     }
     for node in source.masters() {
-        let nodes = source.call(0, Request::at(&node, &[b"CLUSTER", b"NODES"]))?;
+        let nodes = source.call(0, RoutedRequest::at(&node, &[b"CLUSTER", b"NODES"]))?;
         if let Value::Error(refusal) = nodes {
             return Err(source.failed(format!("CLUSTER NODES: {refusal}")));
         }
         let mut words = nodes.as_str().unwrap_or_default().split_whitespace();
         if let Some((slot, _)) = words.find_map(|word| word.strip_prefix('[')?.split_once('-')) {
-            return Err(Failure::running(format!(
-                "{node}: slot {slot} is being migrated: wait for the end, or run redis-cli --cluster fix"
-            )));
+            return Err(TransferError::server(
+                node,
+                format!("slot {slot} is being migrated: wait for the end, or run redis-cli --cluster fix"),
+            ));
         }
     }
     Ok(())
@@ -101,11 +113,12 @@ pub(super) fn check_slots_at_rest(source: &mut Server, before: &SlotMap) -> Resu
 
 /// Refuses a target that is the source, under whichever address. `from` and `into` are numbered databases.
 pub(super) fn check_distinct(
-    source: &mut Server,
-    target: &mut Server,
-    (from, into): (u64, u64),
+    source: &mut ServerClient,
+    target: &mut ServerClient,
+    from: u64,
+    into: u64,
     replace: bool,
-) -> Result<(), Failure> {
+) -> Result<(), TransferError> {
     let run_id = source.field("run_id").filter(|_| !source.is_meridian());
     let is_same = if run_id.is_some()
         && (run_id == target.field("run_id") || !source.slots.is_empty() && source.slots == target.slots)
@@ -117,10 +130,10 @@ pub(super) fn check_distinct(
         probe(source, target, from, into)?.or(are_told_apart.then_some(false))
     };
     match is_same {
-        Some(true) => {
-            Err(Failure::usage("the source and the target are the same database: name the target with --to"))
-        }
-        None if replace => Err(Failure::usage(
+        Some(true) => Err(TransferError::invalid(
+            "the source and the target are the same database: name the target with --to",
+        )),
+        None if replace => Err(TransferError::invalid(
             "the target may be the source, and --replace would undo writes there: let the target's user SET, and the source's user read, the keys meridian-import:*",
         )),
         _ => Ok(()),
@@ -128,18 +141,25 @@ pub(super) fn check_distinct(
 }
 
 /// Whether a key that is set in the target appears in the source; `None` if either refuses.
-fn probe(source: &mut Server, target: &mut Server, from: u64, into: u64) -> Result<Option<bool>, Failure> {
+fn probe(
+    source: &mut ServerClient,
+    target: &mut ServerClient,
+    from: u64,
+    into: u64,
+) -> Result<Option<bool>, TransferError> {
     let name = format!("meridian-import:{:032x}", random::next_u128()).into_bytes();
     // A user may be limited to some keys, and then probably has those that begin like a key of the source.
-    let page = source.call(from, Request::at(&source.entry, &[b"SCAN", b"0", b"COUNT", b"1000"]))?;
+    let page = source.call(from, RoutedRequest::at(&source.entry, &[b"SCAN", b"0", b"COUNT", b"1000"]))?;
     let known = page.as_array().and_then(|page| bytes_of(page.get(1)?.as_array()?.first()?));
     let beside = known.map(|known| [known, b":", &name].concat());
     for key in std::iter::once(name).chain(beside) {
-        if let Value::Error(_) = target.call(into, Request::keyed(&[b"SET", &key, b"", b"PX", b"60000"]))? {
+        if let Value::Error(_) =
+            target.call(into, RoutedRequest::keyed(&[b"SET", &key, b"", b"PX", b"60000"]))?
+        {
             continue;
         }
-        let seen = source.call(from, Request::keyed(&[b"PTTL", &key]));
-        target.call(into, Request::keyed(&[b"DEL", &key]))?;
+        let seen = source.call(from, RoutedRequest::keyed(&[b"PTTL", &key]));
+        target.call(into, RoutedRequest::keyed(&[b"DEL", &key]))?;
         if let Some(left) = seen?.as_integer() {
             return Ok(Some(left >= 0));
         }
@@ -148,7 +168,7 @@ fn probe(source: &mut Server, target: &mut Server, from: u64, into: u64) -> Resu
 }
 
 /// How many keys the target has evicted; `None` if it never evicts, or does not tell.
-pub(super) fn evicted(target: &mut Server) -> Result<Option<u64>, Failure> {
+pub(super) fn evicted(target: &mut ServerClient) -> Result<Option<u64>, TransferError> {
     if target.field("maxmemory_policy").is_none_or(|policy| policy == "noeviction") {
         return Ok(None);
     }

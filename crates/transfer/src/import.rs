@@ -1,0 +1,304 @@
+//! Copies the keys and functions of a file or a server to a server.
+//!
+//! The source is read twice: once to write its keys, and once to compare each with the target. Success follows from that
+//! comparison, not from the replies to the writes.
+
+mod compare;
+mod connection;
+mod guard;
+mod pieces;
+mod request;
+mod scan;
+mod server;
+mod source;
+mod tls;
+mod url;
+mod write;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_resp::Value;
+
+use crate::{DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter};
+use compare::{KeyDifference, TargetClock};
+use guard::SourceState;
+use request::RoutedRequest;
+use server::ServerClient;
+pub use source::ImportSource;
+use source::SourceReader;
+pub use tls::ImportTls;
+pub use url::RedisUrl;
+use write::{ImportWriter, WriteOutcome};
+
+/// The settings of an import.
+pub struct ImportOptions {
+    /// The origin of the data.
+    pub source: ImportSource,
+    /// The server that gets the data. A number in the URL is the numbered database that gets all keys.
+    pub target: RedisUrl,
+    /// Refuse a target that is another kind of server.
+    pub meridian_only: bool,
+    /// Overwrite keys and functions that exist.
+    pub replace: bool,
+    /// Import only this numbered database of the source.
+    pub source_db: Option<u64>,
+    /// For both source and target.
+    pub tls: ImportTls,
+}
+
+/// An import whose source and target were checked. Its methods block, so call them outside an async task.
+pub struct Import {
+    source: SourceReader,
+    contents: Inventory,
+    /// The state of a running source before the copy.
+    source_before: Option<SourceState>,
+    omissions: Omissions,
+    copier: KeyCopier,
+}
+
+/// The outcome of [`Import::run`].
+#[must_use]
+pub struct ImportReport {
+    /// After an error, more keys than counted may have arrived.
+    pub counts: ImportCounts,
+    /// The data that was left out or differs, or the error that ended the import early. A second run continues it.
+    pub outcome: Result<Omissions, TransferError>,
+}
+
+impl Import {
+    /// Opens source and target, and checks that the import can begin. No key of the source is written.
+    ///
+    /// # Errors
+    /// If either cannot be used, or both are the same database.
+    pub fn prepare(options: ImportOptions, reporter: TransferReporter) -> Result<Import, TransferError> {
+        let ImportOptions { source, target, meridian_only, replace, source_db, tls } = options;
+        let db_in_url = if let ImportSource::Server(url) = &source { url.db } else { None };
+        if db_in_url.zip(source_db).is_some_and(|(one, other)| one != other) {
+            return Err(TransferError::invalid(
+                "--source-db and the URL of the source name different databases",
+            ));
+        }
+        let (only, into) = (source_db.or(db_in_url), target.db);
+        let mut source = SourceReader::open(source, &tls, &reporter)?;
+        let mut target = ServerClient::connect(target, &tls, Arc::clone(&reporter))?;
+        reporter(TransferEvent::Note(format!("target: {target}")));
+        if meridian_only && !target.is_meridian() {
+            return Err(TransferError::NoMeridian { address: target.entry.to_string() });
+        }
+        let mut omissions = Omissions::new(Arc::clone(&reporter));
+        let contents = source.contents(&mut omissions)?;
+        check_databases(&mut target, &contents, only, into, &reporter)?;
+        let mut source_before = None;
+        if let SourceReader::Server(server) = &mut source {
+            guard::check_distinct(
+                server,
+                &mut target,
+                only.unwrap_or(0),
+                into.or(only).unwrap_or(0),
+                replace,
+            )?;
+            source_before = Some(SourceState::read(server, only)?);
+        }
+        let imported = contents.databases.iter().filter(|(db, _)| only.is_none_or(|only| only == **db));
+        let copier = KeyCopier {
+            writer: ImportWriter::new(&target, replace),
+            clock: TargetClock::of(&target),
+            total: imported.map(|(_, keys)| keys).sum(),
+            counts: ImportCounts::default(),
+            target,
+            reporter,
+            replace,
+            only,
+            into,
+        };
+        Ok(Import { source, contents, source_before, omissions, copier })
+    }
+
+    /// Writes all keys and functions, then compares every key of the source with the target.
+    pub fn run(self) -> ImportReport {
+        let Import { mut source, contents, source_before, mut omissions, mut copier } = self;
+        let copied = copier.all(&mut source, &contents, &mut omissions);
+        let checked = copied.and_then(|()| match (&mut source, source_before) {
+            (SourceReader::Server(server), Some(before)) => before.check_kept(server, copier.only),
+            _ => Ok(()),
+        });
+        ImportReport { counts: copier.counts, outcome: checked.map(|()| omissions) }
+    }
+}
+
+/// Checks that every numbered database of the source has a place of its own at the target.
+fn check_databases(
+    target: &mut ServerClient,
+    contents: &Inventory,
+    only: Option<u64>,
+    into: Option<u64>,
+    reporter: &TransferReporter,
+) -> Result<(), TransferError> {
+    let (wanted, others): (Vec<u64>, Vec<u64>) =
+        contents.databases.keys().partition(|db| only.is_none_or(|only| only == **db));
+    if !others.is_empty() {
+        reporter(TransferEvent::Note(format!(
+            "only database {} is imported; the source also has keys in {others:?}",
+            only.unwrap_or(0)
+        )));
+    }
+    if let (Some(into), [_, _, ..]) = (into, &wanted[..]) {
+        return Err(TransferError::invalid(format!(
+            "the source has the databases {wanted:?}, and the target's URL names only {into}: remove that number, or choose one with --source-db"
+        )));
+    }
+    for db in wanted {
+        let selected = target.call(into.unwrap_or(db), RoutedRequest::at(&target.entry, &[b"PING"]));
+        selected.map_err(|error| TransferError::TargetDatabase(Box::new(error)))?;
+    }
+    Ok(())
+}
+
+/// The tally of an import.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ImportCounts {
+    /// Keys that were written.
+    pub written: u64,
+    /// Keys that the target had already, and keeps.
+    pub existing: u64,
+    /// Keys that had expired.
+    pub expired: u64,
+    /// Libraries of functions.
+    pub libraries: u64,
+    /// Keys that the comparison found equal.
+    pub equal: u64,
+}
+
+/// Writes batches of keys to the target, and compares them.
+struct KeyCopier {
+    reporter: TransferReporter,
+    target: ServerClient,
+    writer: ImportWriter,
+    replace: bool,
+    /// The one numbered database of the source to import, and the one of the target that gets it.
+    only: Option<u64>,
+    into: Option<u64>,
+    clock: TargetClock,
+    /// Keys in the source at the beginning.
+    total: u64,
+    counts: ImportCounts,
+}
+
+impl KeyCopier {
+    fn all(
+        &mut self,
+        source: &mut SourceReader,
+        contents: &Inventory,
+        omissions: &mut Omissions,
+    ) -> Result<(), TransferError> {
+        for module in &contents.modules {
+            omissions.other(format!("the data that the module {module} keeps besides keys, such as indexes"));
+        }
+        self.libraries(&contents.libraries, omissions)?;
+        // With --replace, the keys of the target may go.
+        let evicted = if self.replace { None } else { guard::evicted(&mut self.target)? };
+        let mut done = 0;
+        source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
+            done += keys.len() as u64;
+            (self.reporter)(TransferEvent::Copied { done, total: self.total });
+            self.write(keys, omissions)?;
+            if evicted.is_some() && guard::evicted(&mut self.target)? > evicted {
+                return Err(self.target.failed(
+                    "the target is full, and has begun to evict its keys: raise its limit of memory",
+                ));
+            }
+            Ok(())
+        })?;
+        let mut slots = server::MastersBySlots::new();
+        if let SourceReader::Server(server) = source
+            && !server.slots.is_empty()
+        {
+            slots = server.read_slots()?;
+            server.slots.clone_from(&slots);
+            guard::check_slots_at_rest(server, &slots)?;
+        }
+        let is_live = matches!(source, SourceReader::Server(_));
+        source.each_batch(self.only, self.clock, omissions, |keys, omissions| {
+            (self.reporter)(TransferEvent::Compared { done: self.counts.equal, total: self.total });
+            self.compare(keys, is_live, omissions)
+        })?;
+        if let SourceReader::Server(server) = source {
+            guard::check_slots_at_rest(server, &slots)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn libraries(&mut self, libraries: &[Bytes], omissions: &mut Omissions) -> Result<(), TransferError> {
+        'libraries: for code in libraries {
+            for node in self.target.masters() {
+                let words: &[&[u8]] = if self.replace {
+                    &[b"FUNCTION", b"LOAD", b"REPLACE", code]
+                } else {
+                    &[b"FUNCTION", b"LOAD", code]
+                };
+                let Value::Error(error) = self.target.call(0, RoutedRequest::at(&node, words))? else {
+                    continue;
+                };
+                if !scan::libraries(&mut self.target, &node)?.is_ok_and(|there| there.contains(code)) {
+                    let head = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                    omissions.other(format!("the library of functions \"{}\": {error}", head.escape_ascii()));
+                    continue 'libraries;
+                }
+            }
+            self.counts.libraries += 1;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, keys: &[DumpedKey], omissions: &mut Omissions) -> Result<(), TransferError> {
+        let (db, live) = (self.into.unwrap_or(keys[0].db), self.unexpired(keys));
+        self.counts.expired += (keys.len() - live.len()) as u64;
+        for (key, outcome) in live.iter().zip(self.writer.write(&mut self.target, db, &live)?) {
+            match outcome {
+                WriteOutcome::Written => self.counts.written += 1,
+                WriteOutcome::Exists => self.counts.existing += 1,
+                WriteOutcome::Refused(reason) => omissions.key(key.db, &key.name, reason),
+            }
+        }
+        Ok(())
+    }
+
+    fn compare(
+        &mut self,
+        keys: &[DumpedKey],
+        is_live: bool,
+        omissions: &mut Omissions,
+    ) -> Result<(), TransferError> {
+        let (db, live) = (self.into.unwrap_or(keys[0].db), self.unexpired(keys));
+        let cause = match (self.replace, is_live) {
+            (false, false) => "; --replace overwrites it",
+            (false, true) => "; it was there before or has changed meanwhile, and --replace overwrites it",
+            (true, _) => "; it has changed meanwhile",
+        };
+        for (key, difference) in
+            live.iter().zip(compare::compare(&mut self.target, db, &live, self.clock, self.writer.piece)?)
+        {
+            let reason = match difference {
+                None => {
+                    self.counts.equal += 1;
+                    continue;
+                }
+                Some(KeyDifference::Missing) => {
+                    "the target lacks it: it is new at the source, or was evicted or deleted".to_owned()
+                }
+                Some(KeyDifference::Value) => format!("the target has another value{cause}"),
+                Some(KeyDifference::Expiry) => format!("the target has another expiry{cause}"),
+                Some(KeyDifference::Unknown(refusal)) => format!("it cannot be compared: {refusal}"),
+            };
+            omissions.key(key.db, &key.name, reason);
+        }
+        Ok(())
+    }
+
+    fn unexpired(&self, keys: &[DumpedKey]) -> Vec<DumpedKey> {
+        let now = self.clock.now_ms();
+        keys.iter().filter(|key| key.expires_at.is_none_or(|at| at > now)).cloned().collect()
+    }
+}

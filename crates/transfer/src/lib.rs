@@ -1,0 +1,41 @@
+//! Moves data between meridian and other servers or programs.
+//!
+//! [`Import`] copies a file or a running server to a server and compares every key afterwards. [`ExportOutput`] writes a
+//! database as an RDB file or as JSON Lines. [`VerifiedSnapshot`] reads these formats and append-only files, from disk or from
+//! memory. Nothing here prints: progress and notes go to a [`TransferReporter`].
+
+mod bare_engine;
+mod error;
+mod export;
+mod file;
+mod import;
+mod omissions;
+mod staging;
+
+use std::sync::Arc;
+
+pub use bare_engine::{BareCall, BareEngine, BareError};
+pub use error::TransferError;
+pub use export::{ExportFormat, ExportOutput, ExportReport, RdbConsumer, stream::RdbStream};
+pub use file::{
+    DumpedKey,
+    aof::parse_aof_manifest,
+    snapshot::{Inventory, VerifiedSnapshot},
+};
+pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl};
+pub use omissions::Omissions;
+pub use staging::name_in_slot;
+
+/// The progress of an import or export. Counts are keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TransferEvent {
+    /// A line for the operator: the source, the target, a retry, or a key that was left out.
+    Note(String),
+    /// Keys that were read from the source.
+    Copied { done: u64, total: u64 },
+    /// Keys that were found equal in the target.
+    Compared { done: u64, total: u64 },
+}
+
+/// The progress callback. It is called for every batch of keys, and must not block.
+pub type TransferReporter = Arc<dyn Fn(TransferEvent) + Send + Sync>;
