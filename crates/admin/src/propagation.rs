@@ -45,7 +45,7 @@ impl Client {
             proxy: None,
             with_proxies: true,
         };
-        let nodes = map.nodes.keys().copied().filter(|node| !map.has_dismissed(*node));
+        let nodes = map.nodes.keys().copied().filter(|node| !map.is_decommissioned(*node));
         let calls = nodes.map(|node| {
             let (stub, request) = (self.stub_of(map, node), request.clone());
             async move {

@@ -18,7 +18,7 @@ const HASH_DIGITS: usize = 64;
 /// What is written down.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-pub(crate) enum What {
+pub(crate) enum LineKind {
     Event(Event),
     /// So many bytes at the end of the file were no whole records when the process started, and were cut off.
     Cut {
@@ -36,7 +36,7 @@ struct Line<'w> {
     /// By the clock of the machine, in UTC.
     time: String,
     #[serde(flatten)]
-    what: &'w What,
+    what: &'w LineKind,
 }
 
 /// A record as the next one sees it.
@@ -55,7 +55,7 @@ impl Default for Link {
 
 impl Link {
     /// Appends the next record as a line.
-    pub(crate) fn append(&mut self, micros: u64, what: &What, out: &mut Vec<u8>) {
+    pub(crate) fn append(&mut self, micros: u64, what: &LineKind, out: &mut Vec<u8>) {
         let begin = out.len();
         let line = Line { number: self.number + 1, time: rfc3339(micros), what };
         serde_json::to_writer(&mut *out, &line).expect("texts and numbers are written to memory");
@@ -119,7 +119,7 @@ mod tests {
         };
         let (mut link, mut text) = (Link::default(), Vec::new());
         let mut links = vec![link.clone()];
-        for what in [What::Event(event), What::Cut { cut_bytes: 7 }, What::Refused { more_refused: 2 }] {
+        for what in [LineKind::Event(event), LineKind::Cut { cut_bytes: 7 }, LineKind::Refused { more_refused: 2 }] {
             link.append(0, &what, &mut text);
             links.push(link.clone());
         }

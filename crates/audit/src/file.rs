@@ -14,7 +14,7 @@ use meridian_rt::{
     disk::{Disk, File, Lock},
 };
 
-use crate::chain::{BEGIN, Link, What};
+use crate::chain::{BEGIN, Link, LineKind};
 
 /// Bytes that are written at once, at most, but for a single longer record. So a crash leaves no more than that incomplete.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
@@ -110,7 +110,7 @@ impl Current {
         };
         if cut > 0 {
             tracing::warn!(path = %path.display(), bytes = cut, "the audit log was cut at its torn end");
-            current.append(&[What::Cut { cut_bytes: cut }]).map_err(failed)?;
+            current.append(&[LineKind::Cut { cut_bytes: cut }]).map_err(failed)?;
         }
         Ok(current)
     }
@@ -119,7 +119,7 @@ impl Current {
     ///
     /// # Errors
     /// If it takes them not. The log is as it was then.
-    pub(crate) fn append(&mut self, records: &[What]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, records: &[LineKind]) -> io::Result<()> {
         let (mut last, mut bytes) = (self.last.clone(), Vec::new());
         records.iter().for_each(|what| last.append(wall_micros(), what, &mut bytes));
         if self.length > 0 && self.length + bytes.len() as u64 > self.limit {

@@ -49,11 +49,11 @@ impl Unwritten {
 #[derive(Clone, Debug, Default)]
 pub struct Audit {
     scope: Scope,
-    shared: Option<Arc<Shared>>,
+    shared: Option<Arc<AuditState>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct AuditState {
     /// There once the file is open.
     writer: SetOnce<mpsc::Sender<Item>>,
     room: Arc<Semaphore>,
@@ -63,7 +63,7 @@ struct Shared {
 impl Audit {
     /// A log that takes records at once and writes them from [`Audit::open`] on.
     pub fn new(scope: Scope) -> Audit {
-        let shared = Shared {
+        let shared = AuditState {
             writer: SetOnce::new(),
             room: Arc::new(Semaphore::new(ROOM)),
             is_failing: Arc::default(),
@@ -159,7 +159,7 @@ impl Audit {
     }
 }
 
-impl Shared {
+impl AuditState {
     async fn send(&self, item: Item) {
         // If the thread has ended, whoever waits hears that nobody will answer.
         drop(self.writer.wait().await.send(item));

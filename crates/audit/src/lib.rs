@@ -13,7 +13,7 @@ mod writer;
 
 pub use file::OpenError;
 pub use handle::{Audit, Scope, Unwritten};
-pub use verify::{Misfit, Whole, verify};
+pub use verify::{ChainError, VerifiedChain, verify};
 
 use serde::Serialize;
 

@@ -10,7 +10,7 @@ use crate::chain::Link;
 
 /// The files hold a whole chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Whole {
+pub struct VerifiedChain {
     /// Numbers of the first and the last record; 0 if there is none.
     pub first: u64,
     pub last: u64,
@@ -20,7 +20,7 @@ pub struct Whole {
 
 /// Why the files hold no whole chain.
 #[derive(Debug, thiserror::Error)]
-pub enum Misfit {
+pub enum ChainError {
     /// A file cannot be read.
     #[error("{}: {source}", path.display())]
     Io {
@@ -48,7 +48,7 @@ pub enum Misfit {
 ///
 /// # Errors
 /// At the first record that does not fit, and if a file cannot be read.
-pub fn verify(paths: &[PathBuf]) -> Result<Whole, Misfit> {
+pub fn verify(paths: &[PathBuf]) -> Result<VerifiedChain, ChainError> {
     let mut files = Vec::new();
     for path in paths {
         for path in files_of(path)? {
@@ -61,7 +61,7 @@ pub fn verify(paths: &[PathBuf]) -> Result<Whole, Misfit> {
     }
     files.sort();
     files.dedup();
-    let (mut whole, mut last) = (Whole { first: 0, last: 0, is_torn: false }, None);
+    let (mut whole, mut last) = (VerifiedChain { first: 0, last: 0, is_torn: false }, None);
     let count = files.len();
     for (place, (_, path)) in files.into_iter().enumerate() {
         let (mut reader, mut line, mut number) = (open(&path)?, Vec::new(), 0);
@@ -82,7 +82,7 @@ pub fn verify(paths: &[PathBuf]) -> Result<Whole, Misfit> {
             let Some(next) = next else {
                 let found =
                     read.map_or("what is no record".to_owned(), |link| format!("record {}", link.number));
-                return Err(Misfit::Record { path, line: number, found, before: whole.last });
+                return Err(ChainError::Record { path, line: number, found, before: whole.last });
             };
             whole.last = next.number;
             if whole.first == 0 {
@@ -95,7 +95,7 @@ pub fn verify(paths: &[PathBuf]) -> Result<Whole, Misfit> {
     Ok(whole)
 }
 
-fn files_of(path: &Path) -> Result<Vec<PathBuf>, Misfit> {
+fn files_of(path: &Path) -> Result<Vec<PathBuf>, ChainError> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -112,12 +112,12 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>, Misfit> {
     Ok(files)
 }
 
-fn open(path: &Path) -> Result<BufReader<File>, Misfit> {
+fn open(path: &Path) -> Result<BufReader<File>, ChainError> {
     File::open(path).map(BufReader::new).map_err(failed(path))
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> Misfit {
-    move |source| Misfit::Io { path: path.to_owned(), source }
+fn failed(path: &Path) -> impl Fn(io::Error) -> ChainError {
+    move |source| ChainError::Io { path: path.to_owned(), source }
 }
 
 fn without_end(line: &[u8]) -> &[u8] {

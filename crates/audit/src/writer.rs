@@ -19,13 +19,13 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::{
     Event,
-    chain::What,
+    chain::LineKind,
     file::{BATCH_BYTES, Current},
     handle::Unwritten,
 };
 
 /// After this a disk that has refused is tried again, and refusals are told that were only counted.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// So many refusals a second are written down one by one.
 const REFUSALS: u64 = 100;
 /// So many refusals are kept while the disk takes nothing; the others are counted.
@@ -83,7 +83,7 @@ impl Writer {
         let is_idle = self.waiting.is_empty() && self.refusals.counted == 0;
         let item = match is_idle {
             true => self.items.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            false => self.items.recv_timeout(RETRY),
+            false => self.items.recv_timeout(RETRY_INTERVAL),
         };
         match item {
             Ok(item) => self.take(item),
@@ -103,8 +103,8 @@ impl Writer {
 
     fn write(&mut self, is_end: bool) {
         let counted = self.refusals.take_counted(is_end);
-        let mut more: Vec<What> =
-            counted.map(|more_refused| What::Refused { more_refused }).into_iter().collect();
+        let mut more: Vec<LineKind> =
+            counted.map(|more_refused| LineKind::Refused { more_refused }).into_iter().collect();
         while !self.waiting.is_empty() || !more.is_empty() {
             let (mut records, mut items, mut bytes) = (std::mem::take(&mut more), Vec::new(), 0);
             while bytes < BATCH_BYTES
@@ -115,7 +115,7 @@ impl Writer {
                     self.waiting.push_front(item);
                     break;
                 }
-                records.extend(item.events.iter().cloned().map(What::Event));
+                records.extend(item.events.iter().cloned().map(LineKind::Event));
                 items.push(item);
             }
             let written = if records.is_empty() { Ok(()) } else { self.file.append(&records) };

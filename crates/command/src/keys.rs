@@ -54,7 +54,7 @@ const FLAG_NAMES: [(KeyFlags, &str); 11] = [
 
 impl KeyFlags {
     /// Looks at metadata only: STRLEN, EXISTS.
-    pub const LOOK: KeyFlags = KeyFlags::RO;
+    pub const METADATA: KeyFlags = KeyFlags::RO;
     /// Returns or copies the value: GET.
     pub const READ: KeyFlags = KeyFlags::RO.union(KeyFlags::ACCESS);
     /// Changes the value and tells of it: INCR.

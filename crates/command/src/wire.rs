@@ -1,6 +1,6 @@
 //! How commands travel: from proxy to shard and in the Raft log, the same bytes.
 //!
-//! A record is `length u32 | command u16 | flags u8 | numbered database u8 | count u32 | (length u32, bytes)*`, little
+//! A record is `length u32 | command u16 | flags u8 | db_index database u8 | count u32 | (length u32, bytes)*`, little
 //! endian; `length` counts what follows it. Records of one batch lie one after the other. Nothing is allocated from a
 //! declared length, and a record that does not add up is [`Unreadable`], never a panic.
 
@@ -21,9 +21,9 @@ use crate::{Args, EngineCommand, Protocol, Route};
 
 /// Bit of a record's flags: answer in RESP3.
 const RESP3: u8 = 1;
-/// Bit of a record's flags: see [`Manner::untouched`].
+/// Bit of a record's flags: see [`ExecutionMode::untouched`].
 const UNTOUCHED: u8 = 2;
-/// Bit of a record's flags: see [`Manner::lenient`].
+/// Bit of a record's flags: see [`ExecutionMode::lenient`].
 const LENIENT: u8 = 4;
 /// Where the flags stand in a record.
 const FLAGS_AT: usize = 6;
@@ -56,19 +56,19 @@ pub struct Head {
     /// The protocol its reply is written in.
     pub protocol: Protocol,
     /// 0 to 15: the numbered database of `SELECT`.
-    pub numbered: u8,
+    pub db_index: u8,
 }
 
 /// How a client wants its commands to be executed, whichever they are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Manner {
+pub struct ExecutionMode {
     /// Keys that a command looks at do not count as used by it (`CLIENT NO-TOUCH`).
     pub untouched: bool,
     /// Some calls are answered that Redis refuses, and Upstash does not: programs over HTTP are written for that.
     pub lenient: bool,
 }
 
-impl Manner {
+impl ExecutionMode {
     /// Says so in an encoded record.
     pub fn note(self, record: &mut [u8]) {
         if let Some(flags) = record.get_mut(FLAGS_AT) {
@@ -76,15 +76,15 @@ impl Manner {
         }
     }
 
-    fn of(flags: u8) -> Manner {
-        Manner { untouched: flags & UNTOUCHED != 0, lenient: flags & LENIENT != 0 }
+    fn of(flags: u8) -> ExecutionMode {
+        ExecutionMode { untouched: flags & UNTOUCHED != 0, lenient: flags & LENIENT != 0 }
     }
 }
 
 /// The record of a command that the cluster itself gives.
 pub fn record(command: EngineCommand, args: &[&[u8]]) -> Bytes {
     let mut record = Vec::new();
-    encode(&mut record, Head { command, protocol: Protocol::Resp2, numbered: 0 }, args.iter().copied());
+    encode(&mut record, Head { command, protocol: Protocol::Resp2, db_index: 0 }, args.iter().copied());
     record.into()
 }
 
@@ -95,7 +95,7 @@ pub fn encode<'a>(buffer: &mut Vec<u8>, head: Head, args: impl ExactSizeIterator
     buffer.extend_from_slice(&(body as u32).to_le_bytes());
     buffer.extend_from_slice(&head.command.id().to_le_bytes());
     buffer.push(if head.protocol == Protocol::Resp3 { RESP3 } else { 0 });
-    buffer.push(head.numbered);
+    buffer.push(head.db_index);
     buffer.extend_from_slice(&(args.len() as u32).to_le_bytes());
     for arg in args {
         buffer.extend_from_slice(&(arg.len() as u32).to_le_bytes());
@@ -122,7 +122,7 @@ pub fn without_key(record: Record<'_>) -> Record<'_> {
 #[derive(Clone, Debug)]
 pub struct Record<'a> {
     pub head: Head,
-    pub manner: Manner,
+    pub manner: ExecutionMode,
     parts: SmallVec<[&'a [u8]; 8]>,
     /// The whole record as it was encoded, length included.
     pub bytes: &'a [u8],
@@ -183,7 +183,7 @@ pub fn first_keys(batch: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
         let length = take_u32(&mut rest)? as usize;
         let (body, after) = rest.split_at_checked(length)?;
         rest = after;
-        let ([id @ .., _, numbered], mut args) = body.split_first_chunk::<4>()?;
+        let ([id @ .., _, db_index], mut args) = body.split_first_chunk::<4>()?;
         let command = EngineCommand::from_id(u16::from_le_bytes(*id))?;
         let before = if command.spec().route == Route::Script { BEFORE_SCRIPT_KEYS } else { 0 };
         if take_u32(&mut args)? <= before {
@@ -194,7 +194,7 @@ pub fn first_keys(batch: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
             args = args.get(length..)?;
         }
         let length = take_u32(&mut args)? as usize;
-        Some(Some((*numbered, args.get(..length)?)))
+        Some(Some((*db_index, args.get(..length)?)))
     };
     std::iter::from_fn(next).flatten()
 }
@@ -246,8 +246,8 @@ fn decode<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
         parts.push(arg);
     }
     let bytes = &whole[..4 + length];
-    let manner = Manner::of(head[2]);
-    let head = Head { command, protocol, numbered: head[3] };
+    let manner = ExecutionMode::of(head[2]);
+    let head = Head { command, protocol, db_index: head[3] };
     body.is_empty().then_some(Record { head, manner, parts, bytes })
 }
 
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_record_under_a_key_is_found_again() {
-        let head = Head { command: EngineCommand::Set, protocol: Protocol::Resp3, numbered: 3 };
+        let head = Head { command: EngineCommand::Set, protocol: Protocol::Resp3, db_index: 3 };
         let mut batch = Vec::new();
         encode(&mut batch, head, [&b"key"[..], b"value"].into_iter());
         let start = batch.len();
@@ -289,7 +289,7 @@ mod tests {
     fn the_newest_command_decides_who_can_read_a_batch() {
         let batch = |command, args: &[&[u8]]| {
             let mut batch = Vec::new();
-            let head = Head { command, protocol: Protocol::Resp2, numbered: 0 };
+            let head = Head { command, protocol: Protocol::Resp2, db_index: 0 };
             encode(&mut batch, head, args.iter().copied());
             batch
         };
@@ -303,12 +303,12 @@ mod tests {
 
     #[test]
     fn a_batch_reads_back_and_a_cut_one_is_malformed() {
-        let head = Head { command: EngineCommand::Set, protocol: Protocol::Resp3, numbered: 3 };
+        let head = Head { command: EngineCommand::Set, protocol: Protocol::Resp3, db_index: 3 };
         let mut batch = Vec::new();
         encode(&mut batch, head, [&b"key"[..], b"value"].into_iter());
         let second = batch.len();
         encode(&mut batch, head, [&b"k"[..]].into_iter());
-        let manner = Manner { untouched: true, lenient: true };
+        let manner = ExecutionMode { untouched: true, lenient: true };
         manner.note(&mut batch[second..]);
         encode(&mut batch, head, [].into_iter());
         let first: Vec<_> = first_keys(&batch).collect();
@@ -322,7 +322,7 @@ mod tests {
         let records: Vec<_> = Records::new(&batch).map(|record| record.expect("well formed")).collect();
         assert_eq!(records.len(), 3);
         assert_eq!((records[0].head, records[1].head), (head, head));
-        assert_eq!((records[0].manner, records[1].manner), (Manner::default(), manner));
+        assert_eq!((records[0].manner, records[1].manner), (ExecutionMode::default(), manner));
         assert_eq!(records[0].args().as_slice(), [&b"key"[..], b"value"]);
         for cut in 1..batch.len() {
             assert!(first_keys(&batch[..cut]).count() <= 2, "cut at {cut}");

@@ -67,7 +67,7 @@ fn encode(batch: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
     let (Command::Engine(command), used) = resolve(&words).expect("a command") else {
         panic!("not a command of the engine: {words:?}")
     };
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(batch, head, words[used..].iter().copied());
 }
 

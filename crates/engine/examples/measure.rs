@@ -39,7 +39,7 @@ fn key(n: usize) -> [u8; 16] {
 }
 
 fn record(batch: &mut Vec<u8>, command: EngineCommand, args: &[&[u8]]) {
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(batch, head, args.iter().copied());
 }
 

@@ -6,7 +6,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::keyspace::Place;
+use crate::keyspace::MemberPosition;
 
 /// Odd, so that a multiplication by it loses no bit.
 const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -43,9 +43,9 @@ impl Chain {
 
     /// The keys of a place are about to change.
     #[inline]
-    pub(crate) fn add_change(&mut self, numbered: u8, place: Place) {
+    pub(crate) fn add_change(&mut self, db_index: u8, place: MemberPosition) {
         self.add_number(
-            u64::from(numbered) << 48 | u64::from(place.slot.number()) << 32 | u64::from(place.hash),
+            u64::from(db_index) << 48 | u64::from(place.slot.number()) << 32 | u64::from(place.hash),
         );
     }
 

@@ -15,7 +15,7 @@ use meridian_topology::{DatabaseId, Slot, slot_of};
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::{
-    engine::Copied,
+    engine::ExportChunk,
     idempotency,
     keyspace::Store,
     session::Sessions,
@@ -48,7 +48,7 @@ pub enum DigestPart {
         /// The database.
         database: DatabaseId,
         /// 0 to 15.
-        numbered: u8,
+        db_index: u8,
         /// Its first bytes.
         key: Vec<u8>,
     },
@@ -73,11 +73,11 @@ fn hasher() -> SipHasher13 {
 }
 
 /// Takes the bytes of a record next.
-fn record_hasher(database: u32, numbered: u8) -> SipHasher13 {
+fn record_hasher(database: u32, db_index: u8) -> SipHasher13 {
     let mut hasher = hasher();
     hasher.write(b"k");
     hasher.write(&database.to_le_bytes());
-    hasher.write(&[numbered]);
+    hasher.write(&[db_index]);
     hasher
 }
 
@@ -108,7 +108,7 @@ impl Digest {
     ///
     /// # Errors
     /// If a record in memory is so damaged that it cannot be read back.
-    pub fn add_next(&mut self, copied: &mut Copied) -> Result<Option<usize>, CorruptSnapshot> {
+    pub fn add_next(&mut self, copied: &mut ExportChunk) -> Result<Option<usize>, CorruptSnapshot> {
         let chunk = copied.take_chunk();
         if !chunk.is_empty() {
             return self.add_chunk(&chunk).map(|()| Some(chunk.len()));
@@ -119,7 +119,7 @@ impl Digest {
             None => {
                 let Some(record) = copied.next_large() else { return Ok(None) };
                 encode_record_head(&mut piece, record.value.kind, &record.key, record.expiry);
-                let hasher = record_hasher(record.database(), record.numbered());
+                let hasher = record_hasher(record.database(), record.db_index());
                 (record, 0, hasher)
             }
         };
@@ -128,7 +128,7 @@ impl Digest {
         match next {
             Some(next) => self.large = Some((record, next, hasher)),
             None => {
-                self.add(record.database(), record.numbered(), slot_of(&record.key), &record.key, &hasher)
+                self.add(record.database(), record.db_index(), slot_of(&record.key), &record.key, &hasher)
             }
         }
         Ok(Some(piece.len()))
@@ -141,15 +141,15 @@ impl Digest {
             for _ in 0..run.count {
                 let start = chunk.len() - input.len();
                 let record = decode_record(&mut input)?;
-                let mut hasher = record_hasher(run.database, run.numbered);
+                let mut hasher = record_hasher(run.database, run.db_index);
                 hasher.write(&chunk[start..chunk.len() - input.len()]);
-                self.add(run.database, run.numbered, run.slot, record.key(), &hasher);
+                self.add(run.database, run.db_index, run.slot, record.key(), &hasher);
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, database: u32, numbered: u8, slot: Slot, key: &[u8], hasher: &SipHasher13) {
+    fn add(&mut self, database: u32, db_index: u8, slot: Slot, key: &[u8], hasher: &SipHasher13) {
         let (database, first) = (DatabaseId(database), slot.number() / RUN_SLOTS * RUN_SLOTS);
         let hash = hasher.finish128().as_u128();
         let sum = self.sums.entry(DigestPart::Slots { database, first }).or_default();
@@ -157,7 +157,7 @@ impl Digest {
         if !self.detail.contains(&(database, first)) {
             return;
         }
-        let part = DigestPart::Key { database, numbered, key: key[..key.len().min(KEY_BYTES_MAX)].to_vec() };
+        let part = DigestPart::Key { database, db_index, key: key[..key.len().min(KEY_BYTES_MAX)].to_vec() };
         self.keys += usize::from(!self.sums.contains_key(&part));
         let sum = self.sums.entry(part).or_default();
         *sum = sum.wrapping_add(hash);
@@ -172,11 +172,11 @@ impl Digest {
 pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
     let (mut sum, mut bytes) = (0_u128, Vec::new());
     other_parts(store, sessions, time_ms, |_, bytes| sum = sum.wrapping_add(hasher().hash(bytes).as_u128()));
-    for (database, numbered, keyspace) in store.keyspaces() {
+    for (database, db_index, keyspace) in store.keyspaces() {
         for (_, record) in keyspace.tables().flat_map(|(_, table)| table.iter()) {
             bytes.clear();
             encode_record(&mut bytes, record);
-            let mut hasher = record_hasher(database, numbered);
+            let mut hasher = record_hasher(database, db_index);
             hasher.write(&bytes);
             sum = sum.wrapping_add(hasher.finish128().as_u128());
         }

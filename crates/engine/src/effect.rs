@@ -27,7 +27,7 @@ pub enum Effect {
         /// The database it is part of.
         database: DatabaseId,
         /// 0 to 15.
-        numbered: u8,
+        db_index: u8,
     },
     /// A keyspace event, as Redis would notify of it.
     Event {
@@ -117,7 +117,7 @@ pub struct KeyAt {
     /// The database.
     pub database: DatabaseId,
     /// 0 to 15.
-    pub numbered: u8,
+    pub db_index: u8,
     /// The key.
     pub key: Box<[u8]>,
 }

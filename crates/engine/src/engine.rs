@@ -9,16 +9,16 @@ mod redirect;
 mod section;
 mod serve;
 
-pub use cost::Effort;
-pub use export::{Copied, CopyLost, Copying};
-pub use migration::{Arrival, MoveStep};
-pub use read::{Looked, Moment, ReadError, ReadMode};
+pub use cost::ExpectedCost;
+pub use export::{ExportChunk, ExportLost, ExportHandle};
+pub use migration::{ImportState, MigrationStep};
+pub use read::{ReadOutcome, Moment, ReadError, ReadMode};
 
 use std::sync::{Arc, atomic::AtomicU64};
 
 use bytes::Bytes;
 use meridian_command::wire::first_keys;
-use meridian_topology::{DatabaseId, Whereabouts};
+use meridian_topology::{DatabaseId, SlotOwner};
 
 use crate::{
     budget::{Limits, Meter},
@@ -30,7 +30,7 @@ use crate::{
     family::scripting::place::any_text,
     key_watch::Origin,
     keyspace::{Database, ExpiryIndex, Keyspace, Size, Store, prefetch_keys},
-    lazy_free::Garbage,
+    lazy_free::LazyFree,
     observer::Observer,
     running::RunningScripts,
     session::Sessions,
@@ -71,7 +71,7 @@ pub struct Applied {
     /// What blocked clients got, in order.
     pub late: Vec<LateReply>,
     /// What takes a while to free.
-    pub garbage: Garbage,
+    pub garbage: LazyFree,
     /// A database has overrun its budget. Its heavy commands are deferred until an entry admits them again.
     pub overrun: bool,
     /// The id of the consistency check whose digest is to be of the state after this entry.
@@ -116,7 +116,7 @@ pub enum SectionResult {
     Overtaken,
     /// Nothing was executed: the database is served elsewhere, or was when the commands were planned. Sent again they get the
     /// same answer.
-    Elsewhere(Whereabouts),
+    Moved(SlotOwner),
 }
 
 impl Engine {
@@ -421,7 +421,7 @@ fn keys_of<'a>(
     database: Option<&'a Database>,
     commands: &'a [u8],
 ) -> impl Iterator<Item = (&'a Keyspace, &'a [u8])> {
-    first_keys(commands).filter_map(move |(numbered, key)| Some((database?.keyspace(numbered)?, key)))
+    first_keys(commands).filter_map(move |(db_index, key)| Some((database?.keyspace(db_index)?, key)))
 }
 
 /// What an entry may reclaim whose time is so much later than that of the last.

@@ -47,7 +47,7 @@ pub struct Victim {
     /// The database it is in.
     pub database: DatabaseId,
     /// 0 to 15.
-    pub numbered: u8,
+    pub db_index: u8,
     /// The key.
     pub key: Box<[u8]>,
     /// About how much is free without it.
@@ -58,7 +58,7 @@ pub struct Victim {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     database: u32,
-    numbered: u8,
+    db_index: u8,
     key: Box<[u8]>,
 }
 
@@ -95,7 +95,7 @@ struct Sampling<'a> {
     store: &'a Store,
     policy: Policy,
     database: u32,
-    numbered: u8,
+    db_index: u8,
     now_ms: u64,
 }
 
@@ -125,8 +125,8 @@ impl Evictor {
 
     /// Says that these are gone, or will not go.
     pub fn settled(&mut self, victims: Vec<Victim>) {
-        for Victim { database, numbered, key, bytes } in victims {
-            if self.under_way.remove(&Name { database: database.0, numbered, key }) {
+        for Victim { database, db_index, key, bytes } in victims {
+            if self.under_way.remove(&Name { database: database.0, db_index, key }) {
                 self.under_way_bytes -= bytes;
             }
         }
@@ -163,8 +163,8 @@ impl Evictor {
             };
             let Some((name, size)) = next else { break };
             freed += size;
-            let Name { database, numbered, key } = name.clone();
-            victims.push(Victim { database: DatabaseId(database), numbered, key, bytes: size });
+            let Name { database, db_index, key } = name.clone();
+            victims.push(Victim { database: DatabaseId(database), db_index, key, bytes: size });
             self.under_way.insert(name);
             self.under_way_bytes += size;
         }
@@ -177,12 +177,12 @@ impl Evictor {
             if !self.may_take_from(store, due.database) {
                 return None;
             }
-            let table = keyspace(store, due.database, due.numbered)?.table(due.place.slot)?;
+            let table = keyspace(store, due.database, due.db_index)?.table(due.place.slot)?;
             // Keys of one hash may expire at the same time.
             let expires = |record: &&Record| record.expiry() == Some(due.at_ms);
             let mut found = table.iter_equal(due.place.hash).filter(expires).map(|record| {
                 (
-                    Name { database: due.database, numbered: due.numbered, key: record.key().into() },
+                    Name { database: due.database, db_index: due.db_index, key: record.key().into() },
                     size_of_key(store, record),
                 )
             });
@@ -226,9 +226,9 @@ impl Evictor {
         candidate: &Candidate,
         now_ms: u64,
     ) -> Option<usize> {
-        let Name { database, numbered, key } = &candidate.name;
+        let Name { database, db_index, key } = &candidate.name;
         let place = store.shared.placing.of(key);
-        let table = keyspace(store, *database, *numbered)?.table(place.slot)?;
+        let table = keyspace(store, *database, *db_index)?.table(place.slot)?;
         let record = table.at(table.locate(place.hash, key).ok()?);
         let as_it_was =
             may_go(record, policy) && score(store, policy, *database, record, now_ms) >= candidate.score;
@@ -249,16 +249,16 @@ impl Evictor {
 
     /// Looks at some more keys of every numbered database.
     fn look(&mut self, store: &Store, policy: Policy, samples: usize, now_ms: u64) {
-        for (database, numbered, keyspace) in store.keyspaces() {
+        for (database, db_index, keyspace) in store.keyspaces() {
             if !self.may_take_from(store, database) {
                 continue;
             }
             let able = if policy.volatile { keyspace.expiring() } else { keyspace.keys() };
             if able == 0 {
-                self.hands.remove(&(database, numbered));
+                self.hands.remove(&(database, db_index));
                 continue;
             }
-            let sampling = Sampling { store, policy, database, numbered, now_ms };
+            let sampling = Sampling { store, policy, database, db_index, now_ms };
             let mut seen = 0;
             if able.saturating_mul(LOOKS_PER_SAMPLE) >= keyspace.keys() {
                 seen = self.look_around(sampling, keyspace, samples);
@@ -271,11 +271,11 @@ impl Evictor {
 
     /// Looks at keys where the hand is, and at a random slot. How many of them may go.
     fn look_around(&mut self, sampling: Sampling<'_>, keyspace: &Keyspace, samples: usize) -> usize {
-        let Sampling { policy, database, numbered, .. } = sampling;
+        let Sampling { policy, database, db_index, .. } = sampling;
         let by_hand = samples.div_ceil(2);
         let random_slot = Slot::new(self.random.below(u64::from(SLOT_COUNT)) as u16).unwrap_or_default();
         let anywhere = (random_slot, self.random.next() as u32);
-        let hand = self.hands.get(&(database, numbered)).copied().unwrap_or(anywhere);
+        let hand = self.hands.get(&(database, db_index)).copied().unwrap_or(anywhere);
         let mut seen = 0;
         let mut look = |from: Hand, wanted: usize| {
             let mut taken = 0;
@@ -289,17 +289,17 @@ impl Evictor {
         };
         let next = look(hand, by_hand);
         look(anywhere, samples - by_hand);
-        self.hands.insert((database, numbered), next);
+        self.hands.insert((database, db_index), next);
         seen
     }
 
     /// Looks at keys that have an expiry, by the index.
     fn look_at_expiring(&mut self, sampling: Sampling<'_>, samples: usize) {
-        let Sampling { store, policy, database, numbered, .. } = sampling;
-        let Some(keyspace) = keyspace(store, database, numbered) else { return };
+        let Sampling { store, policy, database, db_index, .. } = sampling;
+        let Some(keyspace) = keyspace(store, database, db_index) else { return };
         let share = self.random.next() as u32;
         let index = &store.shared.expiries[KEYS];
-        let here = |due: &Due| due.database == database && due.numbered == numbered;
+        let here = |due: &Due| due.database == database && due.db_index == db_index;
         let dues =
             index.iter_from_share(share).chain(index.iter()).take(samples * LOOKS_PER_SAMPLE).filter(here);
         let mut seen = 0;
@@ -317,7 +317,7 @@ impl Evictor {
     /// Puts a key into the pool if it is better than the worst there. Whether it was one to look at: not chosen, and
     /// not in the pool already.
     fn offer(&mut self, sampling: Sampling<'_>, record: &Record) -> bool {
-        let Sampling { store, policy, database, numbered, now_ms } = sampling;
+        let Sampling { store, policy, database, db_index, now_ms } = sampling;
         let hidden = store.databases.get(&database).map_or(&[][..], |database| database.home.hidden());
         if !hidden.is_empty() && have_slot(hidden, slot_of(record.key())) {
             return false;
@@ -326,7 +326,7 @@ impl Evictor {
         if self.pool.len() >= POOL_SIZE && self.pool.first().is_some_and(|worst| worst.score >= score) {
             return true;
         }
-        let name = Name { database, numbered, key: record.key().into() };
+        let name = Name { database, db_index, key: record.key().into() };
         if self.under_way.contains(&name) || self.pool.iter().any(|known| known.name == name) {
             return false;
         }
@@ -339,8 +339,8 @@ impl Evictor {
     }
 }
 
-fn keyspace(store: &Store, database: u32, numbered: u8) -> Option<&Keyspace> {
-    store.databases.get(&database)?.keyspace(numbered)
+fn keyspace(store: &Store, database: u32, db_index: u8) -> Option<&Keyspace> {
+    store.databases.get(&database)?.keyspace(db_index)
 }
 
 fn own_settings(store: &Store, database: u32) -> Option<OwnSettings> {

@@ -33,12 +33,12 @@ fn integer(text: &[u8]) -> Result<i64, ReplyError> {
 }
 
 /// An argument that must be the number of a numbered database. `out_of_range` is what the command says otherwise.
-fn numbered_database(text: &[u8], out_of_range: ReplyError) -> Result<u8, ReplyError> {
+fn parse_db_index(text: &[u8], out_of_range: ReplyError) -> Result<u8, ReplyError> {
     let number = integer(text)?;
     if i32::try_from(number).is_err() {
         return Err(ReplyError::NOT_AN_I32);
     }
-    u8::try_from(number).ok().filter(|number| *number < crate::keyspace::NUMBERED_COUNT).ok_or(out_of_range)
+    u8::try_from(number).ok().filter(|number| *number < crate::keyspace::DB_COUNT).ok_or(out_of_range)
 }
 
 /// An argument that must be a number of things.

@@ -23,18 +23,18 @@ pub(crate) struct KeyWatch {
 
 impl KeyWatch {
     /// Notes that a key has changed, come or gone.
-    pub(crate) fn touched(&mut self, database: u32, numbered: u8, key: &[u8]) {
-        self.watched.touched(database, numbered, key);
-        self.waiters.touched(database, numbered, key);
+    pub(crate) fn touched(&mut self, database: u32, db_index: u8, key: &[u8]) {
+        self.watched.touched(database, db_index, key);
+        self.waiters.touched(database, db_index, key);
     }
 
     /// Notes the same of all keys of a numbered database of which `concerned` says so.
-    pub(crate) fn touched_all(&mut self, database: u32, numbered: u8, concerned: impl Fn(&[u8]) -> bool) {
-        let mut keys = self.watched.keys_in(database, numbered);
-        keys.extend(self.waiters.keys_in(database, numbered));
+    pub(crate) fn touched_all(&mut self, database: u32, db_index: u8, concerned: impl Fn(&[u8]) -> bool) {
+        let mut keys = self.watched.keys_in(database, db_index);
+        keys.extend(self.waiters.keys_in(database, db_index));
         keys.retain(|key| concerned(key));
         for key in keys {
-            self.touched(database, numbered, &key);
+            self.touched(database, db_index, &key);
         }
     }
 

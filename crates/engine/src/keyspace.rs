@@ -35,7 +35,7 @@ pub(crate) use access::Access;
 use expiry::dues;
 pub(crate) use expiry::{Due, Dues, Entry as ExpiryEntry, ExpiryIndex, KEYS, PARTS};
 pub(crate) use own::{Counts, OwnSettings};
-pub(crate) use place::{Place, Placing};
+pub(crate) use place::{KeyLocation, Placing};
 pub(crate) use prefetch::prefetch_keys;
 pub(crate) use reader::Reader;
 pub(crate) use record::Record;
@@ -51,7 +51,7 @@ use crate::{
     effect::Effects,
     idempotency::IdempotencyRecords,
     key_watch::KeyWatch,
-    lazy_free::Garbage,
+    lazy_free::LazyFree,
     local::Footprint,
     migration::Home,
     rdb,
@@ -62,7 +62,7 @@ use crate::{
 };
 
 /// How many numbered databases `SELECT` knows.
-pub(crate) const NUMBERED_COUNT: u8 = 16;
+pub(crate) const DB_COUNT: u8 = 16;
 
 /// Slots per leaf: tables are found in two steps, and only those that hold keys are there. So a small database does not pay
 /// for 16384 slots.
@@ -72,13 +72,13 @@ const LEAF_SLOTS: usize = u64::BITS as usize;
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) databases: BTreeMap<u32, Database>,
-    pub(crate) shared: Shared,
+    pub(crate) shared: StoreContext,
     sizes: Sizes,
 }
 
 /// What all databases share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct StoreContext {
     pub(crate) placing: Placing,
     /// Which keys fall due when: [`KEYS`] and [`PARTS`].
     pub(crate) expiries: [ExpiryIndex; 2],
@@ -116,7 +116,7 @@ pub(crate) struct Shared {
     /// Databases that were written to since their sizes were last looked at.
     written: Vec<u32>,
     /// What was taken out and is to be freed.
-    pub(crate) garbage: Garbage,
+    pub(crate) garbage: LazyFree,
 }
 
 /// How often keys that commands looked for were there. On cache lines of its own: every read writes here, and others find their
@@ -140,7 +140,7 @@ impl Lookups {
     }
 }
 
-impl Shared {
+impl StoreContext {
     /// Puts into force what follows from the settings.
     pub(crate) fn follow_settings(&mut self) {
         self.effects.want_events(self.settings.notify_keyspace_events);
@@ -165,7 +165,7 @@ impl Shared {
 
 impl Store {
     pub(crate) fn new(seed: u128) -> Store {
-        let shared = Shared {
+        let shared = StoreContext {
             loading_at_ms: None,
             placing: Placing::new(seed),
             expiries: ExpiryIndex::of_each_kind(),
@@ -186,7 +186,7 @@ impl Store {
             changed: false,
             time_min_ms: 0,
             written: Vec::new(),
-            garbage: Garbage::default(),
+            garbage: LazyFree::default(),
         };
         // The first is always there, so that what is looked for in vain is counted for it.
         let databases = [(0, Database::new(0))].into();
@@ -197,7 +197,7 @@ impl Store {
     pub(crate) fn restore(
         &mut self,
         id: u32,
-        numbered: u8,
+        db_index: u8,
         slot: Slot,
         time_ms: u64,
         record: Record,
@@ -205,7 +205,7 @@ impl Store {
         let place = self.shared.placing.of(record.key());
         let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
         let access = Arc::clone(database.access.as_ref().unwrap_or(&self.shared.access));
-        let keyspace = database.keyspace_or_new(numbered);
+        let keyspace = database.keyspace_or_new(db_index);
         let found = keyspace
             .table(slot)
             .map_or(Err(Position::default()), |table| table.locate(place.hash, record.key()));
@@ -213,7 +213,7 @@ impl Store {
         if place.slot != slot {
             return false;
         }
-        self.shared.index(dues(&record), |at_ms| Due { at_ms, database: id, numbered, place });
+        self.shared.index(dues(&record), |at_ms| Due { at_ms, database: id, db_index, place });
         access.put_in(&record, time_ms);
         keyspace.put(place, position, record);
         true
@@ -222,8 +222,8 @@ impl Store {
     /// All numbered databases that hold keys, in order.
     pub(crate) fn keyspaces(&self) -> impl Iterator<Item = (u32, u8, &Keyspace)> {
         self.databases.iter().flat_map(|(id, database)| {
-            (0..NUMBERED_COUNT).filter_map(move |numbered| {
-                database.keyspace(numbered).map(|keyspace| (*id, numbered, keyspace))
+            (0..DB_COUNT).filter_map(move |db_index| {
+                database.keyspace(db_index).map(|keyspace| (*id, db_index, keyspace))
             })
         })
     }
@@ -242,7 +242,7 @@ pub(crate) enum Fill {
 #[derive(Debug)]
 pub(crate) struct Database {
     id: u32,
-    numbered: [Option<Box<Keyspace>>; NUMBERED_COUNT as usize],
+    keyspaces: [Option<Box<Keyspace>>; DB_COUNT as usize],
     settings: Option<OwnSettings>,
     /// How uses of its keys are noted, if not as in the shard.
     access: Option<Arc<Access>>,
@@ -261,7 +261,7 @@ impl Database {
     pub(crate) fn new(id: u32) -> Database {
         Database {
             id,
-            numbered: Default::default(),
+            keyspaces: Default::default(),
             settings: None,
             access: None,
             fill: Fill::Room,
@@ -279,17 +279,17 @@ impl Database {
     }
 
     /// The numbered database, if it holds a key. A replica that began with a snapshot lacks those that were emptied before.
-    pub(crate) fn keyspace(&self, numbered: u8) -> Option<&Keyspace> {
-        self.numbered.get(usize::from(numbered))?.as_deref().filter(|keyspace| keyspace.keys > 0)
+    pub(crate) fn keyspace(&self, db_index: u8) -> Option<&Keyspace> {
+        self.keyspaces.get(usize::from(db_index))?.as_deref().filter(|keyspace| keyspace.keys > 0)
     }
 
-    fn keyspace_mut(&mut self, numbered: u8) -> Option<&mut Keyspace> {
-        self.numbered.get_mut(usize::from(numbered))?.as_deref_mut()
+    fn keyspace_mut(&mut self, db_index: u8) -> Option<&mut Keyspace> {
+        self.keyspaces.get_mut(usize::from(db_index))?.as_deref_mut()
     }
 
     /// How many keys of a numbered database stand in slots that are not served here.
-    pub(crate) fn hidden_keys(&self, numbered: u8) -> usize {
-        let (keyspace, hidden) = (self.keyspace(numbered), self.home.hidden());
+    pub(crate) fn hidden_keys(&self, db_index: u8) -> usize {
+        let (keyspace, hidden) = (self.keyspace(db_index), self.home.hidden());
         // Hardly ever there are any.
         if hidden.is_empty() { 0 } else { keyspace.map_or(0, |keyspace| keyspace.keys_in(hidden)) }
     }
@@ -297,9 +297,9 @@ impl Database {
     /// The numbered database, made if need be.
     ///
     /// # Panics
-    /// From [`NUMBERED_COUNT`] on; the executor has refused such calls.
-    fn keyspace_or_new(&mut self, numbered: u8) -> &mut Keyspace {
-        self.numbered[usize::from(numbered)].get_or_insert_default()
+    /// From [`DB_COUNT`] on; the executor has refused such calls.
+    fn keyspace_or_new(&mut self, db_index: u8) -> &mut Keyspace {
+        self.keyspaces[usize::from(db_index)].get_or_insert_default()
     }
 }
 
@@ -532,7 +532,7 @@ impl Keyspace {
     }
 
     /// Puts a key in that its table did not find.
-    fn put(&mut self, place: Place, position: Position, mut record: Record) {
+    fn put(&mut self, place: KeyLocation, position: Position, mut record: Record) {
         self.keys += 1;
         self.expiring += usize::from(record.expiry().is_some());
         self.expiry_sum_ms += u128::from(record.expiry().unwrap_or_default());

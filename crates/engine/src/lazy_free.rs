@@ -13,7 +13,7 @@ use crate::{
 
 /// See the module. Dropping it frees it.
 #[derive(Debug, Default)]
-pub struct Garbage {
+pub struct LazyFree {
     records: Vec<Record>,
     /// A snapshot has written them, and may have been their last holder.
     frozen: Vec<Frozen>,
@@ -22,7 +22,7 @@ pub struct Garbage {
     expiries: Vec<BTreeSet<ExpiryEntry>>,
 }
 
-impl Garbage {
+impl LazyFree {
     /// Whether there is nothing to free.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
@@ -38,14 +38,14 @@ impl Garbage {
 
     /// Takes a record: one that is small is freed at once.
     pub(crate) fn add(&mut self, record: Record) {
-        if record.is_large(Garbage::local()) {
+        if record.is_large(LazyFree::local()) {
             self.records.push(record);
         }
     }
 
     /// Takes the value out of a record that is about to be overwritten, if it is large.
     pub(crate) fn add_value_of(&mut self, record: &mut Record) {
-        if record.is_large(Garbage::local()) {
+        if record.is_large(LazyFree::local()) {
             self.records.push(record.take_large());
         }
     }
@@ -68,7 +68,7 @@ impl Garbage {
     }
 
     /// Takes all of it out.
-    pub(crate) fn take(&mut self) -> Garbage {
+    pub(crate) fn take(&mut self) -> LazyFree {
         std::mem::take(self)
     }
 }

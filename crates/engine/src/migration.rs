@@ -1,7 +1,7 @@
 //! Slots of databases that come and go: which the shard serves, and what it takes over or hands on.
 //!
 //! What the log says counts, not the cluster map: a command for slots that are elsewhere is refused when it is applied
-//! ([`Home::refusal`]). A move is a row of [`Order`]s in the logs of two shards. The one that is to have the slots *expects* them
+//! ([`Home::refusal`]). A move is a row of [`MigrationOrder`]s in the logs of two shards. The one that is to have the slots *expects* them
 //! and *takes* them bit by bit; the other *lends* them, which means that it notes what changes ([`ChangeLog`]), *closes* them, and
 //! *drops* them in the end. Between the last two only the log of the first decides: it *opens* the slots or *refuses* them,
 //! whichever comes first, and only then the other may *reopen* them. Every order may come twice.
@@ -19,10 +19,10 @@ mod order;
 mod source;
 
 pub(crate) use change_log::{Change, ChangeLog};
-pub(crate) use home::{Hold, Home, Standing};
+pub(crate) use home::{SlotHold, Home, HostingState};
 pub(crate) use importing::{Importing, Position};
 pub(crate) use items::{Item, items};
 pub(crate) use order::empties;
-pub use order::{Answer, Order};
-pub use source::{Lent, NoSuchMove};
-pub(crate) use source::{Rest, bytes_left, encode_changes, memory_left};
+pub use order::{MigrationReply, MigrationOrder};
+pub use source::{MigrationChunk, NoSuchMove};
+pub(crate) use source::{MigrationTail, bytes_left, encode_changes, memory_left};

@@ -22,14 +22,14 @@ const FRAME_BYTES: usize = 256;
 /// By database.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
-    databases: BTreeMap<u32, Known>,
+    databases: BTreeMap<u32, DatabaseScripts>,
     /// Of this replica, and no state.
     pub(crate) running: Arc<RunningScripts>,
 }
 
 /// What one database knows.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct DatabaseScripts {
     scripts: BTreeMap<String, Script>,
     /// The one of them that was learned last. It is mostly the next one too, and to compare texts is quicker than to
     /// hash them.
@@ -119,7 +119,7 @@ impl Libraries {
     }
 }
 
-impl Known {
+impl DatabaseScripts {
     /// Bytes that count against the memory limit of the database.
     pub(crate) fn bytes(&self) -> usize {
         let frames = self.scripts.len() + self.libraries.function_count();
@@ -232,7 +232,7 @@ impl Known {
         }
     }
 
-    /// Adds what [`Known::encode`] wrote.
+    /// Adds what [`DatabaseScripts::encode`] wrote.
     fn decode(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         self.runs = input.varint()?;
         for _ in 0..input.varint()? {
@@ -262,11 +262,11 @@ impl Known {
 
 impl Scripts {
     /// What a database knows, if it ever learned something.
-    pub(crate) fn of(&self, database: u32) -> Option<&Known> {
+    pub(crate) fn of(&self, database: u32) -> Option<&DatabaseScripts> {
         self.databases.get(&database)
     }
 
-    pub(crate) fn of_mut(&mut self, database: u32) -> &mut Known {
+    pub(crate) fn of_mut(&mut self, database: u32) -> &mut DatabaseScripts {
         self.databases.entry(database).or_default()
     }
 
@@ -321,7 +321,7 @@ impl Scripts {
         if input.is_empty() {
             return Ok(());
         }
-        let mut other = Known::default();
+        let mut other = DatabaseScripts::default();
         other.decode(input)?;
         let mut scripts: Vec<Script> = other.scripts.into_values().collect();
         scripts.sort_by_key(|script| script.run);

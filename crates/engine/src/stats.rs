@@ -115,7 +115,7 @@ pub struct KeyspaceStats {
     /// The database it is part of.
     pub database: DatabaseId,
     /// 0 to 15.
-    pub numbered: u8,
+    pub db_index: u8,
     /// Its keys.
     pub keys: usize,
     /// Those of them that have an expiry.
@@ -152,15 +152,15 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions) -> Stats {
         others: all.collect(),
         ..Stats::default()
     };
-    for (database, numbered, keyspace) in store.keyspaces() {
+    for (database, db_index, keyspace) in store.keyspaces() {
         let known = store.databases.get(&database);
         let is_served = known.is_none_or(|database| database.home.is_served());
-        let keys = keyspace.keys() - known.map_or(0, |database| database.hidden_keys(numbered));
+        let keys = keyspace.keys() - known.map_or(0, |database| database.hidden_keys(db_index));
         if keys > 0 && is_served {
-            let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database, numbered));
+            let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database, db_index));
             stats.keyspaces.push(KeyspaceStats {
                 database: DatabaseId(database),
-                numbered,
+                db_index,
                 keys,
                 // Those of slots that are on their way are among them.
                 expiring: keyspace.expiring().min(keys),

@@ -156,7 +156,7 @@ impl<'a, T: Clone> Seen<'a, T> for Cow<'a, T> {
 }
 
 /// How a type that never lies in a record's own allocation is seen.
-type Lent<'a, T> = &'a T;
+type MigrationChunk<'a, T> = &'a T;
 
 /// Turns `Variant(type) seen as = kind in snapshots, name in TYPE` lines into [`Value`] and all that is said of each type.
 macro_rules! collections {
@@ -341,9 +341,9 @@ collections! {
     Set(Set) Cow = 3, "set";
     List(List) Cow = 4, "list";
     SortedSet(SortedSet) Cow = 5, "zset";
-    Stream(Box<stream::Stream>) Lent = 6, "stream";
-    Json(Document) Lent = 7, "ReJSON-RL";
-    Array(Box<array::Array>) Lent = 8, "array";
+    Stream(Box<stream::Stream>) MigrationChunk = 6, "stream";
+    Json(Document) MigrationChunk = 7, "ReJSON-RL";
+    Array(Box<array::Array>) MigrationChunk = 8, "array";
 }
 
 /// Objects of all types are as large as the largest: what is larger belongs behind a pointer of its own.

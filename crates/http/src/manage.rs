@@ -289,7 +289,7 @@ pub(crate) async fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> Resp
         Ok(caller) => caller,
         Err(refused) => return *refused,
     };
-    let (may, event) = (caller.administrates(), caller.audit_event());
+    let (may, event) = (caller.is_administrator(), caller.audit_event());
     peer.idle.lock().push(caller);
     let path = head.uri.path();
     let found: Vec<(&Route, Vec<String>)> =

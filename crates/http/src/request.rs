@@ -98,9 +98,9 @@ impl Commands {
     ///
     /// # Errors
     /// If it is none.
-    pub(crate) fn put_under(&mut self, key: &[u8]) -> Result<(), ReplyError> {
+    pub(crate) fn set_idempotency_key(&mut self, key: &[u8]) -> Result<(), ReplyError> {
         let places = (0..self.len()).filter(|place| !self.answered.contains_key(place));
-        self.calls.put_under(key, places.filter_map(|place| u32::try_from(place).ok()))
+        self.calls.set_idempotency_key(key, places.filter_map(|place| u32::try_from(place).ok()))
     }
 
     fn add(&mut self, words: &mut [Cow<'_, [u8]>], largest_word: u64) {

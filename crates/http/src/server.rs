@@ -76,7 +76,7 @@ impl Server {
                         peers.retain(|peer| peer.upgrade().inspect(|peer| peer.tidy(now)).is_some());
                     }
                     accepted = accept_any(&listeners) => match accepted {
-                        Ok((accepted, _)) if shared.turns_away(connections.len()) => {
+                        Ok((accepted, _)) if shared.exceeds_maxclients(connections.len()) => {
                             tokio::spawn(refuse(accepted));
                         }
                         Ok((accepted, address)) => match enter(&accepted, address, &shared, &drain) {

@@ -220,7 +220,7 @@ async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<An
     let malformed = |error: request::Malformed| refuse(error.to_string().as_bytes());
     let key = head.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
     let under_key = |commands: &mut Commands| match key {
-        Some(key) => commands.put_under(key).map_err(|error| refuse(error.line())),
+        Some(key) => commands.set_idempotency_key(key).map_err(|error| refuse(error.line())),
         None => Ok(()),
     };
     let endpoint = Endpoint::of(head.uri.path());
@@ -431,7 +431,7 @@ async fn transaction(
     let mut begin = Calls::default();
     begin.add(&[b"MULTI"]);
     if let Some(key) = key
-        && let Err(error) = begin.put_under(key, [0])
+        && let Err(error) = begin.set_idempotency_key(key, [0])
     {
         return answer::error(error.line());
     }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use meridian_audit::{Audit, Misfit, OpenError, Scope, Whole, verify};
+use meridian_audit::{Audit, ChainError, OpenError, Scope, VerifiedChain, verify};
 use meridian_rt::{blocking, disk::RealDisk};
 
 use crate::{
@@ -38,12 +38,12 @@ pub(crate) fn check(arguments: &Arguments) -> Result<(), Failure> {
     let Verb::Verify { paths } = &arguments.verb;
     match verify(paths) {
         Ok(whole) => output::print(&report(whole)),
-        Err(error @ Misfit::Io { .. }) => Err(Failure::usage(error)),
+        Err(error @ ChainError::Io { .. }) => Err(Failure::usage(error)),
         Err(error) => Err(Failure::running(error)),
     }
 }
 
-fn report(Whole { first, last, is_torn }: Whole) -> String {
+fn report(VerifiedChain { first, last, is_torn }: VerifiedChain) -> String {
     let torn = if is_torn { ", and one that is not complete" } else { "" };
     match last {
         0 => format!("no records{torn}\n"),

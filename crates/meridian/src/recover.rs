@@ -103,7 +103,7 @@ impl Rest {
         let mut nodes = Vec::new();
         for node in map.nodes.values() {
             let admin = Admin::at(&node.address, &dialer)?;
-            if !lost.contains(&node.id) && !map.has_dismissed(node.id) {
+            if !lost.contains(&node.id) && !map.is_decommissioned(node.id) {
                 let status = admin.status(ANSWER).await.map_err(|error| {
                     Failure::running(format!("{error}. Start node {}, or add it to --lost", node.id))
                 })?;
@@ -185,7 +185,7 @@ impl Rest {
         if let Some(meta) = stopped.iter().find(|group| group.shard == ShardId::META) {
             self.go_on_alone(meta).await?;
         }
-        let known = self.lost.iter().filter(|node| !self.map.has_dismissed(**node));
+        let known = self.lost.iter().filter(|node| !self.map.is_decommissioned(**node));
         let lost: Vec<u64> = known.map(|node| node.0).collect();
         let state = meta::NodeState::Lost.into();
         let request = SetNodeStateRequest { cluster: bytes_of_u128(self.map.cluster.0), nodes: lost, state };
@@ -201,7 +201,7 @@ impl Rest {
                     Ok(map)
                 })
                 .await?;
-            let survives = |node: &&NodeId| !self.lost.contains(node) && !before.has_dismissed(**node);
+            let survives = |node: &&NodeId| !self.lost.contains(node) && !before.is_decommissioned(**node);
             let survivors = before.nodes.keys().filter(survives);
             if !survivors.clone().any(|node| before.is_active(*node)) {
                 output::print(&format!(

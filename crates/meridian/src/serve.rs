@@ -8,7 +8,7 @@ use meridian_proxy::{Entrance, Identity, RouterView, Server, ServerOptions, Sett
 use meridian_router::{Router, RouterOptions, local::Replicas};
 use meridian_rt::net::{
     Dialer,
-    tls::{Credentials, Listener, Place},
+    tls::{Credentials, Listener, ListenEndpoint},
 };
 use meridian_topology::{ClusterMap, NodeId};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
@@ -107,7 +107,7 @@ impl Proxy {
         for Named { entrance, addresses, tls } in with_names {
             let listeners = listen(addresses, options.tls.as_ref().filter(|_| *tls)).await?;
             named.push(listeners.iter().map(Listener::address).collect());
-            listeners.into_iter().for_each(|listener| server.listen_too(listener, entrance));
+            listeners.into_iter().for_each(|listener| server.add_listener(listener, entrance));
         }
         let drain = CancellationToken::new();
         let shared = Arc::clone(server.shared());
@@ -136,7 +136,7 @@ impl Proxy {
 
     /// The same for a node that has handed its leaders over: clients of cluster listeners are sent to other nodes first.
     pub(crate) async fn leave(self) {
-        self.shared.send_clients_away();
+        self.shared.begin_redirecting_clients();
         self.drain().await;
     }
 
@@ -171,7 +171,7 @@ async fn listen(addresses: &[SocketAddr], tls: Option<&Arc<Credentials>>) -> Res
         if let Some(first) = listeners.first() {
             address.set_port(first.address().port());
         }
-        match meridian_proxy::listen(Place { address, tls: tls.cloned() }).await {
+        match meridian_proxy::listen(ListenEndpoint { address, tls: tls.cloned() }).await {
             Ok(listener) => listeners.push(listener),
             Err(error) if wanted.port() == 0 && !listeners.is_empty() => tracing::info!(%error, "left out"),
             Err(error) => return Err(process::cannot_listen(error.address, &error.source)),

@@ -5,13 +5,13 @@ mod addresses;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
-use meridian_node::{Breakable, Follower, LogLimits, Node, NodeOptions, Secrets, StopOrder};
+use meridian_node::{Breakable, MapWatcher, LogLimits, Node, NodeOptions, Secrets, StopOrder};
 use meridian_proxy::{Settings as ClientSettings, ToldTopology};
 use meridian_raft::Timing;
 use meridian_router::local::Replicas;
 use meridian_rt::{
     disk::{RealDisk, SlowDisk},
-    net::Cuts,
+    net::Partitions,
 };
 use meridian_topology::{ClusterMap, Database, Region, ShardId, Zone};
 use tokio::sync::watch;
@@ -42,7 +42,7 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         let hangups = signals::hangups().map_err(Failure::running)?;
         let mut tls = Tls::load(config)?;
         if config.drills {
-            tls.dialer = tls.dialer.with_cuts(Cuts::default());
+            tls.dialer = tls.dialer.with_cuts(Partitions::default());
         }
         let places = stretch(config, &mut tls)?;
         tls.follow(hangups);
@@ -205,7 +205,7 @@ async fn serve(
         task = member.failed() => {
             Err(Failure::running(format!("the internal task {task} has failed. This is a bug, the log says more")))
         }
-        stranger = member.met_stranger() => {
+        stranger = member.incompatibility() => {
             let data = config.data.display();
             Err(Failure::usage(format!("{data} belongs to the cluster {}, but {stranger}", member.cluster)))
         }
@@ -227,7 +227,7 @@ async fn run_proxy(
 ) -> Result<End, Failure> {
     let listen = addresses::listen(config).await?;
     let dialer = tls.dialer.clone();
-    let follower = Follower::start(Arc::new(RealDisk), &config.data, config.join.clone(), dialer);
+    let follower = MapWatcher::start(Arc::new(RealDisk), &config.data, config.join.clone(), dialer);
     let follower = follower.await.map_err(Failure::usage)?;
     let audit = audit::of(config);
     audit::open(&audit, config, Some(listen.first().port())).await?;

@@ -6,6 +6,7 @@ mod collect;
 mod metrics;
 #[cfg(test)]
 mod page;
+pub(crate) mod span_layer;
 pub(crate) mod traces;
 
 use std::{

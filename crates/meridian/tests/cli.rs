@@ -13,7 +13,7 @@ use std::{
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_meridian");
 /// How long anything may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn run(arguments: &[&str]) -> Output {
     Command::new(PROGRAM).args(arguments).env_remove("MERIDIAN_CONFIG").output().unwrap()
@@ -81,7 +81,7 @@ impl Running {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(begun.elapsed() < PATIENCE, "it does not end");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "it does not end");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -98,7 +98,7 @@ impl Drop for Running {
 /// Sends one inline command and returns the reply's first line and, of a bulk string, its contents.
 fn ask(address: &str, command: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).unwrap();
     let mut reply = String::new();
     stream.read_to_string(&mut reply).unwrap();

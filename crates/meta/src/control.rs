@@ -24,7 +24,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::{
     clocks::{ClockReadings, ClusterClock},
     driver::{self, OverdueShards},
-    liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, Seen},
+    liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, ObservedLiveness},
     loads::DatabaseLoads,
     machine::{Answer, Machine},
     plan::{self, Members, Stalls},
@@ -392,7 +392,7 @@ impl Control {
     ///
     /// # Errors
     /// If it is not led here.
-    pub fn nodes(&self) -> Result<BTreeMap<NodeId, Seen>, Error> {
+    pub fn nodes(&self) -> Result<BTreeMap<NodeId, ObservedLiveness>, Error> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         Ok(self.shared.liveness.lock().seen(&map, Instant::now()))

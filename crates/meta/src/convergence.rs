@@ -14,7 +14,7 @@ use proptest::{collection::vec, prelude::*};
 
 use crate::{
     liveness::LiveNodes,
-    plan::{self, Blocker, Cause, Next, Problem, SlotStep, Stalls, Step, Subject, Trouble},
+    plan::{self, Blocker, Cause, NextStep, Problem, SlotStep, Stalls, Step, Subject, NodeTrouble},
     state::State,
 };
 
@@ -25,7 +25,7 @@ const NAMES: [&str; 3] = ["default", "x", "y"];
 enum NodeFault {
     Silent,
     Lost,
-    Reported(Trouble),
+    Reported(NodeTrouble),
 }
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
             },
         )
     };
-    let troubles = [Trouble::WrongClock, Trouble::DiskFull, Trouble::DiskFullForLong, Trouble::Unreachable];
+    let troubles = [NodeTrouble::WrongClock, NodeTrouble::DiskFull, NodeTrouble::DiskFullForLong, NodeTrouble::Unreachable];
     let faults =
         [vec![NodeFault::Silent, NodeFault::Lost], troubles.map(NodeFault::Reported).to_vec()].concat();
     let states = vec![NodeState::Active, NodeState::Drained, NodeState::Leaving];
@@ -132,9 +132,9 @@ impl ClusterModel {
     fn is_up(&self, node: NodeId) -> bool {
         let is_down = matches!(
             self.faults.get(&node),
-            Some(NodeFault::Silent | NodeFault::Lost | NodeFault::Reported(Trouble::Unreachable))
+            Some(NodeFault::Silent | NodeFault::Lost | NodeFault::Reported(NodeTrouble::Unreachable))
         );
-        !is_down && !self.map().has_dismissed(node)
+        !is_down && !self.map().is_decommissioned(node)
     }
 
     fn has_quorum(&self, info: &ShardInfo) -> bool {
@@ -193,10 +193,10 @@ impl ClusterModel {
                     all_serve.then_some(Kind::ForgetDatabase(meta::ForgetDatabase { database: id.0 }))
                 }
                 _ if database.refusal.is_some() && self.refuses_moves => None,
-                (Next::Step(SlotStep::Make), _) => {
+                (NextStep::Step(SlotStep::Make), _) => {
                     Some(Kind::AddShard(meta::AddShard { database: id.0, ..Default::default() }))
                 }
-                (Next::Step(SlotStep::Move { to, runs }), _) => Some(Kind::BeginMove(meta::BeginMove {
+                (NextStep::Step(SlotStep::Move { to, runs }), _) => Some(Kind::BeginMove(meta::BeginMove {
                     database: id.0,
                     to: to.0,
                     runs: runs_of(&runs, ShardId::META),
@@ -268,11 +268,11 @@ impl ClusterModel {
             return;
         }
         for (shard, info) in self.map().shards.clone() {
-            let gone = info.voters().filter(|node| self.map().has_dismissed(*node)).count();
+            let gone = info.voters().filter(|node| self.map().is_decommissioned(*node)).count();
             if gone == 0 || 2 * gone < info.voters().count() || !self.map().shards.contains_key(&shard) {
                 continue;
             }
-            let survivor = info.replicas.keys().copied().find(|node| !self.map().has_dismissed(*node));
+            let survivor = info.replicas.keys().copied().find(|node| !self.map().is_decommissioned(*node));
             // The meta group always has one here.
             let any = self
                 .map()
@@ -445,7 +445,7 @@ impl ClusterModel {
     fn remove(&mut self, cause: Cause) {
         match cause {
             Cause::TooFewNodes(count) => (0..count).for_each(|_| self.join(self.emptiest_region(""))),
-            Cause::Silent(node) if self.map().has_dismissed(node) => self.recover(&[node]),
+            Cause::Silent(node) if self.map().is_decommissioned(node) => self.recover(&[node]),
             _ => assert!(
                 self.faults.remove(&cause.node().unwrap()).is_some(),
                 "{cause:?} blames a healthy node"

@@ -28,7 +28,7 @@ use tokio::{sync::watch, task::JoinSet};
 use crate::{
     control::{Asked, ControlContext, Error, Leaders},
     liveness::LiveNodes,
-    plan::{self, Assessment, Members, Next, SlotStep, Step, View},
+    plan::{self, Assessment, Members, NextStep, SlotStep, Step, View},
     state::{Refused, would_change},
 };
 use handover::MetaHandover;
@@ -228,15 +228,15 @@ impl PlanDriver<'_> {
         let backoffs = self.refusals.backoffs(view.map, now);
         for id in view.map.databases.keys().filter(|id| !backoffs.contains_key(id)) {
             let kind = match plan::next_move(view, shards, *id) {
-                Next::Step(SlotStep::Move { to, runs }) => {
+                NextStep::Step(SlotStep::Move { to, runs }) => {
                     // The map says whose they are.
                     let runs = runs_of(&runs, ShardId::META);
                     Kind::BeginMove(BeginMove { database: id.0, to: to.0, runs })
                 }
-                Next::Step(SlotStep::Make) => {
+                NextStep::Step(SlotStep::Make) => {
                     Kind::AddShard(AddShard { database: id.0, ..AddShard::default() })
                 }
-                Next::Done | Next::Waiting(_) | Next::Blocked(_) => continue,
+                NextStep::Done | NextStep::Waiting(_) | NextStep::Blocked(_) => continue,
             };
             match self.shared.propose(kind).await {
                 // It was dropped meanwhile, or moves already, or there are too many shards.
@@ -363,7 +363,7 @@ impl PlanDriver<'_> {
         let is_gone = |shard| {
             map.shards
                 .get(&shard)
-                .is_none_or(|info| info.replicas.keys().all(|node| map.has_dismissed(*node)))
+                .is_none_or(|info| info.replicas.keys().all(|node| map.is_decommissioned(*node)))
         };
         let mut moves = map.databases.values().filter_map(|database| database.moving.as_ref());
         let is_moving = moves.any(|moving| !is_gone(moving.from) && !is_gone(moving.to));

@@ -20,5 +20,5 @@ pub mod plan;
 pub mod state;
 
 pub use control::{Control, Leaders};
-pub use liveness::Seen;
+pub use liveness::ObservedLiveness;
 pub use machine::Machine;

@@ -10,7 +10,7 @@ use std::{
 use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, Epoch, Format, NodeId, NodeInfo, ShardId};
 
-use crate::plan::{LoggedVoters, Trouble, View};
+use crate::plan::{LoggedVoters, NodeTrouble, View};
 use disks::SlowDiskDetector;
 
 /// A node that has not reported for so long is not counted on; three reports may be lost.
@@ -79,7 +79,7 @@ pub(crate) struct NodeHeartbeat {
 pub(crate) struct LiveNodes {
     /// Nodes that are alive, can be reached, and stay.
     pub(crate) nodes: BTreeSet<NodeId>,
-    pub(crate) troubles: BTreeMap<NodeId, Trouble>,
+    pub(crate) troubles: BTreeMap<NodeId, NodeTrouble>,
     pub(crate) stopped: BTreeSet<(NodeId, ShardId)>,
     pub(crate) logged_voters: LoggedVoters,
     pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
@@ -110,7 +110,7 @@ impl LiveNodes {
 
 /// How a node looks to the leader of the meta group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedLiveness {
     /// How long it has not been heard of; zero while it reports.
     pub silent_for: Duration,
     /// It reports, but nobody answers at the address that it advertises.
@@ -217,14 +217,14 @@ impl Liveness {
 
     /// The newest format that all nodes of the map read, but for those that are declared lost.
     pub(crate) fn common_format(&self, map: &ClusterMap) -> Format {
-        let nodes = map.nodes.values().filter(|node| !map.has_dismissed(node.id));
+        let nodes = map.nodes.values().filter(|node| !map.is_decommissioned(node.id));
         nodes.map(|node| self.format(node)).min().unwrap_or_default()
     }
 
     /// The nodes of the map that do not read `format`.
     pub(crate) fn older(&self, map: &ClusterMap, format: Format) -> Vec<NodeId> {
         let older =
-            map.nodes.values().filter(|node| !map.has_dismissed(node.id) && self.format(node) < format);
+            map.nodes.values().filter(|node| !map.is_decommissioned(node.id) && self.format(node) < format);
         older.map(|node| node.id).collect()
     }
 
@@ -310,7 +310,7 @@ impl Liveness {
     }
 
     /// How the nodes of the map look.
-    pub(crate) fn seen(&self, map: &ClusterMap, now: Instant) -> BTreeMap<NodeId, Seen> {
+    pub(crate) fn seen(&self, map: &ClusterMap, now: Instant) -> BTreeMap<NodeId, ObservedLiveness> {
         let (lost, _) = self.lost(map, now);
         let seen = |node: &NodeId| {
             let contact = self.nodes.get(node);
@@ -318,7 +318,7 @@ impl Liveness {
             let is_there = contact.is_some_and(|contact| contact.is_there(now));
             let silent_for = if is_there { Duration::ZERO } else { now.saturating_duration_since(since) };
             let unreached = is_there && contact.is_some_and(|contact| contact.reached == Some(false));
-            (*node, Seen { silent_for, unreached, lost: lost.contains(node) })
+            (*node, ObservedLiveness { silent_for, unreached, lost: lost.contains(node) })
         };
         map.nodes.keys().map(seen).collect()
     }
@@ -330,12 +330,12 @@ impl NodeContact {
     }
 
     /// Its worst fault. `is_overdue`: a full disk has lasted for `replace_after`.
-    fn trouble(&self, is_overdue: bool) -> Option<Trouble> {
+    fn trouble(&self, is_overdue: bool) -> Option<NodeTrouble> {
         match self.heartbeat {
-            _ if self.reached == Some(false) => Some(Trouble::Unreachable),
-            NodeHeartbeat { disk_full: true, .. } if is_overdue => Some(Trouble::DiskFullForLong),
-            NodeHeartbeat { disk_full: true, .. } => Some(Trouble::DiskFull),
-            NodeHeartbeat { wrong_clock, .. } => wrong_clock.then_some(Trouble::WrongClock),
+            _ if self.reached == Some(false) => Some(NodeTrouble::Unreachable),
+            NodeHeartbeat { disk_full: true, .. } if is_overdue => Some(NodeTrouble::DiskFullForLong),
+            NodeHeartbeat { disk_full: true, .. } => Some(NodeTrouble::DiskFull),
+            NodeHeartbeat { wrong_clock, .. } => wrong_clock.then_some(NodeTrouble::WrongClock),
         }
     }
 

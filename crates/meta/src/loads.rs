@@ -14,7 +14,7 @@ use meridian_topology::{ClusterMap, DatabaseId, Limits, ShardId};
 
 use crate::{
     overload::{OverloadCause, OverloadTracker, ShardLoadReport, who_leaves},
-    state::{Usage, Used, UserLastUse},
+    state::{Usage, DatabaseUsage, UserLastUse},
 };
 
 /// A process that was not heard for so long has ended.
@@ -184,8 +184,8 @@ impl DatabaseLoads {
             DatabaseLoad {
                 database: id.0,
                 connections: connections.sum(),
-                total: Some(Used::of(usage.total(id, &usages), id)),
-                today: Some(Used::of(usage.today(id, &usages, now_ms), id)),
+                total: Some(DatabaseUsage::of(usage.total(id, &usages), id)),
+                today: Some(DatabaseUsage::of(usage.today(id, &usages, now_ms), id)),
                 rate: self.processes.values().filter_map(|process| process.rates.get(&id.0)).sum(),
                 memory_bytes: held().map(|held| held.memory_bytes).sum(),
                 keys: held().map(|held| held.keys).sum(),

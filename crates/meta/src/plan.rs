@@ -1,4 +1,4 @@
-//! For every difference between the actual and the desired state, names the next step or the blocker ([`Next`]). Pure.
+//! For every difference between the actual and the desired state, names the next step or the blocker ([`NextStep`]). Pure.
 //!
 //! Every shard is to have as many voters as its placement or the cluster's replication asks for and the nodes allow: an odd
 //! number, or two on two nodes. Where they are follows from the placement; without one they are spread over as many regions
@@ -39,7 +39,7 @@ pub struct View<'a> {
     /// Nodes that report, can be called, and are not stopping. They are asked for steps, and count for quorums.
     pub present: &'a BTreeSet<NodeId>,
     /// Nodes that report and have a fault.
-    pub troubles: &'a BTreeMap<NodeId, Trouble>,
+    pub troubles: &'a BTreeMap<NodeId, NodeTrouble>,
     /// Replicas that have stopped by an error.
     pub stopped: &'a BTreeSet<(NodeId, ShardId)>,
     /// Replicas that do not lead with a quorum, and whose logs name other voters than the map.
@@ -62,7 +62,7 @@ pub type LoggedVoters = BTreeMap<(NodeId, ShardId), Vec<BTreeSet<NodeId>>>;
 
 /// The fault of a node that reports. None of them is given leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum NodeTrouble {
     /// It keeps its replicas, and gets new ones.
     WrongClock,
     /// It keeps its replicas, and gets no new ones.
@@ -79,7 +79,7 @@ impl View<'_> {
     }
 
     fn may_get_replicas(&self, node: NodeId) -> bool {
-        self.present.contains(&node) && matches!(self.troubles.get(&node), None | Some(Trouble::WrongClock))
+        self.present.contains(&node) && matches!(self.troubles.get(&node), None | Some(NodeTrouble::WrongClock))
     }
 
     /// Why a node's replica is no working copy, if it is none.
@@ -92,10 +92,10 @@ impl View<'_> {
     /// Why a node gets no replicas, if it gets none.
     fn unfit(&self, node: NodeId) -> Option<Cause> {
         match self.troubles.get(&node) {
-            Some(Trouble::Unreachable) => Some(Cause::Unreachable(node)),
+            Some(NodeTrouble::Unreachable) => Some(Cause::Unreachable(node)),
             _ if !self.present.contains(&node) => Some(Cause::Silent(node)),
-            Some(Trouble::DiskFull | Trouble::DiskFullForLong) => Some(Cause::DiskFull(node)),
-            Some(Trouble::WrongClock) | None => None,
+            Some(NodeTrouble::DiskFull | NodeTrouble::DiskFullForLong) => Some(Cause::DiskFull(node)),
+            Some(NodeTrouble::WrongClock) | None => None,
         }
     }
 
@@ -192,7 +192,7 @@ pub struct Members {
 
 /// The way from the actual state of a shard or a database to its desired one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next<S> {
+pub enum NextStep<S> {
     /// No step would improve it.
     Done,
     /// This step comes next.
@@ -204,13 +204,13 @@ pub enum Next<S> {
 }
 
 /// The way ahead of every shard.
-pub type Assessment = BTreeMap<ShardId, Next<Step>>;
+pub type Assessment = BTreeMap<ShardId, NextStep<Step>>;
 
 /// Compares the members of every shard with those that it is to have.
 pub fn assess(view: &View<'_>) -> Assessment {
     let wanted = spread::wanted(view);
     let next = |shard: ShardId| match wanted.get(&shard) {
-        None => Next::Blocked(Problem::DataLost),
+        None => NextStep::Blocked(Problem::DataLost),
         Some(members) => next_of_shard(view, shard, members),
     };
     view.map.shards.keys().map(|shard| (*shard, next(*shard))).collect()
@@ -224,10 +224,10 @@ pub fn plan(view: &View<'_>) -> Vec<Step> {
 /// The steps of an assessment for shards that are not busy, and moves of leaders.
 pub fn steps(view: &View<'_>, assessment: &Assessment) -> Vec<Step> {
     let due = assessment.iter().filter_map(|(shard, next)| match next {
-        Next::Step(step) if !view.busy.contains_key(shard) => Some(step.clone()),
+        NextStep::Step(step) if !view.busy.contains_key(shard) => Some(step.clone()),
         _ => None,
     });
-    let unsettled = assessment.iter().filter(|(_, next)| matches!(next, Next::Step(_) | Next::Waiting(_)));
+    let unsettled = assessment.iter().filter(|(_, next)| matches!(next, NextStep::Step(_) | NextStep::Waiting(_)));
     due.chain(balance::leaders(view, &unsettled.map(|(shard, _)| *shard).collect())).collect()
 }
 
@@ -285,7 +285,7 @@ fn settled(view: &View<'_>, shard: ShardId, wanted: &Members) -> bool {
         })
 }
 
-fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<Step> {
+fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<Step> {
     let info = &view.map.shards[&shard];
     if info.replicas.is_empty() {
         return bootstrap::next(view, shard, wanted);
@@ -295,19 +295,19 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<Step
     let missing = wanted.voters.union(&wanted.readers).filter(|node| !info.replicas.contains_key(node));
     let missing: Vec<NodeId> = missing.copied().collect();
     if is_founded && !missing.is_empty() {
-        return Next::Step(Step::Place { shard, nodes: missing });
+        return NextStep::Step(Step::Place { shard, nodes: missing });
     }
     match info.leader_hint.filter(|leader| is_founded && view.present.contains(leader)) {
         None => match review::quorum_problem(view, shard) {
-            Some(problem) => Next::Blocked(problem),
-            None => bootstrap::without_room(view, shard).map_or(Next::Waiting("an election"), Next::Blocked),
+            Some(problem) => NextStep::Blocked(problem),
+            None => bootstrap::without_room(view, shard).map_or(NextStep::Waiting("an election"), NextStep::Blocked),
         },
-        Some(_) if settled(view, shard, wanted) => Next::Done,
+        Some(_) if settled(view, shard, wanted) => NextStep::Done,
         Some(leader) => change_members(view, shard, leader, wanted),
     }
 }
 
-fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Members) -> Next<Step> {
+fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Members) -> NextStep<Step> {
     let info = &view.map.shards[&shard];
     let votes = |node: &NodeId| info.replicas.get(node) == Some(&ReplicaRole::Voter);
     let is_open = |node: &NodeId| view.open.contains(&(*node, shard));
@@ -315,9 +315,9 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
     let obstacle =
         |node: &NodeId| view.fault(*node, shard).or_else(|| view.unfit(*node).filter(|_| !is_open(node)));
     let held_up = || match wanted.voters.iter().find_map(obstacle) {
-        Some(cause) => Next::Blocked(Problem::CannotChange(cause)),
-        None if wanted.voters.is_empty() => Next::Blocked(Problem::CannotChange(view.shortage(shard, 1))),
-        None => Next::Waiting("a replica to be opened"),
+        Some(cause) => NextStep::Blocked(Problem::CannotChange(cause)),
+        None if wanted.voters.is_empty() => NextStep::Blocked(Problem::CannotChange(view.shortage(shard, 1))),
+        None => NextStep::Waiting("a replica to be opened"),
     };
     let (mut voters, mut readers) = (wanted.voters.clone(), wanted.readers.clone());
     let late: BTreeSet<NodeId> =
@@ -337,7 +337,7 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
         let successors = voters.iter().filter(|node| view.present.contains(node) && is_open(node));
         let best = successors.min_by_key(|node| (!view.may_lead(**node), !view.is_at_home(shard, **node)));
         if let Some(target) = best.filter(|_| voters.iter().all(votes)) {
-            return Next::Step(Step::MoveLeader { shard, leader, target: *target });
+            return NextStep::Step(Step::MoveLeader { shard, leader, target: *target });
         }
         voters.insert(leader);
         readers.remove(&leader);
@@ -349,7 +349,7 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
         }
     }
     if view.can_decide(shard, &voters) {
-        Next::Step(Step::ChangeVoters { shard, leader, voters, readers })
+        NextStep::Step(Step::ChangeVoters { shard, leader, voters, readers })
     } else {
         held_up()
     }

@@ -20,7 +20,7 @@ use meridian_proto::{
 };
 use meridian_topology::{
     AdministratorError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap, DATABASES, Database,
-    DatabaseId, Epoch, Format, MoveError, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId,
+    DatabaseId, Epoch, Format, MigrationError, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId,
     ShardInfo, SlotMap, SlotRange,
 };
 use prost::Message;
@@ -29,7 +29,7 @@ pub(crate) use databases::shard_limit;
 pub use recovery::adoption;
 use requests::RecentRequests;
 pub(crate) use usage::UserLastUse;
-pub use usage::{Usage, Used};
+pub use usage::{Usage, DatabaseUsage};
 
 /// The newest version of the snapshot format that is read.
 const SNAPSHOT_VERSION: u32 = 6;
@@ -139,7 +139,7 @@ pub enum Refused {
     Administrators(#[from] AdministratorError),
     /// A database cannot move so.
     #[error(transparent)]
-    Moves(#[from] MoveError),
+    Moves(#[from] MigrationError),
     /// A field holds what it must not.
     #[error("{0}")]
     Invalid(&'static str),

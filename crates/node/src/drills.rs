@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use meridian_proto::admin::break_request::Fault;
-use meridian_rt::{disk::SlowDisk, net::Cuts};
+use meridian_rt::{disk::SlowDisk, net::Partitions};
 use meridian_topology::NodeId;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -18,7 +18,7 @@ const FAULT_DURATION_MAX: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 pub struct Breakable {
     /// The connections to other processes, and theirs to this one.
-    pub cuts: Cuts,
+    pub cuts: Partitions,
     /// The disk that the node's directory is on.
     pub disk: Arc<SlowDisk>,
     /// Ends the node and starts it again. If it is to end like a process that is killed, everybody else has lost it when this

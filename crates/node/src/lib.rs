@@ -2,7 +2,7 @@
 //!
 //! [`shard`] turns commands into log entries and replies, [`exec`] is the gRPC face of it. Around them: [`Node`] takes a
 //! process from an empty directory into a cluster and down again; a [`Member`] follows the map, opens and closes replicas
-//! as it says, announces where it is and reports what it leads. A [`Follower`] only follows the map.
+//! as it says, announces where it is and reports what it leads. A [`MapWatcher`] only follows the map.
 
 mod cluster_map;
 mod consistency;
@@ -18,12 +18,12 @@ mod node;
 pub mod shard;
 mod tasks;
 
-pub use cluster_map::watcher::Follower;
+pub use cluster_map::watcher::MapWatcher;
 pub use consistency::Checker;
 pub use drills::{Breakable, StopOrder};
 pub use grpc::access::Secrets;
 pub use grpc::exec;
-pub use health::clock::{NodeClock, Standing};
+pub use health::clock::{NodeClock, ClockStanding};
 pub use health::status::Observer;
 pub use member::{ClientListeners, Member};
 pub use meridian_storage::Latency;

@@ -233,7 +233,7 @@ impl Member {
 
     /// Waits until this process turns out to have no place in its cluster, and says why: an address that it was given is
     /// another cluster's, or the others write what this version cannot read.
-    pub async fn met_stranger(&self) -> String {
+    pub async fn incompatibility(&self) -> String {
         let mut stranger = self.stranger.subscribe();
         let met = stranger.wait_for(Option::is_some).await.map(|met| met.clone());
         met.ok().flatten().expect("the sender lives as long as the member")

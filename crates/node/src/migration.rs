@@ -15,11 +15,11 @@ use std::{
     time::Duration,
 };
 
-use meridian_engine::{Arrival, MoveOrder};
+use meridian_engine::{ImportState, MoveOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::{Backoff, clock::Instant};
-use meridian_topology::{ClusterMap, DatabaseId, Format, Move, ShardId, slot_count};
+use meridian_topology::{ClusterMap, DatabaseId, Format, SlotMigration, ShardId, slot_count};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -108,7 +108,7 @@ struct MigrationTarget {
     member: Arc<Member>,
     shard: Arc<Shard>,
     database: DatabaseId,
-    in_flight: Move,
+    in_flight: SlotMigration,
     /// The shard has other slots of the database.
     joins: bool,
     source: SourceClient,
@@ -125,7 +125,7 @@ async fn run_migration(
     member: Weak<Member>,
     shard: Arc<Shard>,
     database: DatabaseId,
-    in_flight: Move,
+    in_flight: SlotMigration,
     joins: bool,
 ) {
     let Some(member) = member.upgrade() else { return };
@@ -198,10 +198,10 @@ impl MigrationTarget {
 
     /// Does what is to be done next.
     async fn step(&mut self) -> Result<(), Status> {
-        let Move { version, from, ref runs, given_up, .. } = self.in_flight;
+        let SlotMigration { version, from, ref runs, given_up, .. } = self.in_flight;
         let (runs, joins) = (runs.clone(), self.joins);
         match self.shard.arrival(self.database, version) {
-            Arrival::Unknown if !given_up && !self.is_memory_full() => {
+            ImportState::Unknown if !given_up && !self.is_memory_full() => {
                 let expected = self.order(MoveOrder::Expect { version, from, runs, joins }).await;
                 // Stray keys may be in the way. They are removed in a format that does not come while this move lasts.
                 let is_refused =
@@ -209,22 +209,22 @@ impl MigrationTarget {
                 self.in_flight.given_up |= is_refused && self.member.format.get() < Format::CONSISTENCY;
                 expected.map(drop)
             }
-            Arrival::Coming { position, have, is_whole } if !given_up => {
+            ImportState::Coming { position, have, is_whole } if !given_up => {
                 self.copy(position, have, is_whole).await
             }
-            Arrival::Unknown | Arrival::Coming { .. } => {
+            ImportState::Unknown | ImportState::Coming { .. } => {
                 if !given_up {
                     self.refusal = "the node that leads the target shard has reached `maxmemory`";
                 }
                 self.order(MoveOrder::Refuse { version, from, runs, joins }).await.map(drop)
             }
-            Arrival::Refused => {
+            ImportState::Refused => {
                 if !self.member.current_map.map().is_abandoned(from) {
                     self.source.ask(ReopenRequest { r#move: Some(self.moving()) }).await?;
                 }
                 self.end(false).await
             }
-            Arrival::Arrived => self.end(true).await,
+            ImportState::Arrived => self.end(true).await,
         }
     }
 
@@ -260,7 +260,7 @@ impl MigrationTarget {
     }
 
     async fn lend(&mut self, have: u64) -> Result<(), Status> {
-        let runs = meridian_proto::meta::Move::from(&self.in_flight).runs;
+        let runs = meridian_proto::meta::SlotMigration::from(&self.in_flight).runs;
         let (r#move, to) = (Some(self.moving()), self.in_flight.to.0);
         self.source.ask(LendRequest { r#move, to, runs, have }).await?;
         self.acked = Some(have);

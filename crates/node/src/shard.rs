@@ -43,9 +43,9 @@ use meridian_engine::{Moment, ReadError, Stats};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
 use meridian_router::{
-    CrossSlot, Served, ShardStatistics,
+    CrossSlotWarnings, ServedUsage, ShardStatistics,
     limits::PART_BYTES,
-    local::{Batch, NearAnswer, Outcome, ReadAnswer, Replica, Replicas, Shown, Ticket, Tracker, Wanted},
+    local::{Batch, FollowerReadReply, Outcome, LocalReadReply, Replica, Replicas, ReadPoint, BatchTicket, Tracker, ReadBound},
     pubsub::Hub,
 };
 use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
@@ -187,7 +187,7 @@ impl Shard {
     ///
     /// What finds no room waits, as another node may soon lead or a snapshot make some, unless it takes more than `largest`:
     /// that is refused.
-    pub fn limit_room(&self, room: Option<u64>, reserve: u64, largest: u64) {
+    pub fn limit_log_space(&self, room: Option<u64>, reserve: u64, largest: u64) {
         self.reserve.store(reserve, Ordering::Relaxed);
         self.largest.store(largest, Ordering::Relaxed);
         self.room.store(room.unwrap_or(UNLIMITED_ROOM), Ordering::Relaxed);
@@ -235,10 +235,10 @@ impl Replica for Shard {
         slot_version: u64,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> ReadAnswer {
+    ) -> LocalReadReply {
         let clock = self.state.clock();
         if !self.group.can_read() || !clock.is_known() {
-            return ReadAnswer::Queue;
+            return LocalReadReply::Queue;
         }
         let start = replies.len();
         let answer =
@@ -246,23 +246,23 @@ impl Replica for Shard {
                 // A paused process may wake up here: what was read counts only if the lease still holds.
                 ReadAttempt::Answered(Ok(looked)) if self.group.can_read() => {
                     notifications::publish(&self.hub, &looked.effects);
-                    ReadAnswer::Done
+                    LocalReadReply::Done
                 }
                 ReadAttempt::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => {
-                    ReadAnswer::Malformed
+                    LocalReadReply::Malformed
                 }
                 // Where else the database is served, the log tells in the order in which commands came.
-                ReadAttempt::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Elsewhere))
+                ReadAttempt::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved))
                 | ReadAttempt::Busy
-                | ReadAttempt::Learns => ReadAnswer::Queue,
+                | ReadAttempt::Learns => LocalReadReply::Queue,
                 ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long))
                     if self.needs_tick.swap(false, Ordering::Relaxed) =>
                 {
-                    ReadAnswer::Queue
+                    LocalReadReply::Queue
                 }
-                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => ReadAnswer::Aside,
+                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => LocalReadReply::Aside,
             };
-        if answer != ReadAnswer::Done {
+        if answer != LocalReadReply::Done {
             replies.truncate(start);
         }
         answer
@@ -278,22 +278,22 @@ impl Replica for Shard {
         Ok(())
     }
 
-    fn read_near(
+    fn follower_read(
         &self,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> NearAnswer {
+    ) -> FollowerReadReply {
         self.answer_follower_read(database, wanted, commands, replies)
     }
 
     fn read_near_soon(
         self: Arc<Self>,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: Bytes,
-    ) -> BoxFuture<'static, Option<(Bytes, Shown)>> {
+    ) -> BoxFuture<'static, Option<(Bytes, ReadPoint)>> {
         self.await_follower_read(database, wanted, commands)
     }
 
@@ -316,7 +316,7 @@ impl Replica for Shard {
         self.proposer.push(batch).map_err(|_| Outcome::Busy)
     }
 
-    fn await_reply(&self, session: u64, sequence: u64, ticket: Ticket) -> Result<(), Outcome> {
+    fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), Outcome> {
         if !self.group.can_read() {
             let leader = self.leadership.borrow().leader;
             return Err(Outcome::NotLeader(leader.filter(|leader| *leader != self.node)));
@@ -390,8 +390,8 @@ pub struct Shards {
     memory: Arc<NodeMemory>,
     format: WrittenFormat,
     clock: Arc<NodeClock>,
-    cross_slot: Arc<CrossSlot>,
-    served: Arc<Served>,
+    cross_slot: Arc<CrossSlotWarnings>,
+    served: Arc<ServedUsage>,
     hot_keys: Arc<HotKeys>,
 }
 
@@ -467,11 +467,11 @@ impl Replicas for Shards {
         exec::statistics_of_led(self, databases)
     }
 
-    fn cross_slot(&self) -> Arc<CrossSlot> {
+    fn cross_slot(&self) -> Arc<CrossSlotWarnings> {
         Arc::clone(&self.cross_slot)
     }
 
-    fn served(&self) -> Arc<Served> {
+    fn served(&self) -> Arc<ServedUsage> {
         Arc::clone(&self.served)
     }
 

@@ -33,7 +33,7 @@ use std::{pin::Pin, sync::Arc};
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter, introspect};
 
-use meridian_router::pubsub::Space;
+use meridian_router::pubsub::ChannelSpace;
 
 use crate::{DatabaseState, connection::Output, session::Session};
 pub(crate) use info::ProcessStats;
@@ -152,19 +152,19 @@ fn answer(
         C::Discard => transactions::discard(context, reply)?,
         C::Unwatch => transactions::forget_watched(context, reply)?,
         C::Exec | C::Watch => unreachable!("the connection sees to {}", command.spec().name),
-        C::Subscribe => return pubsub::subscribe(context, Space::Channels, args),
-        C::Unsubscribe => return Ok(pubsub::unsubscribe(context, Space::Channels, args)),
-        C::Psubscribe => return pubsub::subscribe(context, Space::Patterns, args),
-        C::Punsubscribe => return Ok(pubsub::unsubscribe(context, Space::Patterns, args)),
-        C::Ssubscribe => return pubsub::subscribe(context, Space::ShardChannels, args),
-        C::Sunsubscribe => return Ok(pubsub::unsubscribe(context, Space::ShardChannels, args)),
-        C::Publish => return Ok(pubsub::publish(context, Space::Channels, args, reply)),
-        C::Spublish => return Ok(pubsub::publish(context, Space::ShardChannels, args, reply)),
-        C::PubsubChannels => return pubsub::channels(context, Space::Channels, args, reply),
-        C::PubsubShardchannels => return pubsub::channels(context, Space::ShardChannels, args, reply),
-        C::PubsubNumsub => return Ok(pubsub::subscriber_counts(context, Space::Channels, args, reply)),
+        C::Subscribe => return pubsub::subscribe(context, ChannelSpace::Channels, args),
+        C::Unsubscribe => return Ok(pubsub::unsubscribe(context, ChannelSpace::Channels, args)),
+        C::Psubscribe => return pubsub::subscribe(context, ChannelSpace::Patterns, args),
+        C::Punsubscribe => return Ok(pubsub::unsubscribe(context, ChannelSpace::Patterns, args)),
+        C::Ssubscribe => return pubsub::subscribe(context, ChannelSpace::ShardChannels, args),
+        C::Sunsubscribe => return Ok(pubsub::unsubscribe(context, ChannelSpace::ShardChannels, args)),
+        C::Publish => return Ok(pubsub::publish(context, ChannelSpace::Channels, args, reply)),
+        C::Spublish => return Ok(pubsub::publish(context, ChannelSpace::ShardChannels, args, reply)),
+        C::PubsubChannels => return pubsub::channels(context, ChannelSpace::Channels, args, reply),
+        C::PubsubShardchannels => return pubsub::channels(context, ChannelSpace::ShardChannels, args, reply),
+        C::PubsubNumsub => return Ok(pubsub::subscriber_counts(context, ChannelSpace::Channels, args, reply)),
         C::PubsubShardnumsub => {
-            return Ok(pubsub::subscriber_counts(context, Space::ShardChannels, args, reply));
+            return Ok(pubsub::subscriber_counts(context, ChannelSpace::ShardChannels, args, reply));
         }
         C::PubsubNumpat => return Ok(pubsub::pattern_count(context)),
         C::SlowlogGet => slow_log::get(context, args, reply)?,

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use meridian_command::{Protocol, ReplyWriter, Steps};
 use meridian_router::{
     Router,
-    pubsub::{Deliver, Follower, Message, Space},
+    pubsub::{Deliver, HubClient, Message, ChannelSpace},
 };
 use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
@@ -39,7 +39,7 @@ pub(crate) struct PubSub {
     /// Channels mean nothing outside of it.
     pub(crate) database: DatabaseId,
     pub(crate) table: Arc<Subscriptions>,
-    pub(crate) follower: Arc<Follower>,
+    pub(crate) follower: Arc<HubClient>,
     all: Arc<AllSubscriptions>,
 }
 
@@ -47,7 +47,7 @@ impl PubSub {
     /// The channels of the first database.
     pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<Stats>) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
-        let follower = Follower::new(router, Arc::<AllSubscriptions>::clone(&all));
+        let follower = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
         PubSub::with(DatabaseId::DEFAULT, all, follower, config, stats)
     }
 
@@ -59,7 +59,7 @@ impl PubSub {
     fn with(
         database: DatabaseId,
         all: Arc<AllSubscriptions>,
-        follower: Arc<Follower>,
+        follower: Arc<HubClient>,
         config: Arc<Config>,
         stats: Arc<Stats>,
     ) -> PubSub {
@@ -90,11 +90,11 @@ impl Deliver for AllSubscriptions {
         self.of(message.database).map_or(0, |table| table.deliver(message, publisher))
     }
 
-    fn census(&self, database: DatabaseId, space: Space, channel: &[u8]) -> u64 {
+    fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64 {
         self.of(database).map_or(0, |table| table.census(space, channel))
     }
 
-    fn names(&self, database: DatabaseId, space: Space) -> Vec<Bytes> {
+    fn names(&self, database: DatabaseId, space: ChannelSpace) -> Vec<Bytes> {
         self.of(database).map(|table| table.all_names(space)).unwrap_or_default()
     }
 }
@@ -126,25 +126,25 @@ struct SubscribedNames {
 }
 
 impl SubscribedNames {
-    fn of(&self, space: Space) -> &HashMap<Bytes, Subscribers> {
+    fn of(&self, space: ChannelSpace) -> &HashMap<Bytes, Subscribers> {
         match space {
-            Space::Channels => &self.channels,
-            Space::Patterns => &self.patterns,
-            Space::ShardChannels => &self.shard_channels,
+            ChannelSpace::Channels => &self.channels,
+            ChannelSpace::Patterns => &self.patterns,
+            ChannelSpace::ShardChannels => &self.shard_channels,
         }
     }
 
-    fn of_mut(&mut self, space: Space) -> &mut HashMap<Bytes, Subscribers> {
+    fn of_mut(&mut self, space: ChannelSpace) -> &mut HashMap<Bytes, Subscribers> {
         match space {
-            Space::Channels => &mut self.channels,
-            Space::Patterns => &mut self.patterns,
-            Space::ShardChannels => &mut self.shard_channels,
+            ChannelSpace::Channels => &mut self.channels,
+            ChannelSpace::Patterns => &mut self.patterns,
+            ChannelSpace::ShardChannels => &mut self.shard_channels,
         }
     }
 }
 
 impl Subscriptions {
-    pub(crate) fn insert(&self, space: Space, names: &[Bytes], subscriber: &Arc<Subscriber>) {
+    pub(crate) fn insert(&self, space: ChannelSpace, names: &[Bytes], subscriber: &Arc<Subscriber>) {
         let mut table = self.names.write();
         for name in names {
             let subscribers = table.of_mut(space).entry(name.clone()).or_default();
@@ -152,7 +152,7 @@ impl Subscriptions {
         }
     }
 
-    pub(crate) fn remove(&self, space: Space, name: &Bytes, client: u64) {
+    pub(crate) fn remove(&self, space: ChannelSpace, name: &Bytes, client: u64) {
         let mut table = self.names.write();
         let names = table.of_mut(space);
         if let Some(subscribers) = names.get_mut(name) {
@@ -164,10 +164,10 @@ impl Subscriptions {
     }
 
     /// What these clients subscribe to.
-    pub(crate) fn names_of(&self, clients: &BTreeSet<u64>) -> Vec<(u64, Space, Bytes)> {
+    pub(crate) fn names_of(&self, clients: &BTreeSet<u64>) -> Vec<(u64, ChannelSpace, Bytes)> {
         let table = self.names.read();
         let mut found = Vec::new();
-        for space in Space::ALL {
+        for space in ChannelSpace::ALL {
             for (name, subscribers) in table.of(space) {
                 let theirs = subscribers.keys().filter(|id| clients.contains(id));
                 found.extend(theirs.map(|id| (*id, space, name.clone())));
@@ -177,7 +177,7 @@ impl Subscriptions {
     }
 
     /// How many names of a space have subscribers in this process.
-    pub(crate) fn count(&self, space: Space) -> usize {
+    pub(crate) fn count(&self, space: ChannelSpace) -> usize {
         self.names.read().of(space).len()
     }
 }
@@ -212,8 +212,8 @@ impl<'a> EncodedMessage<'a> {
                 None => {
                     reply.push(3);
                     let kind: &[u8] = match message.space {
-                        Space::ShardChannels => b"smessage",
-                        Space::Channels | Space::Patterns => b"message",
+                        ChannelSpace::ShardChannels => b"smessage",
+                        ChannelSpace::Channels | ChannelSpace::Patterns => b"message",
                     };
                     reply.bulk(kind);
                 }
@@ -257,7 +257,7 @@ impl Subscriptions {
         if let Some(subscribers) = names.of(message.space).get(&message.channel) {
             count += self.hand(subscribers, EncodedMessage::new(message, None), publisher);
         }
-        if message.space == Space::Channels {
+        if message.space == ChannelSpace::Channels {
             let mut steps = Steps::for_patterns(names.patterns.len());
             for (pattern, subscribers) in &names.patterns {
                 if steps.glob(pattern, &message.channel, false) {
@@ -273,12 +273,12 @@ impl Subscriptions {
     }
 
     /// How many clients of this process subscribe to a name.
-    pub(crate) fn census(&self, space: Space, channel: &[u8]) -> u64 {
+    pub(crate) fn census(&self, space: ChannelSpace, channel: &[u8]) -> u64 {
         self.names.read().of(space).get(channel).map_or(0, |subscribers| subscribers.len() as u64)
     }
 
     /// The names that they subscribe to.
-    pub(crate) fn all_names(&self, space: Space) -> Vec<Bytes> {
+    pub(crate) fn all_names(&self, space: ChannelSpace) -> Vec<Bytes> {
         self.names.read().of(space).keys().cloned().collect()
     }
 }

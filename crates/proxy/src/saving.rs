@@ -5,7 +5,7 @@ use std::{io, path::Path, sync::Arc};
 use bytes::Bytes;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
-use meridian_router::{CopyError, DatabaseCopy, DatabasePart, Router};
+use meridian_router::{DatabaseExportError, DatabaseExport, DatabasePart, Router};
 use meridian_rt::{
     blocking::offload,
     clock::{Instant, wall_micros},
@@ -92,7 +92,7 @@ impl Drop for SaveInProgress {
 
 /// A snapshot file in the making, as a Redis reads it.
 pub struct Snapshot {
-    copy: DatabaseCopy,
+    copy: DatabaseExport,
     /// Gone once the end was given out.
     writer: Option<RdbWriter>,
     begun: bool,
@@ -106,7 +106,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// If a shard has no leader for some seconds.
-    pub async fn begin(router: &Router, database: DatabaseId) -> Result<Snapshot, CopyError> {
+    pub async fn begin(router: &Router, database: DatabaseId) -> Result<Snapshot, DatabaseExportError> {
         Snapshot::of_shards(router, database, None).await
     }
 
@@ -115,8 +115,8 @@ impl Snapshot {
         router: &Router,
         database: DatabaseId,
         only: Option<&DatabasePart>,
-    ) -> Result<Snapshot, CopyError> {
-        let copy = router.copy_database(database, only).await?;
+    ) -> Result<Snapshot, DatabaseExportError> {
+        let copy = router.export_database(database, only).await?;
         let writer = Some(RdbWriter::new(copy.rdb_version));
         Ok(Snapshot { copy, writer, begun: false, without_keys: false, keys: 0 })
     }
@@ -130,7 +130,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// If a shard's leader is lost. Then what was given out is of no use.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, CopyError> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, DatabaseExportError> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         if !self.begun {
             self.begun = true;

@@ -12,7 +12,7 @@ use meridian_rt::{
     clock::Instant,
     net::{
         TcpStream,
-        tls::{Accepted, Credentials, Listener as SocketListener, Place, Protocol},
+        tls::{Accepted, Credentials, Listener as SocketListener, ListenEndpoint, Protocol},
     },
 };
 use thiserror::Error;
@@ -100,8 +100,8 @@ impl Server {
     }
 
     /// Serves the clients of one more listener.
-    pub fn listen_too(&mut self, listener: SocketListener, listener: &Arc<Listener>) {
-        self.listeners.push(listener);
+    pub fn add_listener(&mut self, socket: SocketListener, listener: &Arc<Listener>) {
+        self.listeners.push(socket);
         self.client_listeners.push(Arc::clone(listener));
     }
 
@@ -116,7 +116,7 @@ impl Server {
         &self.db
     }
 
-    /// Serves until `drain` is cancelled, and a moment longer after [`ProcessState::send_clients_away`]. Then nobody new is accepted, commands under way are finished and answered,
+    /// Serves until `drain` is cancelled, and a moment longer after [`ProcessState::begin_redirecting_clients`]. Then nobody new is accepted, commands under way are finished and answered,
     /// and whoever is not done after `shutdown-timeout` is cut off.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
@@ -200,7 +200,7 @@ impl ClusterClients {
 ///
 /// # Errors
 /// If that is not possible.
-pub async fn listen(place: impl Into<Place>) -> Result<SocketListener, BindError> {
+pub async fn listen(place: impl Into<ListenEndpoint>) -> Result<SocketListener, BindError> {
     let place = place.into();
     let address = place.address;
     SocketListener::bind(place).await.map_err(|source| BindError { address, source })
@@ -251,7 +251,7 @@ fn accept(
     listener: &Arc<Listener>,
 ) {
     let settings = db.process.config.load();
-    if db.turns_away(0) {
+    if db.exceeds_maxclients(0) {
         connections.spawn(refuse(accepted));
         return;
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_command::{Command, Protocol, wire::Manner};
+use meridian_command::{Command, Protocol, wire::ExecutionMode};
 use meridian_topology::{ReadLevel, ShardId};
 
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How many numbered databases `SELECT` knows.
-pub(crate) const NUMBERED_DATABASES: u8 = 16;
+pub(crate) const DB_COUNT: u8 = 16;
 
 /// The state of a connection between commands.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Session {
     must_log_in: bool,
     protocol: Protocol,
     db_index: u8,
-    manner: Manner,
+    manner: ExecutionMode,
     silence: ReplyMode,
     /// The shards that the connection has sent writes to, in order.
     written: Vec<ShardId>,
@@ -99,7 +99,7 @@ impl Session {
             must_log_in: false,
             protocol: Protocol::Resp2,
             db_index: 0,
-            manner: Manner::default(),
+            manner: ExecutionMode::default(),
             silence: ReplyMode::default(),
             written: Vec::new(),
             subscriptions: None,
@@ -250,7 +250,7 @@ impl Session {
     }
 
     pub(crate) fn select(&mut self, db_index: u8) {
-        debug_assert!(db_index < NUMBERED_DATABASES);
+        debug_assert!(db_index < DB_COUNT);
         self.db_index = db_index;
         self.client().set_db_index(db_index);
     }
@@ -403,7 +403,7 @@ impl Session {
     }
 
     /// How its commands are executed.
-    pub(crate) fn manner(&self) -> Manner {
+    pub(crate) fn manner(&self) -> ExecutionMode {
         self.manner
     }
 

@@ -23,7 +23,7 @@ use std::{
 
 use bytes::Bytes;
 use meridian_command::{Access, EngineCommand, Protocol, ReplyWriter};
-use meridian_router::{Caches, Router, local::Touched};
+use meridian_router::{ClientCaches, Router, local::TouchedKeys};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::{Mutex, RwLock};
 
@@ -366,7 +366,7 @@ impl Tracking {
     }
 
     /// Tells the clients that follow prefixes of the keys that an entry has changed, prefix by prefix.
-    fn broadcast(&self, clients: &[u64], touched: &[Touched]) {
+    fn broadcast(&self, clients: &[u64], touched: &[TouchedKeys]) {
         let matching: Vec<(BTreeSet<u64>, BTreeMap<Bytes, u64>)> = {
             let prefixes = self.prefixes.read();
             let keys = |prefix: &Bytes| {
@@ -409,8 +409,8 @@ fn message(target: &Client, redirected: bool, invalid: &Invalidation, buffer: &m
     invalid.write(&mut message);
 }
 
-impl Caches for Tracking {
-    fn touched(&self, shard: ShardId, clients: &[u64], touched: &[Touched]) {
+impl ClientCaches for Tracking {
+    fn touched(&self, shard: ShardId, clients: &[u64], touched: &[TouchedKeys]) {
         for (by, one) in clients.iter().zip(touched) {
             if *by != 0 && !one.read.is_empty() {
                 self.read_by_script(*by, &one.read);

@@ -21,7 +21,7 @@ use crate::{
     auth::users::Account,
     clients::Client,
     idempotency::{IdempotencyEnvelope, IdempotencyKey},
-    session::NUMBERED_DATABASES,
+    session::DB_COUNT,
     state::buffer_pool::BufferLease,
     stats::held_keys::{HeldKeys, HeldKeysGuard},
     tracking::{TrackedClient, TrackingMode, is_script, keys_read},
@@ -387,7 +387,7 @@ impl Transaction {
                 }
                 None => anywhere = true,
             }
-            let head = wire::Head { command, protocol: setting.protocol, numbered: setting.db_index };
+            let head = wire::Head { command, protocol: setting.protocol, db_index: setting.db_index };
             let start = records.len();
             wire::encode(&mut records, head, args.into_iter());
             setting.manner.note(&mut records[start..]);
@@ -417,7 +417,7 @@ impl TransactionContext {
         let first = words.get(1).copied().and_then(parse_i64);
         match (command, first) {
             (ProxyCommand::Select, Some(number)) => {
-                let db_index = u8::try_from(number).ok().filter(|db_index| *db_index < NUMBERED_DATABASES);
+                let db_index = u8::try_from(number).ok().filter(|db_index| *db_index < DB_COUNT);
                 self.db_index = db_index.unwrap_or(self.db_index);
             }
             (ProxyCommand::Hello, Some(2)) => self.protocol = Protocol::Resp2,
@@ -482,7 +482,7 @@ pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
         rest = others;
         let mut commands = Vec::new();
         let head =
-            wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, numbered: db_index };
+            wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, db_index };
         wire::encode(&mut commands, head, group.iter().map(|watched| watched.key.as_slice()));
         group[0].link.submit(Part {
             database: db.id,
@@ -528,7 +528,7 @@ pub(crate) async fn watch(
         let head = wire::Head {
             command: EngineCommand::WatchKeys,
             protocol: Protocol::Resp2,
-            numbered: setting.db_index,
+            db_index: setting.db_index,
         };
         let mut call =
             ShardCall::new(setting.database).planned_at(table.version_on(setting.database, link.shard()));

@@ -29,7 +29,7 @@ const HOLD_GRACE: Duration = Duration::from_secs(5);
 
 /// Commands for all shards of a database.
 #[derive(Clone, Debug)]
-pub struct ForAll {
+pub struct AllShardsCall {
     /// The database.
     pub database: DatabaseId,
     /// Shards without slots of the database get them too.
@@ -61,7 +61,7 @@ impl Router {
     /// # Errors
     /// If a shard takes no writes until the deadline: nothing is applied then. Once they are begun they have the same time
     /// again; if a shard needs longer, the error says that they go on.
-    pub async fn call_all(self: Arc<Router>, call: ForAll) -> Result<Vec<Bytes>, ReplyError> {
+    pub async fn call_all(self: Arc<Router>, call: AllShardsCall) -> Result<Vec<Bytes>, ReplyError> {
         let (table, links, _) = self.links_for(&call);
         if let [link] = &links[..] {
             // Whichever shard has all slots: if it has not by now, it says so.
@@ -86,7 +86,7 @@ impl Router {
 
     /// The links to the shards that get the commands, and to those that have slots of the database; with the table that says so,
     /// as only its versions go with them.
-    fn links_for(&self, call: &ForAll) -> (Arc<Table>, Vec<Arc<Link>>, Vec<Arc<Link>>) {
+    fn links_for(&self, call: &AllShardsCall) -> (Arc<Table>, Vec<Arc<Link>>, Vec<Arc<Link>>) {
         let table = self.table();
         let owners: Vec<Arc<Link>> =
             table.owners(call.database).map(|link| Arc::clone(table.link(link))).collect();
@@ -95,7 +95,7 @@ impl Router {
     }
 
     /// Has every shard take a command through its log that changes nothing, and keep its slots from there on.
-    async fn hold(&self, call: &ForAll) -> Result<HeldShards, ReplyError> {
+    async fn hold(&self, call: &AllShardsCall) -> Result<HeldShards, ReplyError> {
         let deadline = self.deadline();
         loop {
             let (table, links, owners) = self.links_for(call);
@@ -171,7 +171,7 @@ impl Router {
         }
     }
 
-    fn submit(&self, link: &Link, call: &ForAll) -> oneshot::Receiver<PendingShardReply> {
+    fn submit(&self, link: &Link, call: &AllShardsCall) -> oneshot::Receiver<PendingShardReply> {
         let (waiter, answer) = CallWaiter::new();
         link.submit(Part {
             database: call.database,
@@ -191,7 +191,7 @@ impl Router {
 /// Executes the commands on every shard, however long that takes.
 async fn carry_out(
     router: Arc<Router>,
-    call: ForAll,
+    call: AllShardsCall,
     held: HeldShards,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, ReplyError> {
@@ -221,7 +221,7 @@ async fn carry_out(
 async fn until_done(
     router: &Router,
     link: &Link,
-    call: &ForAll,
+    call: &AllShardsCall,
     mut answer: oneshot::Receiver<PendingShardReply>,
 ) -> PendingShardReply {
     loop {

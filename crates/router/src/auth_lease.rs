@@ -68,7 +68,7 @@ pub(crate) async fn keep_renewed(router: Weak<Router>) {
     while let Some(held) = router.upgrade() {
         let (map, this) = (held.map(), held.local.as_ref().map(|(node, _)| *node));
         if needs_others(&map, this) {
-            for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.has_dismissed(**node)) {
+            for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.is_decommissioned(**node)) {
                 tokio::spawn(tokio::time::timeout(LEASE_DURATION, ask(Arc::clone(&held), *node)));
             }
         } else {

@@ -37,7 +37,7 @@ impl ShardCall {
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     ) -> ShardCall {
         let mut call = ShardCall::new(database);
-        call.push(Head { command, protocol: Protocol::Resp2, numbered: 0 }, args);
+        call.push(Head { command, protocol: Protocol::Resp2, db_index: 0 }, args);
         call
     }
 

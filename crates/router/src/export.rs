@@ -28,11 +28,11 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_
 /// Why a database was not copied, or not wholly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the database cannot be copied now: {0}")]
-pub struct CopyError(String);
+pub struct DatabaseExportError(String);
 
 /// A copy of a database that is being read. While it is, the shards keep what is overwritten.
 #[derive(Debug)]
-pub struct DatabaseCopy {
+pub struct DatabaseExport {
     /// The texts of its libraries of functions.
     pub libraries: Vec<Bytes>,
     /// The least version of Redis' snapshot files that can hold its keys; 0 if no shard has said so.
@@ -41,13 +41,13 @@ pub struct DatabaseCopy {
     rest: Vec<Streaming<CopyResponse>>,
 }
 
-impl DatabaseCopy {
+impl DatabaseExport {
     /// The next piece of what a snapshot file of Redis has between its beginning and its end, and how many keys begin in it.
     /// `None` after the last.
     ///
     /// # Errors
     /// If a shard's leader is lost: then the copy is of no use.
-    pub async fn next(&mut self) -> Result<Option<(Bytes, u64)>, CopyError> {
+    pub async fn next(&mut self) -> Result<Option<(Bytes, u64)>, DatabaseExportError> {
         while let Some(shard) = self.rest.last_mut() {
             match shard.message().await {
                 Ok(Some(response)) => return Ok(Some((response.items, response.keys))),
@@ -59,8 +59,8 @@ impl DatabaseCopy {
     }
 }
 
-fn reason(status: &Status) -> CopyError {
-    CopyError(status.message().to_owned())
+fn reason(status: &Status) -> DatabaseExportError {
+    DatabaseExportError(status.message().to_owned())
 }
 
 /// A shard that has begun and holds its writes back.
@@ -85,11 +85,11 @@ impl Router {
     ///
     /// # Errors
     /// If that is impossible for some seconds, because a shard has no leader; or if slots have moved since `only` was chosen.
-    pub async fn copy_database(
+    pub async fn export_database(
         &self,
         database: DatabaseId,
         only: Option<&DatabasePart>,
-    ) -> Result<DatabaseCopy, CopyError> {
+    ) -> Result<DatabaseExport, DatabaseExportError> {
         let give_up_at = Instant::now() + RETRY_DEADLINE;
         let mut backoff = BACKOFF;
         loop {
@@ -111,7 +111,7 @@ impl Router {
         &self,
         database: DatabaseId,
         only: Option<&DatabasePart>,
-    ) -> Result<DatabaseCopy, Status> {
+    ) -> Result<DatabaseExport, Status> {
         let map = self.map();
         let known = map.databases.get(&database);
         let known = known.ok_or_else(|| Status::not_found("there is no such database any more"))?;
@@ -144,7 +144,7 @@ impl Router {
         let libraries =
             begun.first_mut().map(|first| std::mem::take(&mut first.libraries)).unwrap_or_default();
         let rdb_version = begun.iter().map(|one| one.rdb_version).max().unwrap_or(0);
-        Ok(DatabaseCopy { libraries, rdb_version, rest: begun.into_iter().map(|one| one.rest).collect() })
+        Ok(DatabaseExport { libraries, rdb_version, rest: begun.into_iter().map(|one| one.rest).collect() })
     }
 
     async fn begin_export(&self, shard: ShardId, request: CopyRequest) -> Result<PausedShard, Status> {

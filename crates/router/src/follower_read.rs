@@ -17,7 +17,7 @@ use tonic::Status;
 use crate::{
     Link, Router,
     limits::MESSAGE_BYTES,
-    local::{NearAnswer, Replica, Shown, Wanted},
+    local::{FollowerReadReply, Replica, ReadPoint, ReadBound},
     peer::{PeerEvents, meant_for},
 };
 pub(crate) use distance::Distances;
@@ -29,7 +29,7 @@ const REPLICA_COOLDOWN: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Whether replicas may answer reads: all nodes know how.
-    pub fn reads_near(&self) -> bool {
+    pub fn allows_follower_reads(&self) -> bool {
         PeerEvents::format(self) >= READ_LEVELS
     }
 
@@ -44,30 +44,30 @@ impl Router {
     }
 
     /// Answers reads from the replica in this process, if it can at once.
-    pub fn read_near(
+    pub fn follower_read(
         &self,
         link: &Link,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> NearAnswer {
+    ) -> FollowerReadReply {
         match self.replica_here(link.shard()) {
-            Some(replica) => replica.read_near(database, wanted, commands, replies),
-            None => NearAnswer::Later,
+            Some(replica) => replica.follower_read(database, wanted, commands, replies),
+            None => FollowerReadReply::Later,
         }
     }
 
     /// Answers reads from the nearest replica, which may wait a moment until it is as new as is wanted. `None`: the leader is to
     /// be asked, as it is nearer or no other replica can answer.
-    pub async fn read_nearest(
+    pub async fn read_nearest_replica(
         &self,
         link: &Link,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         count: u32,
         commands: Bytes,
-    ) -> Option<(Bytes, Shown)> {
+    ) -> Option<(Bytes, ReadPoint)> {
         let shard = link.shard();
         if let (Some(replica), Some(node)) = (self.replica_here(shard), self.node()) {
             if self.distances.rests(node, shard) {
@@ -131,7 +131,7 @@ impl Router {
         &self,
         node: NodeId,
         request: ExecRequest,
-    ) -> Result<Option<(Bytes, Shown)>, Status> {
+    ) -> Result<Option<(Bytes, ReadPoint)>, Status> {
         let channel = self.channel(node).ok_or_else(|| Status::unavailable("its address is not known"))?;
         let mut client = ExecServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
         let mut pieces = client.read_replica(meant_for(self.map().cluster, request)).await?.into_inner();
@@ -144,7 +144,7 @@ impl Router {
                 before.extend_from_slice(&piece.replies);
                 continue;
             }
-            let shown = Shown { index: piece.index, age: Duration::from_micros(piece.age_us) };
+            let shown = ReadPoint { index: piece.index, age: Duration::from_micros(piece.age_us) };
             if before.is_empty() {
                 return Ok(Some((piece.replies, shown)));
             }

@@ -35,16 +35,16 @@ pub use meridian_proto::{
     meta::{DatabaseLoad, DatabaseUsage},
 };
 /// The statistics that a leader reports of its shard.
-pub use rate_shares::{Limited, Rates, Share};
+pub use rate_shares::{RateLimited, RateShares, RateShare};
 pub use users::unconfirmed;
 
-pub use all_shards::ForAll;
+pub use all_shards::AllShardsCall;
 pub use call::{ShardCall, ShardReplies};
 pub use databases::{ManageError, TOO_EARLY};
-pub use export::{CopyError, DatabaseCopy, DatabasePart};
-pub use link::{Awaited, Caches, Late, Link, Part, WaitFor, Waiter};
+pub use export::{DatabaseExportError, DatabaseExport, DatabasePart};
+pub use link::{BlockedReplyFuture, ClientCaches, BlockedReply, Link, Part, WaitFor, Waiter};
 pub use router::{Router, RouterOptions};
-pub use stats::usage::{Meter, Served};
-pub use stats::warnings::CrossSlot;
+pub use stats::usage::{UsageMeter, ServedUsage};
+pub use stats::warnings::CrossSlotWarnings;
 pub use table::Table;
 pub use users::UsersChanged;

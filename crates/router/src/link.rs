@@ -29,23 +29,24 @@ use meridian_proto::exec::ExecRequest;
 use meridian_rt::{
     clock::{Instant, Moment},
     random,
-    spans::{self, Write},
+    spans::{self, SampledWrite},
 };
-use meridian_topology::{DatabaseId, NodeId, ShardId, Whereabouts};
+use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tracing::Span;
 
 use crate::{
     limits::PART_BYTES,
-    local::{Batch, Outcome, ReadAnswer, Replica, Sink, Ticket},
+    local::{Batch, Outcome, LocalReadReply, Replica, OutcomeSink, BatchTicket},
     peer::Peer,
     router::LeaderFinder,
 };
 use blocked::BlockedPolls;
-pub use blocked::{Awaited, Late};
+pub use blocked::{BlockedReplyFuture, BlockedReply};
 use lanes::Lanes;
 pub(crate) use slices::CollectedReplies;
-pub use tracking::Caches;
+pub use tracking::ClientCaches;
 use tracking::LinkTracking;
 
 /// How long it counts that a leader elsewhere has said that its memory is full: nobody may ask it again, and keys go.
@@ -202,9 +203,9 @@ struct QueuedPart {
     /// An answer that waits for the answers to earlier items of its client.
     parked: Option<Bytes>,
     /// The shard has sent it away, and it waits for others of its client that were sent before it.
-    moved_to: Option<Whereabouts>,
-    /// Since when it is here, if it may be traced.
-    since: Option<Instant>,
+    moved_to: Option<SlotOwner>,
+    /// The root span of a write. Disabled unless traces are exported.
+    span: Span,
 }
 
 impl QueuedPart {
@@ -301,7 +302,7 @@ impl Link {
                 _ => return false,
             }
         };
-        replica.read(database, slot_version, commands, replies) == ReadAnswer::Done
+        replica.read(database, slot_version, commands, replies) == LocalReadReply::Done
     }
 
     /// Whether the shard is known to refuse commands that need memory: by its replica if this process leads it, otherwise by
@@ -513,13 +514,13 @@ impl Link {
         if !item.logged && item.before == 0 && !overtakes() {
             let mut replies = Vec::with_capacity(item.commands.len() * 2 + 64);
             match replica.read(item.database, item.slot_version, &item.commands, &mut replies) {
-                ReadAnswer::Done => return Some(Some(Outcome::Done(replies.into()))),
-                ReadAnswer::Malformed => return Some(Some(Outcome::Malformed)),
-                ReadAnswer::Queue => {}
-                ReadAnswer::Aside => aside = true,
+                LocalReadReply::Done => return Some(Some(Outcome::Done(replies.into()))),
+                LocalReadReply::Malformed => return Some(Some(Outcome::Malformed)),
+                LocalReadReply::Queue => {}
+                LocalReadReply::Aside => aside = true,
             }
         }
-        let sink: Arc<dyn Sink> = self.this.upgrade()?;
+        let sink: Arc<dyn OutcomeSink> = self.this.upgrade()?;
         let (session, first_sequence, watermark) = state.place(item);
         let batch = Batch {
             database: item.database,
@@ -530,7 +531,7 @@ impl Link {
             commands: item.commands.clone(),
             lane: item.lane(),
             slot_version: item.slot_version,
-            ticket: Ticket { sink, number: wire_ticket },
+            ticket: BatchTicket { sink, number: wire_ticket },
         };
         let taken = if aside { replica.read_aside(batch) } else { replica.enqueue(batch) };
         Some(taken.err())
@@ -571,7 +572,7 @@ impl Link {
                 }
                 if state.items[index].logged {
                     state.session_seen = Moment::now();
-                    self.trace(state, &state.items[index]);
+                    self.close_span(state.session, &mut state.items[index]);
                 }
                 self.take_replies(state, index, replies, answers);
             }
@@ -585,10 +586,10 @@ impl Link {
             Outcome::Overtaken => {
                 state.resolve(index, Err(ReplyError::NOT_APPLIED_NO_LEADER), answers);
             }
-            Outcome::Elsewhere(_) if state.items[index].is_slice => {
+            Outcome::Moved(_) if state.items[index].is_slice => {
                 state.resolve(index, Ok(Bytes::new()), answers)
             }
-            Outcome::Elsewhere(place) => self.send_away(state, index, place),
+            Outcome::Moved(place) => self.send_away(state, index, place),
             Outcome::NotLeader(hint) => self.search(state, hint),
             // All earlier writes were acknowledged, so the shard has lost some: `meridian recover` went on with an older copy.
             Outcome::Gap if index == 0 => {
@@ -624,19 +625,12 @@ impl Link {
         }
     }
 
-    /// Tells how long a write took, if it is traced.
-    fn trace(&self, state: &LinkState, item: &QueuedPart) {
-        let Some(since) = item.since else { return };
-        let Some(write) = Write::at(state.session, item.first_sequence) else { return };
+    /// Ends the trace of a write, if it is sampled.
+    fn close_span(&self, session: u64, item: &mut QueuedPart) {
+        let Some(write) = SampledWrite::at(session, item.first_sequence) else { return };
         let first = wire::Records::new(&item.commands).next().and_then(Result::ok);
         let name = first.map_or("write", |record| record.head.command.spec().name);
-        let shard = u64::from(self.shard.0);
-        let attributes = vec![
-            ("meridian.shard", shard),
-            ("meridian.database", u64::from(item.database.0)),
-            ("meridian.commands", u64::from(item.count)),
-        ];
-        write.ends(name, since, attributes);
+        write.close_root(std::mem::replace(&mut item.span, Span::none()), name, self.shard.0);
     }
 
     /// Gives up the target and looks for the leader, unless that is under way.
@@ -656,7 +650,7 @@ impl Link {
     }
 }
 
-impl Sink for Link {
+impl OutcomeSink for Link {
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
         Link::complete(&self, number, outcome, LeaderReport::default());
     }

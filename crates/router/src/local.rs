@@ -5,10 +5,10 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
-use meridian_topology::{DatabaseId, NodeId, ShardId, Whereabouts};
+use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use tokio::sync::watch;
 
-use crate::{CrossSlot, Served, ShardStatistics, pubsub::Hub};
+use crate::{CrossSlotWarnings, ServedUsage, ShardStatistics, pubsub::Hub};
 
 /// Commands of one shard, in the order in which they are to be executed.
 #[derive(Debug)]
@@ -31,20 +31,20 @@ pub struct Batch {
     /// Version of the database's slots with which they were planned; 0 for none.
     pub slot_version: u64,
     /// Whom to tell.
-    pub ticket: Ticket,
+    pub ticket: BatchTicket,
 }
 
 /// Where the outcome of a batch goes.
 #[derive(Clone, Debug)]
-pub struct Ticket {
+pub struct BatchTicket {
     /// Receives the outcome.
-    pub sink: Arc<dyn Sink>,
+    pub sink: Arc<dyn OutcomeSink>,
     /// Chosen by the sink, handed back to it.
     pub number: u64,
 }
 
 /// Receives outcomes. Called from the apply path: must be quick and must not block.
-pub trait Sink: Send + Sync + Debug {
+pub trait OutcomeSink: Send + Sync + Debug {
     /// Takes the outcome of the batch with that ticket number.
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome);
 
@@ -78,12 +78,12 @@ pub enum Outcome {
     /// Not read: a command that it had to come before is executed.
     Overtaken,
     /// Not executed, nor will it be when it is sent again: the database is served there, or will be.
-    Elsewhere(Whereabouts),
+    Moved(SlotOwner),
 }
 
 /// What became of an attempt to read without the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadAnswer {
+pub enum LocalReadReply {
     /// The replies are written.
     Done,
     /// It must go through the log.
@@ -96,7 +96,7 @@ pub enum ReadAnswer {
 
 /// How new the state of a replica has to be for a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ReadBound {
     /// The shard's log up to here is applied.
     pub index: u64,
     /// It was the newest so short a time ago.
@@ -107,7 +107,7 @@ pub struct Wanted {
 
 /// How new what a replica has answered is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shown {
+pub struct ReadPoint {
     /// The shard's log up to here is contained in it, and nothing behind that is.
     pub index: u64,
     /// It was the newest so short a time ago, at the latest.
@@ -116,9 +116,9 @@ pub struct Shown {
 
 /// What became of an attempt to read at a replica that need not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NearAnswer {
+pub enum FollowerReadReply {
     /// The replies are written.
-    Done(Shown),
+    Done(ReadPoint),
     /// It is not at once that the replica can tell: [`Replica::read_near_soon`] does.
     Later,
     /// Only the leader can answer.
@@ -127,7 +127,7 @@ pub enum NearAnswer {
 
 /// What one command did to keys that clients may have cached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
+pub struct TouchedKeys {
     /// The command's session; 0 if it came through none.
     pub session: u64,
     /// Its sequence in the session.
@@ -145,7 +145,7 @@ pub struct Touched {
 /// Hears which keys of a shard change. Called from the apply path: must be quick and must not block.
 pub trait Tracker: Send + Sync + Debug {
     /// What the commands of an entry did, before any of them is answered.
-    fn touched(&self, touched: &[Touched]);
+    fn touched(&self, touched: &[TouchedKeys]);
 
     /// The replica tells no more.
     fn ended(&self);
@@ -160,27 +160,27 @@ pub trait Replica: Send + Sync + Debug {
         slot_version: u64,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> ReadAnswer;
+    ) -> LocalReadReply;
 
     /// Answers reads at once, whether or not this node leads the shard, if the state is as new as is wanted.
-    fn read_near(
+    fn follower_read(
         &self,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> NearAnswer {
+    ) -> FollowerReadReply {
         let _ = (database, wanted, commands, replies);
-        NearAnswer::Behind
+        FollowerReadReply::Behind
     }
 
     /// The same, and waits a moment for the state to get there. `None`: only the leader can answer.
     fn read_near_soon(
         self: Arc<Self>,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: Bytes,
-    ) -> BoxFuture<'static, Option<(Bytes, Shown)>> {
+    ) -> BoxFuture<'static, Option<(Bytes, ReadPoint)>> {
         let _ = (database, wanted, commands);
         std::future::ready(None).boxed()
     }
@@ -203,7 +203,7 @@ pub trait Replica: Send + Sync + Debug {
     ///
     /// # Errors
     /// The outcome if there is one already; the ticket is not used then.
-    fn await_reply(&self, session: u64, sequence: u64, ticket: Ticket) -> Result<(), Outcome> {
+    fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), Outcome> {
         let _ = (session, sequence, ticket);
         Err(Outcome::WaiterUnknown)
     }
@@ -274,12 +274,12 @@ pub trait Replicas: Send + Sync + Debug {
     }
 
     /// What the process has refused because of keys on several shards.
-    fn cross_slot(&self) -> Arc<CrossSlot> {
+    fn cross_slot(&self) -> Arc<CrossSlotWarnings> {
         Arc::default()
     }
 
     /// What the process serves to the users of databases.
-    fn served(&self) -> Arc<Served> {
+    fn served(&self) -> Arc<ServedUsage> {
         Arc::default()
     }
 

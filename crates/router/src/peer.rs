@@ -28,7 +28,7 @@ use meridian_rt::{
     Backoff,
     net::{Channel, Dialer},
 };
-use meridian_topology::{ClusterId, DatabaseId, Format, NodeId, ShardId, Whereabouts};
+use meridian_topology::{ClusterId, DatabaseId, Format, NodeId, ShardId, SlotOwner};
 use outgoing::OutgoingRequests;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, mpsc, oneshot, watch};
@@ -149,7 +149,7 @@ fn outcome_of(response: ExecResponse) -> Outcome {
         ExecStatus::DiskFull => Outcome::DiskFull,
         ExecStatus::WaiterUnknown => Outcome::WaiterUnknown,
         ExecStatus::Overtaken => Outcome::Overtaken,
-        ExecStatus::Elsewhere => Outcome::Elsewhere(Whereabouts {
+        ExecStatus::Elsewhere => Outcome::Moved(SlotOwner {
             shard: ShardId(response.elsewhere),
             version: response.slot_version,
         }),
@@ -207,7 +207,7 @@ pub(crate) fn meant_for<T>(cluster: ClusterId, message: T) -> Request<T> {
 async fn open(
     dialer: &Dialer,
     address: Option<String>,
-    requests: Request<impl futures_util::Stream<Item = ExecRequests> + Send + 'static>,
+    requests: Request<impl futures_util::HubConnection<Item = ExecRequests> + Send + 'static>,
 ) -> Option<Streaming<ExecResponses>> {
     let address = address?;
     let channel: Channel = match dialer.channel(&address) {
@@ -279,7 +279,7 @@ fn requests(
     queue: OwnedMutexGuard<PeerQueue>,
     stop: watch::Receiver<()>,
     events: Weak<dyn PeerEvents>,
-) -> impl futures_util::Stream<Item = ExecRequests> + Send {
+) -> impl futures_util::HubConnection<Item = ExecRequests> + Send {
     let state = (queue, stop, OutgoingRequests::default(), events, 0);
     stream::unfold(state, |(mut queue, mut stop, mut outgoing, events, last)| async move {
         if outgoing.is_empty() {

@@ -15,7 +15,7 @@ pub enum Plan {
     /// As it is, to one shard.
     One(usize),
     /// Cut up: every shard gets its share of the keys.
-    Split(Box<Split>),
+    Split(Box<SplitCommand>),
     /// As it is, to all shards of the database; the replies are merged.
     All,
     /// To the shard that a scan has arrived at, with the last slot of its run as an additional first argument.
@@ -28,9 +28,9 @@ pub enum Plan {
 
 /// A command cut up by the owners of its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Split {
+pub struct SplitCommand {
     /// The shares, in order of their first key.
-    pub shares: SmallVec<[Share; 4]>,
+    pub shares: SmallVec<[ShardShare; 4]>,
     /// For every key of the call, the index of its share.
     pub by_key: ByKey,
 }
@@ -40,7 +40,7 @@ pub type ByKey = SmallVec<[u16; 16]>;
 
 /// What one shard gets of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Share {
+pub struct ShardShare {
     /// The shard's link.
     pub link: usize,
     /// Positions in the call of the arguments it gets.
@@ -167,11 +167,11 @@ fn split_keys(
         return table.owners(database).next().map(Plan::One).ok_or(ReplyError::NO_MAP);
     }
     let behind_keys = positions.last().map_or(call.len(), |last| last + step)..call.len();
-    let mut split = Split::default();
+    let mut split = SplitCommand::default();
     for position in positions {
         let link = owner(table, database, call[position])?;
         let share = split.shares.iter().position(|share| share.link == link).unwrap_or_else(|| {
-            split.shares.push(Share { link, arguments: SmallVec::new() });
+            split.shares.push(ShardShare { link, arguments: SmallVec::new() });
             split.shares.len() - 1
         });
         split.shares[share].arguments.extend(position..position + step);

@@ -1,11 +1,11 @@
 //! Messages on channels, over all processes of a cluster.
 //!
-//! Every node has a [`Hub`]. A process with subscribers follows the hub of every node ([`Follower`]): it tells which
+//! Every node has a [`Hub`]. A process with subscribers follows the hub of every node ([`HubClient`]): it tells which
 //! names its subscribers want and gets the messages on them. A message is published at one hub, which hands it to all
 //! followers that want it, in the order in which it took them, and adds up how many subscribers each has handed it to.
 //! Delivery is at most once, as in Redis: what is under way when a stream breaks is lost.
 //!
-//! Questions about clients of other processes go the same ways ([`Answers`]): a process also tells the hubs the names
+//! Questions about clients of other processes go the same ways ([`QueryHandler`]): a process also tells the hubs the names
 //! that it answers to.
 
 mod client;
@@ -15,19 +15,19 @@ mod questions;
 use std::{fmt::Debug, time::Duration};
 
 use bytes::Bytes;
-use meridian_proto::pubsub::Space as WireSpace;
+use meridian_proto::pubsub::ChannelSpace as WireSpace;
 use meridian_topology::DatabaseId;
 
-pub use client::Follower;
-pub use hub::{Following, Hub, Publishing};
-pub use questions::{Answer, Answers, Asking};
+pub use client::HubClient;
+pub use hub::{HubRegistration, Hub, InFlightPublish};
+pub use questions::{QueryOutcome, QueryHandler, InFlightQuery};
 
 /// How long a publisher waits for the processes that got a message to say to how many they handed it.
 pub(crate) const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a name is the name of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Space {
+pub enum ChannelSpace {
     /// SUBSCRIBE.
     Channels,
     /// PSUBSCRIBE.
@@ -36,25 +36,25 @@ pub enum Space {
     ShardChannels,
 }
 
-impl Space {
+impl ChannelSpace {
     /// All of them.
-    pub const ALL: [Space; 3] = [Space::Channels, Space::Patterns, Space::ShardChannels];
+    pub const ALL: [ChannelSpace; 3] = [ChannelSpace::Channels, ChannelSpace::Patterns, ChannelSpace::ShardChannels];
 
     pub(crate) fn to_wire(self) -> WireSpace {
         match self {
-            Space::Channels => WireSpace::Channels,
-            Space::Patterns => WireSpace::Patterns,
-            Space::ShardChannels => WireSpace::ShardChannels,
+            ChannelSpace::Channels => WireSpace::Channels,
+            ChannelSpace::Patterns => WireSpace::Patterns,
+            ChannelSpace::ShardChannels => WireSpace::ShardChannels,
         }
     }
 
     /// `None` for what has no subscribers.
-    pub fn of_wire(space: WireSpace) -> Option<Space> {
+    pub fn of_wire(space: WireSpace) -> Option<ChannelSpace> {
         match space {
             WireSpace::Unspecified | WireSpace::Processes => None,
-            WireSpace::Channels => Some(Space::Channels),
-            WireSpace::Patterns => Some(Space::Patterns),
-            WireSpace::ShardChannels => Some(Space::ShardChannels),
+            WireSpace::Channels => Some(ChannelSpace::Channels),
+            WireSpace::Patterns => Some(ChannelSpace::Patterns),
+            WireSpace::ShardChannels => Some(ChannelSpace::ShardChannels),
         }
     }
 }
@@ -65,7 +65,7 @@ pub struct Message {
     /// Only its users hear of it.
     pub database: DatabaseId,
     /// Channels (patterns match these too) or shard channels.
-    pub space: Space,
+    pub space: ChannelSpace,
     pub channel: Bytes,
     pub payload: Bytes,
 }
@@ -77,8 +77,8 @@ pub trait Deliver: Send + Sync + Debug {
     fn deliver(&self, message: &Message, publisher: u64) -> u64;
 
     /// How many subscribers a channel has; patterns do not count.
-    fn census(&self, database: DatabaseId, space: Space, channel: &[u8]) -> u64;
+    fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64;
 
     /// All names that users of a database want.
-    fn names(&self, database: DatabaseId, space: Space) -> Vec<Bytes>;
+    fn names(&self, database: DatabaseId, space: ChannelSpace) -> Vec<Bytes>;
 }

@@ -32,30 +32,30 @@ const SHARE_MIN: f64 = 0.001;
 
 /// The parts of a database's rate and burst that one process may use, between 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Share {
+pub struct RateShare {
     /// The shares of all processes add up to 1.
     pub rate: f64,
     /// The part that the other processes do not use.
     pub burst: f64,
 }
 
-impl Share {
+impl RateShare {
     /// The share of a process that is alone.
-    pub const WHOLE: Share = Share { rate: 1.0, burst: 1.0 };
+    pub const WHOLE: RateShare = RateShare { rate: 1.0, burst: 1.0 };
 }
 
 /// The rate limiter of one database in this process.
-pub trait Limited: Send + Sync + Debug {
+pub trait RateLimited: Send + Sync + Debug {
     /// Commands that were let through or refused since the last call, and the limit per second. `None` without a limit.
     fn take_asked(&self) -> Option<(u64, u64)>;
 
     /// Puts a share into force.
-    fn set_share(&self, share: Share);
+    fn set_share(&self, share: RateShare);
 }
 
 /// The shares of the databases' rate limits.
 #[derive(Debug, Default)]
-pub struct Rates {
+pub struct RateShares {
     own: Mutex<BTreeMap<DatabaseId, LocalLimiter>>,
     /// At the node that is asked: by database and process, the demand as a part of the limit, and when it was told.
     demands: Mutex<BTreeMap<(u32, u64), (f64, Instant)>>,
@@ -63,14 +63,14 @@ pub struct Rates {
 
 #[derive(Debug)]
 struct LocalLimiter {
-    limiter: Weak<dyn Limited>,
+    limiter: Weak<dyn RateLimited>,
     /// A moving average, and when there was a command last.
     demand: Option<(f64, Instant)>,
 }
 
-impl Rates {
+impl RateShares {
     /// Sees to the share of a limiter as long as that lives.
-    pub fn add(&self, database: DatabaseId, limiter: Weak<dyn Limited>) {
+    pub fn add(&self, database: DatabaseId, limiter: Weak<dyn RateLimited>) {
         self.own.lock().insert(database, LocalLimiter { limiter, demand: None });
     }
 
@@ -85,7 +85,7 @@ impl Rates {
                 None if asked == 0 => None,
                 None => Some((part, now)),
                 Some((_, last)) if asked == 0 && now > last + DEMAND_LINGER => {
-                    limiter.set_share(Share::WHOLE);
+                    limiter.set_share(RateShare::WHOLE);
                     None
                 }
                 Some((before, last)) => {
@@ -105,7 +105,7 @@ impl Rates {
         let shares = request.demands.iter().map(|RateDemand { database, demand }| {
             all.remove(&(*database, request.process));
             let others = all.range((*database, 0)..=(*database, u64::MAX)).map(|(_, (demand, _))| *demand);
-            let Share { rate, burst } = fair_share(*demand, others.collect());
+            let RateShare { rate, burst } = fair_share(*demand, others.collect());
             all.insert((*database, request.process), (*demand, now));
             RateShare { database: *database, rate, burst }
         });
@@ -116,14 +116,14 @@ impl Rates {
         let own = self.own.lock();
         for RateShare { database, rate, burst } in response.shares {
             if let Some(limiter) = own.get(&DatabaseId(database)).and_then(|own| own.limiter.upgrade()) {
-                limiter.set_share(Share { rate, burst });
+                limiter.set_share(RateShare { rate, burst });
             }
         }
     }
 }
 
 /// Max-min fairness: no process gets more than another that wants more. Spare capacity is split evenly.
-fn fair_share(own: f64, others: Vec<f64>) -> Share {
+fn fair_share(own: f64, others: Vec<f64>) -> RateShare {
     let mut all = others;
     all.push(own);
     all.sort_by(f64::total_cmp);
@@ -133,11 +133,11 @@ fn fair_share(own: f64, others: Vec<f64>) -> Share {
         if *demand >= level {
             let rate = own.min(level).max(SHARE_MIN);
             // A modest process may rise to the level of the others at once.
-            return Share { rate, burst: level.max(rate) };
+            return RateShare { rate, burst: level.max(rate) };
         }
         left -= demand;
     }
-    Share { rate: (own + left / count).max(SHARE_MIN), burst: own + left }
+    RateShare { rate: (own + left / count).max(SHARE_MIN), burst: own + left }
 }
 
 /// Keeps the shares of this process up to date as long as there is the router.

@@ -22,7 +22,7 @@ use std::{
 
 use meridian_command::{ReplyError, wire};
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, DatabaseId, ShardId, Whereabouts};
+use meridian_topology::{ClusterMap, DatabaseId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -167,7 +167,7 @@ impl Redirects {
         self.heard.lock().get(&database).copied().unwrap_or_default()
     }
 
-    fn hear(&self, database: DatabaseId, version: u64) {
+    fn record_report(&self, database: DatabaseId, version: u64) {
         let mut heard = self.heard.lock();
         let known = heard.entry(database).or_default();
         *known = version.max(*known);
@@ -228,10 +228,10 @@ impl Router {
     }
 
     /// Takes a part that a shard has sent away, and what it has said of the slots.
-    pub(crate) fn redirect(&self, mut part: Part, from: Arc<Link>, owner: Whereabouts) {
+    pub(crate) fn redirect(&self, mut part: Part, from: Arc<Link>, owner: SlotOwner) {
         let Some(this) = self.this() else { return };
         let database = part.database;
-        self.redirects.hear(database, owner.version);
+        self.redirects.record_report(database, owner.version);
         let shard = from.shard();
         let mut all = self.redirects.databases.lock();
         let redirect = all.entry(database).or_default();

@@ -17,16 +17,16 @@ use meridian_rt::{
     clock::Instant,
     net::{Channel, Dialer, Pool},
 };
-use meridian_topology::{ClusterId, ClusterMap, DatabaseId, Epoch, Format, NodeId, ShardId, Whereabouts};
+use meridian_topology::{ClusterId, ClusterMap, DatabaseId, Epoch, Format, NodeId, ShardId, SlotOwner};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{
-    Caches, CrossSlot, Link, Part, Served, Table,
+    ClientCaches, CrossSlotWarnings, Link, Part, ServedUsage, Table,
     auth_lease::AuthLease,
     follower_read::Distances,
     link::{LeaderReport, LinkTarget},
-    local::{Outcome, Replicas, Touched},
+    local::{Outcome, Replicas, TouchedKeys},
     peer::{Peer, PeerEvents},
     pubsub::Hub,
     redirect::{Redirects, slot_overrides::SlotOverrides},
@@ -72,15 +72,15 @@ pub struct Router {
     /// Held while a command for all shards is submitted: two of them reach every shard in the same order.
     pub(crate) submits_to_all: Mutex<()>,
     /// The clients of this process that cache.
-    caches: OnceLock<Weak<dyn Caches>>,
+    caches: OnceLock<Weak<dyn ClientCaches>>,
     tracks: AtomicBool,
     /// What the other nodes have told of their shards.
     pub(crate) shard_stats: ShardStatsCache,
     pub(crate) auth_lease: AuthLease,
     /// Which replicas are near.
     pub(crate) distances: Distances,
-    cross_slot: Arc<CrossSlot>,
-    served: Arc<Served>,
+    cross_slot: Arc<CrossSlotWarnings>,
+    served: Arc<ServedUsage>,
     /// Commands whose slots have moved.
     pub(crate) redirects: Redirects,
 }
@@ -93,10 +93,10 @@ pub(crate) trait LeaderFinder: Send + Sync {
     fn deadline(&self) -> Instant;
 
     /// Who hears of keys that change.
-    fn caches(&self) -> Option<Arc<dyn Caches>>;
+    fn caches(&self) -> Option<Arc<dyn ClientCaches>>;
 
     /// Sends a part where its slots are. Called with the lock of the link that it was sent to, in the order of its client.
-    fn redirect(&self, part: Part, from: Arc<Link>, owner: Whereabouts);
+    fn redirect(&self, part: Part, from: Arc<Link>, owner: SlotOwner);
 }
 
 struct RouterFinder(Weak<Router>);
@@ -110,11 +110,11 @@ impl LeaderFinder for RouterFinder {
         self.0.upgrade().map_or_else(Instant::now, |router| router.deadline())
     }
 
-    fn caches(&self) -> Option<Arc<dyn Caches>> {
+    fn caches(&self) -> Option<Arc<dyn ClientCaches>> {
         self.0.upgrade()?.caches.get()?.upgrade()
     }
 
-    fn redirect(&self, part: Part, from: Arc<Link>, owner: Whereabouts) {
+    fn redirect(&self, part: Part, from: Arc<Link>, owner: SlotOwner) {
         match self.0.upgrade() {
             Some(router) => router.redirect(part, from, owner),
             None => part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER)),
@@ -196,12 +196,12 @@ impl Router {
     }
 
     /// What this process has refused because of keys on several shards.
-    pub fn cross_slot(&self) -> &CrossSlot {
+    pub fn cross_slot(&self) -> &CrossSlotWarnings {
         &self.cross_slot
     }
 
     /// What this process serves to the users of databases.
-    pub fn served(&self) -> &Arc<Served> {
+    pub fn served(&self) -> &Arc<ServedUsage> {
         &self.served
     }
 
@@ -254,7 +254,7 @@ impl Router {
     }
 
     /// Who hears of keys that change, once [`Router::track`] has asked for it. Counts once.
-    pub fn attach(&self, caches: Weak<dyn Caches>) {
+    pub fn attach(&self, caches: Weak<dyn ClientCaches>) {
         // A process has one table of what its clients cache.
         drop(self.caches.set(caches));
     }
@@ -357,7 +357,7 @@ impl Router {
 
     /// The node to which clients may go that want to ask the leader of a shard themselves. `None`: this process takes their
     /// commands, because it leads the shard, or because nobody is known to.
-    pub fn leads_elsewhere(&self, link: &Link) -> Option<NodeId> {
+    pub fn remote_leader(&self, link: &Link) -> Option<NodeId> {
         let leader = link.leader().filter(|leader| self.node() != Some(*leader))?;
         // A replica hears before the link who leads now, or that nobody does: two nodes that each take the other one for the leader
         // would send clients in circles.
@@ -503,7 +503,7 @@ impl PeerEvents for Router {
         }
     }
 
-    fn touched(&self, shard: ShardId, touched: Vec<Touched>) {
+    fn touched(&self, shard: ShardId, touched: Vec<TouchedKeys>) {
         let link = self.links.read().get(&shard).cloned();
         if let Some(link) = link {
             link.touched(&touched);

@@ -141,7 +141,7 @@ pub async fn unconfirmed(
         proxy: None,
         with_proxies: true,
     };
-    let nodes = map.nodes.values().filter(|node| !map.has_dismissed(node.id));
+    let nodes = map.nodes.values().filter(|node| !map.is_decommissioned(node.id));
     let asked = nodes.map(|node| {
         let (channel, request) = (channel(node), request.clone());
         async move {

@@ -74,12 +74,12 @@ pub fn discard<T: Send + 'static>(waste: T) {
 /// Hands the tasks of this thread to another one, in the middle of work that turns out to take long.
 pub fn leave_worker() {
     /// The tasks come back to this thread if no other has taken them when the wait ends.
-    const HANDOVER: Duration = Duration::from_millis(10);
+    const HANDOVER_DELAY: Duration = Duration::from_millis(10);
     if has_threads() {
         let (taken, is_taken) = mpsc::sync_channel(1);
         drop(tokio::spawn(async move { taken.send(()) }));
         // After the timeout the work goes on in place, which costs only time.
-        let _ = tokio::task::block_in_place(|| is_taken.recv_timeout(HANDOVER));
+        let _ = tokio::task::block_in_place(|| is_taken.recv_timeout(HANDOVER_DELAY));
     }
 }
 

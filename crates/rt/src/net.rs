@@ -5,19 +5,19 @@ use std::{io, time::Duration};
 use tonic::service::interceptor::InterceptedService;
 
 mod bearer;
-mod cuts;
+mod partition;
 mod dialer;
 mod pool;
 pub mod tls;
 mod unconfirmed;
-mod watched;
+mod keepalive;
 
 pub use bearer::{AUTHORIZATION, Bearer, sha256};
-pub use cuts::Cuts;
+pub use partition::Partitions;
 pub use dialer::{Dialer, RoundTrip};
 pub use pool::Pool;
 use tls::{MaybeTls, PeerTls};
-pub use watched::Watched;
+pub use keepalive::KeepaliveStream;
 
 #[cfg(not(feature = "sim"))]
 pub use tokio::net::{
@@ -37,10 +37,10 @@ pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer that is silent for this long is asked whether it is there.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// A peer that does not answer for this long is gone. The time runs from when the question is there, see [`Watched`].
+/// A peer that does not answer for this long is gone. The time runs from when the question is there, see [`KeepaliveStream`].
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// HTTP/2 counts from when it asks, and would close a slow link in the middle of a large message.
-const KEEPALIVE_OF_HTTP2: Duration = Duration::from_secs(3600);
+const HTTP2_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Calls that a caller has given up before the server looked at them. Beyond this the connection is closed, and with it
 /// the streams of all shards. A process that stood still for a second finds a vote or two of every shard: by default 20
 /// were enough to lose the connection again just then.
@@ -53,15 +53,15 @@ const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 128 << 20;
 
 /// Accepted connections of a listener, for [`tonic::transport::Server::serve_with_incoming`].
-pub fn incoming(listener: TcpListener) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<Watched>>> {
+pub fn incoming(listener: TcpListener) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<KeepaliveStream>>> {
     Dialer::direct().incoming(listener)
 }
 
 fn accept_all(
     listener: TcpListener,
     tls: Option<PeerTls>,
-    cuts: Option<Cuts>,
-) -> tokio_stream::wrappers::ReceiverStream<io::Result<MaybeTls<Watched>>> {
+    cuts: Option<Partitions>,
+) -> tokio_stream::wrappers::ReceiverStream<io::Result<MaybeTls<KeepaliveStream>>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(16);
     tokio::spawn(async move {
         loop {
@@ -87,7 +87,7 @@ fn accept_all(
                     });
                 }
                 (stream, _) => {
-                    let watched = |stream| Watched::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
+                    let watched = |stream| KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
                     let stream = stream.map(|stream| MaybeTls::Plain(watched(stream)));
                     if sender.send(stream).await.is_err() {
                         return;
@@ -110,7 +110,7 @@ pub fn server() -> tonic::transport::Server {
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_OF_HTTP2))
+        .http2_keepalive_timeout(Some(HTTP2_KEEPALIVE_INTERVAL))
         .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_CALLS))
 }
 

@@ -1,103 +1,101 @@
-//! Traces of some writes: what their parts took, for whoever collects that.
+//! Samples writes for distributed tracing, and opens their [`tracing`] spans.
 //!
-//! Which writes are traced follows from their place in the session that their proxy has with the shard. So the proxy and the leader
-//! choose the same ones, and call them by the same name, without telling each other.
+//! Sampling and span ids follow from a write's session and sequence number. So the proxy and the leader sample the same
+//! writes and agree on their ids, although no trace context travels between them.
+//!
+//! A subscriber exports the spans of [`TARGET`] that have a `trace_id`. It finds these fields:
+//!
+//! | field | meaning |
+//! |---|---|
+//! | `otel.name` | the exported name of the span |
+//! | `trace_id`, `span_id`, `parent_id` | OpenTelemetry's ids; the root span has no `parent_id` |
+//! | `backdate_nanos` | the span started this long before it was opened |
+//! | `duration_nanos` | its duration, if it ended before it was closed |
+//! | `meridian.*` | attributes |
 
 use std::{sync::OnceLock, time::Duration};
 
-use tokio::sync::mpsc;
+use tracing::{Span, field::Empty, info_span};
 
-use crate::{
-    clock::{Instant, wall_micros},
-    random::mix,
-};
+use crate::random::mix;
 
-/// What something took, as a part of a trace.
-#[derive(Clone, Debug)]
-pub struct Span {
-    /// All parts of a write have the same.
-    pub trace: u128,
-    /// Its own number.
-    pub id: u64,
-    /// That of the span that it is a part of; 0 for the whole write.
-    pub parent: u64,
-    /// What it was.
-    pub name: &'static str,
-    /// In microseconds since 1970.
-    pub begun_micros: u64,
-    /// How long it took.
-    pub took: Duration,
-    /// More about it.
-    pub attributes: Vec<(&'static str, u64)>,
+/// The target of all spans of writes.
+pub const TARGET: &str = "meridian_trace";
+
+static SAMPLE_ONE_IN: OnceLock<u64> = OnceLock::new();
+
+/// Samples one in `one_in` writes from now on. Only the first call has an effect.
+pub fn enable(one_in: u64) {
+    SAMPLE_ONE_IN.get_or_init(|| one_in.max(1));
 }
 
-struct Collector {
-    one_in: u64,
-    spans: mpsc::Sender<Span>,
+/// Whether any write is sampled.
+pub fn are_enabled() -> bool {
+    SAMPLE_ONE_IN.get().is_some()
 }
 
-static COLLECTOR: OnceLock<Collector> = OnceLock::new();
-
-/// From now on one in so many writes is traced. Spans that the channel has no room for are dropped. Only the first call counts.
-pub fn collect(one_in: u64, spans: mpsc::Sender<Span>) {
-    COLLECTOR.get_or_init(|| Collector { one_in: one_in.max(1), spans });
+/// Opens the root span of a write that has no sequence number yet. Only [`SampledWrite::close_root`] makes it part of a trace.
+pub fn open_root(database: u32, commands: u32) -> Span {
+    if !are_enabled() {
+        return Span::none();
+    }
+    info_span!(
+        target: TARGET,
+        parent: None,
+        "write",
+        otel.name = Empty,
+        trace_id = Empty,
+        span_id = Empty,
+        meridian.shard = Empty,
+        meridian.database = database,
+        meridian.commands = commands,
+    )
 }
 
-/// Whether any write is traced.
-pub fn are_collected() -> bool {
-    COLLECTOR.get().is_some()
-}
-
-/// A write that is traced.
+/// The trace context of a sampled write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Write {
-    trace: u128,
-    whole: u64,
+pub struct SampledWrite {
+    trace_id: u128,
+    root_id: u64,
 }
 
-impl Write {
-    /// The write with this place in a session, if it is traced.
-    pub fn at(session: u64, sequence: u64) -> Option<Write> {
-        let collector = COLLECTOR.get()?;
-        Write::chosen(session, sequence, collector.one_in)
+impl SampledWrite {
+    /// The write with this sequence number in a session, if it is sampled.
+    pub fn at(session: u64, sequence: u64) -> Option<SampledWrite> {
+        SampledWrite::sample(session, sequence, *SAMPLE_ONE_IN.get()?)
     }
 
-    fn chosen(session: u64, sequence: u64, one_in: u64) -> Option<Write> {
-        let whole = mix(session ^ mix(sequence)) | 1;
-        let trace = u128::from(session) << 64 | u128::from(whole);
-        (session != 0 && (whole >> 1).is_multiple_of(one_in)).then_some(Write { trace, whole })
+    fn sample(session: u64, sequence: u64, one_in: u64) -> Option<SampledWrite> {
+        let root_id = mix(session ^ mix(sequence)) | 1;
+        let trace_id = u128::from(session) << 64 | u128::from(root_id);
+        (session != 0 && (root_id >> 1).is_multiple_of(one_in)).then_some(SampledWrite { trace_id, root_id })
     }
 
-    /// Says how long the whole write took until now.
-    pub fn ends(&self, name: &'static str, begun: Instant, attributes: Vec<(&'static str, u64)>) {
-        self.tell((self.whole, 0), name, (begun, begun.elapsed()), attributes);
+    /// Closes a span from [`open_root`] as the root of this write's trace.
+    pub fn close_root(self, root: Span, command: &str, shard: u32) {
+        root.record("otel.name", command).record("meridian.shard", shard);
+        root.record("trace_id", self.trace_id).record("span_id", self.root_id);
     }
 
-    /// Says how long a part of it took.
-    pub fn part(
-        &self,
-        name: &'static str,
-        begun: Instant,
-        took: Duration,
-        attributes: Vec<(&'static str, u64)>,
-    ) {
-        let number = name.bytes().fold(self.whole, |number, byte| mix(number ^ u64::from(byte)));
-        self.tell((number, self.whole), name, (begun, took), attributes);
+    /// Opens the span of a phase on the leader. Dropping the span ends the phase.
+    pub fn open_phase(self, name: &str) -> Span {
+        info_span!(
+            target: TARGET,
+            parent: None,
+            "phase",
+            otel.name = name,
+            trace_id = self.trace_id,
+            span_id = name.bytes().fold(self.root_id, |id, byte| mix(id ^ u64::from(byte))),
+            parent_id = self.root_id,
+            backdate_nanos = Empty,
+            duration_nanos = Empty,
+        )
     }
 
-    fn tell(
-        &self,
-        (id, parent): (u64, u64),
-        name: &'static str,
-        (begun, took): (Instant, Duration),
-        attributes: Vec<(&'static str, u64)>,
-    ) {
-        let Some(collector) = COLLECTOR.get() else { return };
-        let ago = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let begun_micros = wall_micros().saturating_sub(ago);
-        let span = Span { trace: self.trace, id, parent, name, begun_micros, took, attributes };
-        // Without room it is dropped: nobody waits for traces.
-        let _ = collector.spans.try_send(span);
+    /// Records a phase that started `ago` and was timed elsewhere, such as on the thread that applies the log.
+    pub fn record_phase(self, name: &str, ago: Duration, duration: Duration) {
+        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        self.open_phase(name).record("backdate_nanos", nanos(ago)).record("duration_nanos", nanos(duration));
     }
 }
 
@@ -106,10 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_chooses_the_same_share_of_writes() {
-        let chosen = || (0..10_000).filter_map(|sequence| Write::chosen(7, sequence, 10)).collect::<Vec<_>>();
-        assert_eq!(chosen(), chosen());
-        assert!((800..1200).contains(&chosen().len()), "{}", chosen().len());
-        assert_eq!(Write::chosen(0, 1, 1), None, "that is no write");
+    fn every_process_samples_the_same_share_of_writes() {
+        let sampled =
+            || (0..10_000).filter_map(|sequence| SampledWrite::sample(7, sequence, 10)).collect::<Vec<_>>();
+        assert_eq!(sampled(), sampled());
+        assert!((800..1200).contains(&sampled().len()), "{}", sampled().len());
+        assert_eq!(SampledWrite::sample(0, 1, 1), None, "a command without a session is no write");
     }
 }

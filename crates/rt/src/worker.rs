@@ -92,7 +92,7 @@ impl<T> Sender<T> {
                 runtime.spawn(async move {
                     let begun = Instant::now();
                     pass(PASSES).await;
-                    if begun.elapsed() > PATIENCE {
+                    if begun.elapsed() > TASK_WAIT_TIMEOUT {
                         wake.0.busy.store(BUSY_FOR, Relaxed);
                     }
                     drop(wake);
@@ -144,7 +144,7 @@ impl<T> Sender<T> {
 const PASSES: usize = 4;
 
 /// If that takes longer, the worker does not wait for them any more,
-const PATIENCE: Duration = Duration::from_micros(500);
+const TASK_WAIT_TIMEOUT: Duration = Duration::from_micros(500);
 /// so many times.
 const BUSY_FOR: u32 = 1000;
 

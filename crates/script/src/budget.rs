@@ -17,7 +17,7 @@ use std::{
 
 use mlua::{HookTriggers, Lua, VmState, ffi};
 
-use crate::{Terms, raise::table, work};
+use crate::{RunOptions, raise::table, work};
 
 /// Instructions between two looks.
 const STEP: u32 = 4096;
@@ -41,13 +41,13 @@ const FIRST_FORMAT_TIMES: u64 = 300;
 const USUAL_LIMIT: u64 = 100_000_000;
 
 /// What can be killed looks whether it is meant after so much.
-const LOOK: u64 = 5_000_000;
+const KILL_CHECK_WORK: u64 = 5_000_000;
 
 thread_local! {
     static TEXT_MAX: Cell<usize> = const { Cell::new(0) };
 }
 
-/// [`Terms::text_bytes`] of the run on this thread.
+/// [`RunOptions::text_bytes`] of the run on this thread.
 pub(crate) fn text_max() -> usize {
     TEXT_MAX.get()
 }
@@ -55,7 +55,7 @@ pub(crate) fn text_max() -> usize {
 /// What a run has used of its budget.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
-    /// See [`Terms::format`](crate::Terms::format).
+    /// See [`RunOptions::format`](crate::Terms::format).
     format: Rc<Cell<u8>>,
     /// As the first format counts. The other count is that of [`work`].
     used: Rc<Cell<u64>>,
@@ -84,7 +84,7 @@ impl Budget {
     }
 
     /// Readies it for a run.
-    pub(crate) fn begin(&self, terms: &Terms) {
+    pub(crate) fn begin(&self, terms: &RunOptions) {
         self.format.set(terms.format);
         work::price_for(terms.format);
         self.used.set(0);
@@ -103,7 +103,7 @@ impl Budget {
     fn choose_stop(&self) {
         let end = self.most().saturating_add(1);
         let is_mortal = self.kill.borrow().is_some();
-        work::stop_at(if is_mortal { end.min(work::done() + LOOK) } else { end });
+        work::stop_at(if is_mortal { end.min(work::done() + KILL_CHECK_WORK) } else { end });
     }
 
     /// How much may be done, as [`work`] counts.
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn an_old_entry_ends_when_nobody_can_have_come_to_its_end() {
         let budget = Budget::default();
-        let terms = |format| Terms { format, instructions: 1000, ..crate::tests::terms() };
+        let terms = |format| RunOptions { format, instructions: 1000, ..crate::tests::terms() };
         budget.begin(&terms(1));
         budget.start();
         work::add((USUAL_LIMIT * FIRST_FORMAT_TIMES - 10) as usize);

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::{
-    Terms,
+    RunOptions,
     tests::{run_with, terms},
 };
 
@@ -230,7 +230,7 @@ const PARTS: usize = 4;
 
 /// What the script takes of a processor until it is ended.
 fn time_until_ended(name: &str, before: &str, repeated: &str) -> Duration {
-    let terms = Terms { instructions: INSTRUCTIONS, memory_bytes: 128 << 20, ..terms() };
+    let terms = RunOptions { instructions: INSTRUCTIONS, memory_bytes: 128 << 20, ..terms() };
     let started = processor_time();
     let ended = run_with(&terms, &format!("{before} while true do {repeated} end"), false);
     assert!(ended.contains("exceeded its limit"), "{name}: {ended}");

@@ -1,7 +1,7 @@
 //! Lua scripts and libraries of functions: a sandbox around one call-back, [`Host`].
 //!
 //! Every replica runs every script, so a run is a function of the script, its arguments, what the host answers, and
-//! the [`Terms`] (time, seed, limits): each gets a Lua state that is as good as new (`sandbox.rs`). That also keeps the
+//! the [`RunOptions`] (time, seed, limits): each gets a Lua state that is as good as new (`sandbox.rs`). That also keeps the
 //! tenants of a shard apart. Addresses, clocks and the order in which Lua keeps a table are out of reach of scripts. Owns
 //! conversion between Lua and RESP, `redis.*`, `cjson`, `cmsgpack`, `struct`, `bit`. Does not own which scripts exist, nor
 //! the keyspace.
@@ -50,7 +50,7 @@ pub use host::{Host, Refused};
 pub use library::{FunctionInfo, LibraryInfo, load_library};
 pub use log::{LogLimit, ScriptLog};
 pub use program::Program;
-pub use run::{Call, Terms, call_function, eval};
+pub use run::{Call, RunOptions, call_function, eval};
 pub use sandbox::Batch;
 
 /// See [`Program::sha`].

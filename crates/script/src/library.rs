@@ -9,7 +9,7 @@ use meridian_command::{
 use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use crate::{
-    Program, Terms,
+    Program, RunOptions,
     order::{Key, sorted_keys},
     raise,
     run::with_stack,
@@ -47,7 +47,7 @@ pub(crate) struct Registered {
 ///
 /// # Errors
 /// What is wrong with its head, its code, or what it registers.
-pub fn load_library(library: &Program, terms: &Terms) -> Result<LibraryInfo, ReplyError> {
+pub fn load_library(library: &Program, terms: &RunOptions) -> Result<LibraryInfo, ReplyError> {
     crate::work::begin();
     let head = library_head(library.text())?;
     let run = || {

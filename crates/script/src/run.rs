@@ -22,7 +22,7 @@ const STACK_NEW: usize = 8 << 20;
 
 /// What a run is given besides the script: on every replica the same.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct RunOptions {
     /// The format of the log entry that runs it: how its instructions are counted depends on it. What runs outside the log
     /// takes the newest.
     pub format: u8,
@@ -62,7 +62,7 @@ pub struct Call<'a> {
 /// The error that is the reply.
 pub fn eval(
     host: &mut dyn Host,
-    terms: &Terms,
+    terms: &RunOptions,
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
@@ -77,7 +77,7 @@ pub fn eval(
 /// The error that is the reply.
 pub fn call_function(
     host: &mut dyn Host,
-    terms: &Terms,
+    terms: &RunOptions,
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
@@ -95,7 +95,7 @@ pub fn call_function(
 
 fn run(
     host: &mut dyn Host,
-    terms: &Terms,
+    terms: &RunOptions,
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,
     body: impl FnOnce(&mut Sandbox) -> mlua::Result<Result<Ran, ReplyError>>,

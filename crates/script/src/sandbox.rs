@@ -13,7 +13,7 @@ use meridian_command::ReplyError;
 use mlua::{ChunkMode, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 
 use crate::{
-    Terms, api, bits,
+    RunOptions, api, bits,
     budget::Budget,
     bytecode,
     call::Gate,
@@ -164,7 +164,7 @@ struct Prelude {
 
 impl Sandbox {
     /// A state made ready for one run.
-    pub(crate) fn ready(terms: &Terms) -> mlua::Result<Box<Sandbox>> {
+    pub(crate) fn ready(terms: &RunOptions) -> mlua::Result<Box<Sandbox>> {
         let mut sandbox = match IDLE.take() {
             Some(sandbox) => sandbox,
             None => Box::new(Sandbox::new()?),
@@ -526,7 +526,7 @@ mod tests {
     use crate::Program;
 
     fn run(text: &str) -> String {
-        let terms = Terms { instructions: 1_000_000, memory_bytes: 4 << 20, ..crate::tests::terms() };
+        let terms = RunOptions { instructions: 1_000_000, memory_bytes: 4 << 20, ..crate::tests::terms() };
         let (program, mut sandbox) = (Program::script(text.as_bytes()), Sandbox::ready(&terms).unwrap());
         let answer = match sandbox.run_script(program.sha(), program.code().unwrap(), &[b"key"], &[]).unwrap()
         {

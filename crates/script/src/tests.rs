@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_command::{Command, EngineCommand, Protocol, ReplyWriter};
 
-use crate::{Call, Host, Program, Refused, Terms, call_function, eval, load_library, sha1_hex};
+use crate::{Call, Host, Program, Refused, RunOptions, call_function, eval, load_library, sha1_hex};
 
 #[derive(Default)]
 struct Keys {
@@ -50,8 +50,8 @@ impl Host for Keys {
     }
 }
 
-pub(crate) fn terms() -> Terms {
-    Terms {
+pub(crate) fn terms() -> RunOptions {
+    RunOptions {
         format: 2,
         seed: 1,
         instructions: 100_000_000,
@@ -62,7 +62,7 @@ pub(crate) fn terms() -> Terms {
     }
 }
 
-pub(crate) fn run_with(terms: &Terms, text: &str, read_only: bool) -> String {
+pub(crate) fn run_with(terms: &RunOptions, text: &str, read_only: bool) -> String {
     let sha = sha1_hex(text.as_bytes());
     let program = Program::script(text.as_bytes());
     let call = Call { program: &program, name: &sha, keys: &[b"k1", b"k2"], args: &[b"a1"], read_only };
@@ -81,7 +81,7 @@ fn run(text: &str) -> String {
 
 /// Runs what never ends, with a limit that it comes to soon.
 fn run_endless(text: &str) {
-    let terms = Terms { instructions: 5_000_000, ..terms() };
+    let terms = RunOptions { instructions: 5_000_000, ..terms() };
     let ended = run_with(&terms, text, false);
     assert!(ended.starts_with("-ERR script exceeded its limit of 5000000 instructions"), "{text}: {ended}");
 }
@@ -219,7 +219,7 @@ fn a_run_depends_on_its_terms_alone() {
     let first = run(&text);
     assert!(first.starts_with("*2"), "{first}");
     assert_eq!(first, run(&text));
-    let other = Terms { seed: 2, ..terms() };
+    let other = RunOptions { seed: 2, ..terms() };
     assert_ne!(first, run_with(&other, &text, false));
 }
 
@@ -468,8 +468,8 @@ fn texts_are_searched_as_ever() {
 #[test]
 fn an_old_entry_keeps_its_count() {
     let text = "local s = ('x'):rep(1e6) for i = 1, 200 do s:upper() end return 1";
-    let new = Terms { instructions: 5_000_000, ..terms() };
-    let old = Terms { format: 1, ..new.clone() };
+    let new = RunOptions { instructions: 5_000_000, ..terms() };
+    let old = RunOptions { format: 1, ..new.clone() };
     assert_eq!(run_with(&old, text, false), ":1\r\n");
     assert!(
         run_with(&new, text, false).starts_with("-ERR script exceeded its limit of 5000000 instructions")
@@ -486,7 +486,7 @@ fn an_old_entry_ends_where_it_ended() {
         (18255, "coroutine.wrap(function() for i=1,3000 do end end)()"),
         (16833, "t[#t+1]={cjson.encode({#t,'a'}),('x'):rep(300):upper()}"),
     ] {
-        let terms = Terms { format: 1, instructions: 3_000_000, memory_bytes: 20_000_000, ..terms() };
+        let terms = RunOptions { format: 1, instructions: 3_000_000, memory_bytes: 20_000_000, ..terms() };
         let before = if repeated.is_empty() { "" } else { "local t = {} " };
         let text = format!("{before}while true do redis.call('incr',KEYS[1]) {repeated} end");
         let mut keys = Keys::default();

@@ -123,9 +123,9 @@ const NOBODY: u32 = u32::MAX - 1;
 
 /// A node's log; clones are the same log. It is closed when the last clone and the last [`GroupLog`] are gone.
 #[derive(Clone)]
-pub struct Log(Arc<Shared>);
+pub struct Log(Arc<LogState>);
 
-struct Shared {
+struct LogState {
     groups: Groups,
     segments: Segments,
     counters: Arc<Counters>,
@@ -188,7 +188,7 @@ impl Log {
         // Remains of a torn batch must never come to stand behind new records.
         writer.start(rotate).map_err(failed())?;
         let queue = worker::spawn("log", writer).map_err(failed())?;
-        Ok(Log(Arc::new(Shared { groups, segments, counters, spares, queue })))
+        Ok(Log(Arc::new(LogState { groups, segments, counters, spares, queue })))
     }
 
     /// The log of one group, recovered or new.
@@ -292,7 +292,7 @@ fn send(queue: &Sender<Op>, op: Op) {
 #[derive(Clone)]
 pub struct GroupLog {
     cell: Arc<Cell>,
-    shared: Arc<Shared>,
+    shared: Arc<LogState>,
 }
 
 /// What a group's log holds.

@@ -68,7 +68,7 @@ impl Chosen {
 
 /// Where the search is.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-struct Place {
+struct SearchState {
     known: Chosen,
     unknown: Chosen,
     state: State,
@@ -89,7 +89,7 @@ struct Search<'a> {
     /// Those that may have changed the value at any time after they were called.
     unknown: Vec<&'a Event>,
     deadline: Instant,
-    seen: HashSet<Place>,
+    seen: HashSet<SearchState>,
     /// The most events chosen at once, and what was open there.
     furthest: (usize, Vec<Choice>),
 }
@@ -105,7 +105,7 @@ impl<'a> Search<'a> {
     }
 
     fn run(mut self) -> Verdict {
-        let start = Place::default();
+        let start = SearchState::default();
         let Some(candidates) = self.candidates(&start, 0) else { return Verdict::Linearizable };
         let mut path = vec![(start, candidates)];
         let mut steps = 0_u32;
@@ -138,7 +138,7 @@ impl<'a> Search<'a> {
     }
 
     /// Where a choice leads to; `None` if it contradicts what was answered, or is not worth to be followed.
-    fn step(&self, place: &Place, choice: Choice) -> Option<Place> {
+    fn step(&self, place: &SearchState, choice: Choice) -> Option<SearchState> {
         let event = self.event(choice);
         let blind = matches!(
             (&event.operation, &event.recorded),
@@ -148,7 +148,7 @@ impl<'a> Search<'a> {
             return None;
         }
         let state = apply(&place.state, event)?;
-        let mut next = Place { state, assumed: false, ..place.clone() };
+        let mut next = SearchState { state, assumed: false, ..place.clone() };
         match choice {
             Choice::Known(index) => next.known.insert(index),
             Choice::Unknown(_) if next.state == place.state => return None,
@@ -161,7 +161,7 @@ impl<'a> Search<'a> {
     }
 
     /// What can be chosen next, the best last; `None` if everything that must be chosen is.
-    fn candidates(&mut self, place: &Place, depth: usize) -> Option<Vec<Choice>> {
+    fn candidates(&mut self, place: &SearchState, depth: usize) -> Option<Vec<Choice>> {
         let mut open = Vec::new();
         let mut horizon = u64::MAX;
         for (index, event) in self.known.iter().enumerate().skip(place.known.first) {
@@ -191,7 +191,7 @@ impl<'a> Search<'a> {
     }
 
     /// The events of unknown outcome that can have happened before `horizon`, the first of each kind.
-    fn assumptions(&self, place: &Place, horizon: u64) -> impl Iterator<Item = usize> {
+    fn assumptions(&self, place: &SearchState, horizon: u64) -> impl Iterator<Item = usize> {
         let mut kinds: Vec<&Operation> = Vec::new();
         let mut found = Vec::new();
         for (index, event) in self.unknown.iter().enumerate().skip(place.unknown.first) {

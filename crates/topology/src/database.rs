@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DatabaseId, Format, Move, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
+    AllowList, ClusterMap, DatabaseId, Format, SlotMigration, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
     User,
 };
 
@@ -30,7 +30,7 @@ pub struct Database {
     /// The versions in which shards have last taken over or handed on slots; nothing where that is the newest.
     pub changed: BTreeMap<ShardId, u64>,
     /// The move that is under way.
-    pub moving: Option<Move>,
+    pub moving: Option<SlotMigration>,
     /// The shard that is made for it alone, where it or some of its slots go once that has all of its replicas.
     pub next: Option<ShardId>,
     /// Where it is to live.

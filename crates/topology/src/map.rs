@@ -67,7 +67,7 @@ impl ClusterMap {
     }
 
     /// Whether a node has no part in the cluster any more, whatever its disk says: it was taken out, or declared lost.
-    pub fn has_dismissed(&self, node: NodeId) -> bool {
+    pub fn is_decommissioned(&self, node: NodeId) -> bool {
         let lost = || self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Lost);
         self.removed.contains(&node) || lost()
     }

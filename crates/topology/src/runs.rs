@@ -4,18 +4,18 @@ use crate::{SLOT_COUNT, Slot, SlotRange, all_slots};
 
 /// What is said of slots, by runs: those of which nothing is said are in none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Runs<T> {
+pub struct SlotRuns<T> {
     /// In the order of their slots. None is empty, no slot is in two, and neighbours differ.
     runs: Vec<(SlotRange, T)>,
 }
 
-impl<T> Default for Runs<T> {
-    fn default() -> Runs<T> {
-        Runs { runs: Vec::new() }
+impl<T> Default for SlotRuns<T> {
+    fn default() -> SlotRuns<T> {
+        SlotRuns { runs: Vec::new() }
     }
 }
 
-impl<T: Clone + PartialEq> Runs<T> {
+impl<T: Clone + PartialEq> SlotRuns<T> {
     /// What is said of a slot.
     pub fn get(&self, slot: Slot) -> Option<&T> {
         let at = self.runs.partition_point(|(run, _)| run.last < slot);
@@ -83,7 +83,7 @@ pub fn are_runs(runs: &[SlotRange]) -> bool {
 
 /// The slots that are in none of the runs.
 pub fn other_slots(runs: &[SlotRange]) -> Vec<SlotRange> {
-    let mut others = Runs::default();
+    let mut others = SlotRuns::default();
     others.set(&[all_slots()], &());
     others.clear(runs);
     others.iter().map(|(run, ())| run).collect()
@@ -122,7 +122,7 @@ mod tests {
         fn runs_say_what_was_said_last(
             steps in prop::collection::vec((0..40_u16, 0..10_u16, prop::option::of(0..3_u8)), 0..20),
         ) {
-            let (mut runs, mut slots) = (Runs::default(), [None; 60]);
+            let (mut runs, mut slots) = (SlotRuns::default(), [None; 60]);
             for (first, length, said) in steps {
                 let last = first + length;
                 match said {

@@ -96,7 +96,8 @@ const fn contributions() -> [[u16; 256]; STEP] {
     tables
 }
 
-/// CRC16 (XMODEM), eight bytes at a time: this runs for every key of every command.
+/// CRC16 (XMODEM), eight bytes at a time: this runs for every key of every command. `examples/crc16.rs` compares it with the
+/// `crc16` crate, which takes one byte at a time.
 fn crc16(bytes: &[u8]) -> u16 {
     let (front, steps) = bytes.as_rchunks::<STEP>();
     // The checksum begins with 0, which zeroes in front do not change: they fill the first step.

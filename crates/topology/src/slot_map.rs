@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{Runs, SLOT_COUNT, ShardId, Slot};
+use crate::{SlotRuns, SLOT_COUNT, ShardId, Slot};
 
 /// First and last slot of a run, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl SlotMap {
     /// The same map, but for these slots, which another shard has.
     #[must_use]
     pub fn with(&self, runs: &[SlotRange], owner: ShardId) -> SlotMap {
-        let mut owners = Runs::default();
+        let mut owners = SlotRuns::default();
         self.runs.iter().for_each(|(run, shard)| owners.set(&[*run], shard));
         owners.set(runs, &owner);
         SlotMap { runs: owners.iter().map(|(run, shard)| (run, *shard)).collect() }

@@ -56,7 +56,7 @@ impl BareEngine {
         };
         let args: Vec<&[u8]> = routed.into_iter().chain(args.iter().copied()).collect();
         let mut record = Vec::new();
-        wire::encode(&mut record, Head { command, protocol, numbered: db_index }, args.into_iter());
+        wire::encode(&mut record, Head { command, protocol, db_index }, args.into_iter());
         record
     }
 

@@ -30,7 +30,7 @@ pub enum TransferError {
     Server { address: String, reason: String },
     /// A database cannot be copied out of the cluster.
     #[error(transparent)]
-    Cluster(#[from] meridian_router::CopyError),
+    Cluster(#[from] meridian_router::DatabaseExportError),
     /// All other data has arrived, but these keys have not.
     #[error("{count} keys are not taken. The first is {first}")]
     KeysOmitted { count: usize, first: String },

@@ -20,7 +20,7 @@ pub struct Bare {
     /// Of the calls to come.
     pub protocol: Protocol,
     /// The numbered database of the calls to come.
-    pub numbered: u8,
+    pub db_index: u8,
     /// When the calls to come take place.
     pub now_ms: u64,
     /// Answer reads outside the log where possible, as a leader does.
@@ -35,7 +35,7 @@ impl Bare {
             entries: Vec::new(),
             events: Vec::new(),
             protocol,
-            numbered: 0,
+            db_index: 0,
             now_ms,
             read_outside: false,
         }
@@ -55,7 +55,7 @@ impl Bare {
                 return reply;
             }
         };
-        let record = BareEngine::record(command, self.protocol, self.numbered, &call[name_len..]);
+        let record = BareEngine::record(command, self.protocol, self.db_index, &call[name_len..]);
         let reply = if command.spec().is_write() || !self.read_outside {
             self.apply(&record)
         } else {
@@ -74,7 +74,7 @@ impl Bare {
     /// # Panics
     /// If the engine does not take it.
     pub fn set(&mut self, name: &[u8], value: &[u8]) {
-        let record = BareEngine::record(EngineCommand::Setting, self.protocol, self.numbered, &[name, value]);
+        let record = BareEngine::record(EngineCommand::Setting, self.protocol, self.db_index, &[name, value]);
         assert_eq!(self.apply(&record).escape_ascii().to_string(), "+OK\\r\\n");
     }
 
@@ -121,7 +121,7 @@ impl Target for Bare {
         match call {
             [name, number] if name.eq_ignore_ascii_case(b"SELECT") => {
                 let number = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
-                self.numbered = number.expect("the number of a numbered database");
+                self.db_index = number.expect("the number of a numbered database");
                 b"+OK\r\n".to_vec()
             }
             [name, set, pairs @ ..]

@@ -85,7 +85,7 @@ impl Shard {
     /// As [`Shard::call`], for internal commands too. Panics if the engine refuses an entry that is well formed.
     pub(crate) fn execute(&mut self, command: EngineCommand, protocol: Protocol, args: &[&[u8]]) -> Vec<u8> {
         let mut record = Vec::new();
-        wire::encode(&mut record, Head { command, protocol, numbered: 0 }, args.iter().copied());
+        wire::encode(&mut record, Head { command, protocol, db_index: 0 }, args.iter().copied());
         let index = self.engine.index() + 1;
         let mut builder = Builder::new(Header { time_ms: TIME_MS, seed: index });
         builder.section(

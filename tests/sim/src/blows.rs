@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use meridian_engine::MoveStep;
+use meridian_engine::MigrationStep;
 use meridian_raft::Leadership;
 use meridian_topology::{NodeId, ShardId};
 
@@ -90,7 +90,7 @@ impl Watch {
         for running in world.nodes.lock().values() {
             for shard in running.shards.all() {
                 match shard.move_step(database) {
-                    Some(MoveStep::Coming) => to = Some(shard.id()),
+                    Some(MigrationStep::Coming) => to = Some(shard.id()),
                     Some(step) => from = Some((shard.id(), step)),
                     None => {}
                 }
@@ -99,12 +99,12 @@ impl Watch {
         let step = match (from.map(|(_, step)| step), to) {
             (None, None) => return None,
             (None, Some(_)) => Step::Expect,
-            (Some(MoveStep::Lent), _) => {
+            (Some(MigrationStep::Lent), _) => {
                 self.lent += 1;
                 if self.lent > COPYING { Step::Copy } else { Step::Lend }
             }
-            (Some(MoveStep::Closed), Some(_)) => Step::Close,
-            (Some(MoveStep::Closed), None) => Step::Open,
+            (Some(MigrationStep::Closed), Some(_)) => Step::Close,
+            (Some(MigrationStep::Closed), None) => Step::Open,
             (Some(_), _) => Step::Drop,
         };
         if !matches!(step, Step::Lend | Step::Copy) {

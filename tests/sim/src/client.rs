@@ -7,8 +7,8 @@ use meridian_command::{EngineCommand, Protocol, ReplyError, wire};
 use meridian_proxy::DatabaseState;
 use meridian_resp::{Value, decode};
 use meridian_router::{
-    ForAll, Router,
-    local::{NearAnswer, Shown, Wanted},
+    AllShardsCall, Router,
+    local::{FollowerReadReply, ReadPoint, ReadBound},
 };
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 use tokio::sync::Mutex;
@@ -99,7 +99,7 @@ impl Client {
     /// Leaves every database one command in each entry, so that shards defer the others.
     async fn tighten_budget(self) {
         let commands = wire::record(EngineCommand::Setting, &[b"batch-max-work", b"1"]);
-        let call = ForAll { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 1, commands };
+        let call = AllShardsCall { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 1, commands };
         let result = Arc::clone(&self.router).call_all(call).await;
         self.world.note(format!("{} tightens the budget: {result:?}", self.host));
     }
@@ -150,27 +150,27 @@ impl Client {
     }
 
     /// Reads a counter near this host, as new as is wanted; from the leader if no replica can tell.
-    pub(crate) async fn read_near(&self, key: &Bytes, wanted: Wanted) -> Result<(i64, Shown), NoReply> {
+    pub(crate) async fn follower_read(&self, key: &Bytes, wanted: ReadBound) -> Result<(i64, ReadPoint), NoReply> {
         let table = self.router.table();
         let database = self.world.scenario.database();
         let owner = table.owner(database, slot_of(key)).expect("the map has the database");
         let link = table.link(owner);
-        let wanted = Wanted { slot_version: table.version_on(database, link.shard()), ..wanted };
-        let head = wire::Head { command: EngineCommand::Get, protocol: Protocol::Resp3, numbered: 0 };
+        let wanted = ReadBound { slot_version: table.version_on(database, link.shard()), ..wanted };
+        let head = wire::Head { command: EngineCommand::Get, protocol: Protocol::Resp3, db_index: 0 };
         let mut record = Vec::new();
         wire::encode(&mut record, head, [&key[..]].into_iter());
         let mut replies = Vec::new();
         // As a proxy does: while the database moves, its leaders know where it is.
         let is_still = self.router.newest_slot_version(database) <= table.slot_version(database);
-        let near = is_still.then(|| self.router.read_near(link, database, wanted, &record, &mut replies));
-        let answer = match near.unwrap_or(NearAnswer::Behind) {
-            NearAnswer::Done(shown) => Some((Bytes::from(replies), shown)),
-            NearAnswer::Later => self.router.read_nearest(link, database, wanted, 1, record.into()).await,
-            NearAnswer::Behind => None,
+        let near = is_still.then(|| self.router.follower_read(link, database, wanted, &record, &mut replies));
+        let answer = match near.unwrap_or(FollowerReadReply::Behind) {
+            FollowerReadReply::Done(shown) => Some((Bytes::from(replies), shown)),
+            FollowerReadReply::Later => self.router.read_nearest_replica(link, database, wanted, 1, record.into()).await,
+            FollowerReadReply::Behind => None,
         };
         let Some((replies, shown)) = answer else {
             let value = self.call(EngineCommand::Get, &[key]).await?;
-            return Ok((number(&value), Shown { index: link.index(), age: Duration::ZERO }));
+            return Ok((number(&value), ReadPoint { index: link.index(), age: Duration::ZERO }));
         };
         let value = single(&replies).ok_or(NoReply::Unknown)?;
         let (host, id) = (&self.host, self.number);

@@ -8,9 +8,9 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_command::EngineCommand;
-use meridian_node::Follower;
+use meridian_node::MapWatcher;
 use meridian_resp::Value;
-use meridian_router::{Router, RouterOptions, local::Wanted};
+use meridian_router::{Router, RouterOptions, local::ReadBound};
 use meridian_rt::net::Dialer;
 use meridian_testkit::{Operation, Recorded};
 
@@ -41,7 +41,7 @@ pub(crate) async fn client_host(world: Arc<World>, number: u64) -> turmoil::Resu
     let map = if world.scenario.managed {
         let disk = world.client_disk(&host).mount();
         let seeds = world.scenario.node_ids().map(address).collect();
-        let started = Follower::start(disk, Path::new("/data"), seeds, Dialer::direct()).await?;
+        let started = MapWatcher::start(disk, Path::new("/data"), seeds, Dialer::direct()).await?;
         started.ready().await;
         missing_some(follower.insert(started).map(), Draw::new(world.scenario.seed, 100 + number))
     } else {
@@ -297,14 +297,14 @@ pub(crate) async fn follower_reads(mut client: Client) {
             30..65 if client.world.scenario.moves => continue,
             30..65 => {
                 let index = session.indexes.get(&shard).copied().unwrap_or_default();
-                let wanted = Wanted { index, ..Wanted::default() };
-                let Ok((value, shown)) = client.read_near(&key, wanted).await else { continue };
+                let wanted = ReadBound { index, ..ReadBound::default() };
+                let Ok((value, shown)) = client.follower_read(&key, wanted).await else { continue };
                 (value, shown.index)
             }
             65..95 => {
                 let age = Duration::from_millis(*client.draw.pick(&[50, 200, 1000]));
-                let wanted = Wanted { max_age: Some(age), ..Wanted::default() };
-                if let Ok((value, _)) = client.read_near(&key, wanted).await {
+                let wanted = ReadBound { max_age: Some(age), ..ReadBound::default() };
+                if let Ok((value, _)) = client.follower_read(&key, wanted).await {
                     let acknowledged = client.world.acknowledged.lock();
                     let age = age.as_micros() as u64;
                     client.world.demand(acknowledged.judge(&key, value, began, age));

@@ -3,7 +3,7 @@ use std::{fs, path::PathBuf, time::Duration};
 use meridian_rt::disk::{RealDisk, SimDisk};
 
 use super::*;
-use crate::{Misfit, Whole, verify};
+use crate::{ChainError, VerifiedChain, verify};
 
 const PATH: &str = "/data/audit.log";
 
@@ -32,7 +32,7 @@ fn copied(disk: &SimDisk) -> tempfile::TempDir {
     folder
 }
 
-fn verified(disk: &SimDisk) -> Whole {
+fn verified(disk: &SimDisk) -> VerifiedChain {
     verify(&[copied(disk).path().to_owned()]).unwrap()
 }
 
@@ -86,7 +86,7 @@ async fn a_full_disk_refuses_what_is_allowed_and_keeps_what_has_happened() {
     let commands = ["ACL LIST", "AUTH", "ACL DELUSER", "GET"];
     assert_eq!(text.lines().count(), commands.len(), "{text}");
     assert!(text.lines().zip(commands).all(|(line, command)| line.contains(command)), "{text}");
-    assert_eq!(verified(&disk), Whole { first: 1, last: 4, is_torn: false });
+    assert_eq!(verified(&disk), VerifiedChain { first: 1, last: 4, is_torn: false });
 }
 
 #[tokio::test]
@@ -131,11 +131,11 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
         files
     };
     assert!(files(false).len() > 2, "{:?}", files(false));
-    assert_eq!(verify(&files(true)).unwrap(), Whole { first: 1, last: 9, is_torn: false });
+    assert_eq!(verify(&files(true)).unwrap(), VerifiedChain { first: 1, last: 9, is_torn: false });
     // Earlier files may be elsewhere, later ones not.
     let all = files(false);
     assert_eq!(verify(&all[..1]).unwrap().last, 9, "the file without a number is the newest");
-    assert!(matches!(verify(&[all[0].clone(), all[1].clone()]), Err(Misfit::Record { .. })));
+    assert!(matches!(verify(&[all[0].clone(), all[1].clone()]), Err(ChainError::Record { .. })));
     let full = &all[1];
     let text = fs::read_to_string(full).unwrap();
     fs::write(full, text.replacen("bob", "eve", 1)).unwrap();

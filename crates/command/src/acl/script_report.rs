@@ -53,10 +53,10 @@ impl ScriptReport {
     }
 
     /// Notes that something was executed.
-    pub fn add_executed(&mut self, numbered: u8, words: &[&[u8]]) {
+    pub fn add_executed(&mut self, db_index: u8, words: &[&[u8]]) {
         self.bytes += words.iter().map(|word| word.len() + 4).sum::<usize>();
         if self.bytes <= EXECUTED_BYTES {
-            self.executed.push((numbered, words.iter().map(|word| word.to_vec()).collect()));
+            self.executed.push((db_index, words.iter().map(|word| word.to_vec()).collect()));
         }
     }
 
@@ -71,8 +71,8 @@ impl ScriptReport {
 
     /// Adds what else there is to tell.
     pub fn merge(&mut self, other: ScriptReport) {
-        for (numbered, words) in other.executed {
-            self.add_executed(numbered, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        for (db_index, words) in other.executed {
+            self.add_executed(db_index, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         }
         for (reason, object, count) in other.refused {
             self.add(&other.user, reason, object, count);
@@ -100,9 +100,9 @@ impl ScriptReport {
             put_count(&mut body, *count as usize);
             put(&mut body, object);
         }
-        for (numbered, words) in &self.executed {
+        for (db_index, words) in &self.executed {
             body.push(EXECUTED);
-            put_count(&mut body, usize::from(*numbered));
+            put_count(&mut body, usize::from(*db_index));
             let mut texts = Vec::new();
             words.iter().for_each(|word| put(&mut texts, word));
             put(&mut body, &texts);

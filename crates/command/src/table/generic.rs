@@ -12,9 +12,9 @@ use crate::{
 const KEY: Arg = Arg::key("key", 0);
 const READ_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::READ)];
 const UPDATED_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::UPDATES)];
-const LOOKED_AT_KEYS: &[KeySpec] = &[KeySpec::rest(1, 1, KeyFlags::LOOK)];
+const LOOKED_AT_KEYS: &[KeySpec] = &[KeySpec::rest(1, 1, KeyFlags::METADATA)];
 const REMOVED_KEYS: &[KeySpec] = &[KeySpec::rest(1, 1, KeyFlags::REMOVE)];
-const OBJECT_KEY: &[KeySpec] = &[KeySpec::at(2, KeyFlags::LOOK)];
+const OBJECT_KEY: &[KeySpec] = &[KeySpec::at(2, KeyFlags::METADATA)];
 const SUMMED: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 const EVERYWHERE: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 const VARYING: &[&str] = &["nondeterministic_output"];
@@ -118,7 +118,7 @@ pub(super) const PERSIST: Row = Row::write("PERSIST", Generic, Exactly(2))
     .doc("2.2.0", "Removes the expiry of a key.", "O(1)");
 
 pub(super) const TYPE: Row = Row::read("TYPE", Generic, Exactly(2))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY])
     .doc("1.0.0", "Returns the type of the value of a key.", "O(1)");

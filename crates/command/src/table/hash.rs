@@ -55,19 +55,19 @@ pub(super) const HDEL: Row = Row::write("HDEL", Hash, AtLeast(3))
     );
 
 pub(super) const HLEN: Row = Row::read("HLEN", Hash, Exactly(2))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY])
     .doc("2.0.0", "Returns how many fields a hash has.", "O(1)");
 
 pub(super) const HSTRLEN: Row = Row::read("HSTRLEN", Hash, Exactly(3))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY, Arg::string("field")])
     .doc("3.2.0", "Returns the length of the value of a field.", "O(1)");
 
 pub(super) const HEXISTS: Row = Row::read("HEXISTS", Hash, Exactly(3))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY, Arg::string("field")])
     .doc("2.0.0", "Tells whether a hash has a field.", "O(1)");

@@ -161,7 +161,7 @@ pub(super) const MEMORY: Row =
     Row::container("MEMORY", Server).doc("4.0.0", "Holds commands about memory.", "Depends on subcommand.");
 
 pub(super) const MEMORY_USAGE: Row = Row::read("MEMORY|USAGE", Server, AtLeast(3))
-    .keys(&[KeySpec::at(2, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(2, KeyFlags::METADATA)])
     .family(Categories::empty())
     .args(&[Arg::key("key", 0), Arg::integer("count").token("SAMPLES").optional()])
     .doc("4.0.0", "Estimates the memory of a key.", "O(N) where N is the number of samples.");

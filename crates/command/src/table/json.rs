@@ -15,7 +15,7 @@ const PATH: Arg = Arg::string("path");
 const SOME_PATH: Arg = Arg::string("path").optional();
 const VALUE: Arg = Arg::string("value");
 const READ_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::READ)];
-const LOOKED_AT_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::LOOK)];
+const LOOKED_AT_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::METADATA)];
 const CHANGED_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::READ_UPDATE)];
 const UPDATED_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::UPDATES)];
 const REMOVED_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::REMOVE)];
@@ -190,7 +190,7 @@ pub(super) const DEBUG: Row = Row::container("JSON.DEBUG", Json).doc(
 );
 
 pub(super) const DEBUG_MEMORY: Row = Row::read("JSON.DEBUG|MEMORY", Json, AtLeast(3))
-    .keys(&[KeySpec::at(2, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(2, KeyFlags::METADATA)])
     .args(&[KEY, SOME_PATH])
     .doc("1.0.0", "Returns how much memory the values at a path take.", COST);
 

@@ -72,7 +72,7 @@ pub(super) const RPOP: Row = Row::write("RPOP", List, AtLeast(2))
     );
 
 pub(super) const LLEN: Row = Row::read("LLEN", List, Exactly(2))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[Arg::key("key", 0)])
     .doc("1.0.0", "Returns how many elements a list has.", "O(1)");

@@ -28,7 +28,7 @@ pub(super) const SREM: Row = Row::write("SREM", Set, AtLeast(3))
     );
 
 pub(super) const SISMEMBER: Row = Row::read("SISMEMBER", Set, Exactly(3))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY, Arg::string("member")])
     .doc("1.0.0", "Tells whether something is a member of a set.", "O(1)");
@@ -44,7 +44,7 @@ pub(super) const SMISMEMBER: Row = Row::read("SMISMEMBER", Set, AtLeast(3))
     );
 
 pub(super) const SCARD: Row = Row::read("SCARD", Set, Exactly(2))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY])
     .doc("1.0.0", "Returns how many members a set has.", "O(1)");

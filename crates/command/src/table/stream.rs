@@ -128,7 +128,7 @@ pub(super) const XTRIM: Row = Row::write("XTRIM", Stream, AtLeast(4))
     );
 
 pub(super) const XLEN: Row = Row::read("XLEN", Stream, Exactly(2))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY])
     .doc("5.0.0", "Returns the number of entries of a stream.", "O(1)");

@@ -212,7 +212,7 @@ pub(super) const APPEND: Row = Row::write("APPEND", String, Exactly(3))
     .doc("2.0.0", "Appends to the value of a key.", "O(1), amortised over the growth of the value.");
 
 pub(super) const STRLEN: Row = Row::read("STRLEN", String, Exactly(2))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[KEY])
     .doc("2.2.0", "Returns the length of the value of a key.", "O(1)");

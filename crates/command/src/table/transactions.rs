@@ -39,7 +39,7 @@ pub(super) const UNWATCH: Row = Row::local("UNWATCH", Transactions, Exactly(1)).
 pub(super) const WATCH: Row = Row::local("WATCH", Transactions, AtLeast(2))
     .flags(ANYTIME)
     .fast()
-    .keys(&[KeySpec::rest(1, 1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::rest(1, 1, KeyFlags::METADATA)])
     .args(&[Arg::key("key", 0).multiple()])
     .doc("2.2.0", "Lets EXEC fail if one of the keys changes before it.", "O(1) for every key.")
     .differs(ONE_SHARD);

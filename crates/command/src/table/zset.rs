@@ -47,7 +47,7 @@ pub(super) const ZREM: Row = Row::write("ZREM", SortedSet, AtLeast(3))
     );
 
 pub(super) const ZCARD: Row = Row::read("ZCARD", SortedSet, Exactly(2))
-    .keys(&[KeySpec::at(1, KeyFlags::LOOK)])
+    .keys(&[KeySpec::at(1, KeyFlags::METADATA)])
     .fast()
     .args(&[Arg::key("key", 0)])
     .doc("1.2.0", "Returns how many members a sorted set has.", "O(1)");

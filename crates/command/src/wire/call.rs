@@ -75,7 +75,7 @@ mod tests {
 
     fn record(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode(&mut bytes, Head { command, protocol: Protocol::Resp2, numbered: 0 }, args.iter().copied());
+        encode(&mut bytes, Head { command, protocol: Protocol::Resp2, db_index: 0 }, args.iter().copied());
         bytes
     }
 

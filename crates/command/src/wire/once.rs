@@ -52,7 +52,7 @@ impl<'a> Once<'a> {
 pub fn fingerprint(head: Head, args: &[&[u8]]) -> u128 {
     let mut hasher = SipHasher13::new_with_keys(0x7368_6172_6573, 0x0077_686f_6c65);
     hasher.write(&head.command.id().to_le_bytes());
-    hasher.write(&[head.numbered]);
+    hasher.write(&[head.db_index]);
     for arg in args {
         hasher.write(&(arg.len() as u64).to_le_bytes());
         hasher.write(arg);

@@ -10,7 +10,7 @@ use crate::{
     budget::{BATCH_REPLY_BYTES, Meter, cost},
     dispatch::{Handler, answer_locally, handler},
     key_watch::{Origin, Rank},
-    keyspace::{NUMBERED_COUNT, Reader, Writer},
+    keyspace::{DB_COUNT, Reader, Writer},
 };
 
 /// Whether memory is full and a command may need more. What scripts and transactions hold is looked at by themselves;
@@ -80,7 +80,7 @@ fn handle(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
     let (command, args) = (call.head.command, call.args());
-    writer.select(call.head.numbered);
+    writer.select(call.head.db_index);
     writer.leave_untouched(untouched(call));
     // Earlier versions do not know of it, and apply the same entries.
     reply.set_lenient(call.manner.lenient && u32::from(writer.format()) >= Format::LENIENCE.0);
@@ -118,7 +118,7 @@ pub(crate) fn answer_read(
     if matches!(handler, Handler::Write(_)) {
         return false;
     }
-    reader.select(call.head.numbered);
+    reader.select(call.head.db_index);
     reader.leave_untouched(untouched(call));
     framed(reader.meter(), call, replies, |reply| {
         reply.set_lenient(call.manner.lenient);
@@ -213,7 +213,7 @@ const NAME_WORDS_COUNT: usize = {
 
 /// Refuses what handlers may rely on not to happen: the proxy has checked it, but proxies can be wrong.
 fn check(call: &Call<'_>) -> Result<(), ReplyError> {
-    if call.head.numbered >= NUMBERED_COUNT {
+    if call.head.db_index >= DB_COUNT {
         return Err(ReplyError::DB_OUT_OF_RANGE);
     }
     let spec = call.head.command.spec();

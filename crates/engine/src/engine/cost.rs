@@ -27,7 +27,7 @@ const LONG_KEYS: usize = 50_000;
 
 /// What is expected of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effort {
+pub enum ExpectedCost {
     /// Less than a few milliseconds.
     Short,
     /// Nobody knows before it has run.
@@ -38,9 +38,9 @@ pub enum Effort {
 
 impl Engine {
     /// What is expected of the most laborious command of an entry.
-    pub fn effort_of_entry(&self, entry: &[u8]) -> Effort {
-        let Ok(entry) = Entry::parse(entry) else { return Effort::Short };
-        let (mut sections, mut effort) = (entry.sections(), Effort::Short);
+    pub fn effort_of_entry(&self, entry: &[u8]) -> ExpectedCost {
+        let Ok(entry) = Entry::parse(entry) else { return ExpectedCost::Short };
+        let (mut sections, mut effort) = (entry.sections(), ExpectedCost::Short);
         while let Ok(Some((head, commands))) = sections.next() {
             effort = effort.max(self.effort(head.database, commands));
         }
@@ -48,9 +48,9 @@ impl Engine {
     }
 
     /// What is expected of the most laborious of some command records.
-    pub fn effort(&self, database: DatabaseId, commands: &[u8]) -> Effort {
+    pub fn effort(&self, database: DatabaseId, commands: &[u8]) -> ExpectedCost {
         if !wire::commands(commands).any(grows) {
-            return Effort::Short;
+            return ExpectedCost::Short;
         }
         let (random, meter) = (Random::new(0), Meter::unlimited());
         let (id, database) = (database.0, self.store.databases.get(&database.0));
@@ -60,18 +60,18 @@ impl Engine {
     }
 }
 
-fn most(local: Local, reader: &mut Reader<'_>, commands: &[u8]) -> Effort {
+fn most(local: Local, reader: &mut Reader<'_>, commands: &[u8]) -> ExpectedCost {
     let calls = Records::new(commands).flatten().filter(|call| grows(call.head.command));
-    calls.map(|call| effort(local, reader, &call)).max().unwrap_or(Effort::Short)
+    calls.map(|call| effort(local, reader, &call)).max().unwrap_or(ExpectedCost::Short)
 }
 
-fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
+fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCost {
     let spec = call.head.command.spec();
-    reader.select(call.head.numbered);
+    reader.select(call.head.db_index);
     let is_long = match call.head.command {
         EngineCommand::ExecuteAll => return most(local, reader, &call.args()[1]),
         EngineCommand::ExecuteOnce => {
-            return call.args().get(2).map_or(Effort::Short, |one| most(local, reader, one));
+            return call.args().get(2).map_or(ExpectedCost::Short, |one| most(local, reader, one));
         }
         // Grows with the product of two lengths.
         EngineCommand::Lcs => true,
@@ -82,7 +82,7 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
         // Counts a hundred thousand elements, whatever there is.
         EngineCommand::Pfselftest | EngineCommand::RestorePiece => true,
         _ if spec.is_internal() => false,
-        _ if spec.group == Group::Scripting => return Effort::Script,
+        _ if spec.group == Group::Scripting => return ExpectedCost::Script,
         _ if spec.keys.is_empty() => reader.keyspace().is_some_and(|keyspace| keyspace.keys() > LONG_KEYS),
         // What is not a key is hardly ever the name of one.
         _ => call
@@ -91,7 +91,7 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> Effort {
             .filter_map(|arg| reader.peek(arg))
             .any(|record| Record::heap_size(record).bytes(local) > LONG_BYTES),
     };
-    if is_long { Effort::Long } else { Effort::Short }
+    if is_long { ExpectedCost::Long } else { ExpectedCost::Short }
 }
 
 /// Whether the command's time grows with what it finds.
@@ -108,7 +108,7 @@ mod tests {
 
     fn record(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let head = Head { command, protocol: Protocol::Resp2, numbered: 0 };
+        let head = Head { command, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut bytes, head, args.iter().copied());
         bytes
     }
@@ -134,18 +134,18 @@ mod tests {
             assert_eq!(effort, engine.effort_of_entry(&entry(&[record(C::Get, &[b"x"]), commands])));
             effort
         };
-        assert_eq!(effort(&engine, C::Get, &[b"long"]), Effort::Short);
-        assert_eq!(effort(&engine, C::Set, &[b"long", b"y"]), Effort::Short);
-        assert_eq!(effort(&engine, C::Mset, &[b"long", b"y"]), Effort::Short);
-        assert_eq!(effort(&engine, C::Bitcount, &[b"short"]), Effort::Short);
-        assert_eq!(effort(&engine, C::Bitcount, &[b"long"]), Effort::Long);
-        assert_eq!(effort(&engine, C::Eval, &[b"return 1", b"0"]), Effort::Script);
-        assert_eq!(effort(&engine, C::ExecuteAll, &[b"", &record(C::Bitcount, &[b"long"])]), Effort::Long);
+        assert_eq!(effort(&engine, C::Get, &[b"long"]), ExpectedCost::Short);
+        assert_eq!(effort(&engine, C::Set, &[b"long", b"y"]), ExpectedCost::Short);
+        assert_eq!(effort(&engine, C::Mset, &[b"long", b"y"]), ExpectedCost::Short);
+        assert_eq!(effort(&engine, C::Bitcount, &[b"short"]), ExpectedCost::Short);
+        assert_eq!(effort(&engine, C::Bitcount, &[b"long"]), ExpectedCost::Long);
+        assert_eq!(effort(&engine, C::Eval, &[b"return 1", b"0"]), ExpectedCost::Script);
+        assert_eq!(effort(&engine, C::ExecuteAll, &[b"", &record(C::Bitcount, &[b"long"])]), ExpectedCost::Long);
         let once: [&[u8]; 3] = [b"key", b"", &record(C::Bitcount, &[b"long"])];
-        assert_eq!(effort(&engine, C::ExecuteOnce, &once), Effort::Long);
-        assert_eq!(effort(&engine, C::Keys, &[b"*"]), Effort::Short);
+        assert_eq!(effort(&engine, C::ExecuteOnce, &once), ExpectedCost::Long);
+        assert_eq!(effort(&engine, C::Keys, &[b"*"]), ExpectedCost::Short);
         let keys = (0..=LONG_KEYS).map(|key| record(C::Set, &[key.to_string().as_bytes(), b""]));
         engine.apply(2, &entry(&keys.collect::<Vec<_>>())).unwrap();
-        assert_eq!(effort(&engine, C::Keys, &[b"*"]), Effort::Long);
+        assert_eq!(effort(&engine, C::Keys, &[b"*"]), ExpectedCost::Long);
     }
 }

@@ -8,14 +8,14 @@ use super::Engine;
 use crate::{
     digest::Digest,
     entry::FORMAT_OF_OWNERSHIP,
-    keyspace::{Keyspace, NUMBERED_COUNT},
+    keyspace::{Keyspace, DB_COUNT},
     rdb,
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
 };
 
 /// A copy that was begun.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copying {
+pub struct ExportHandle {
     /// For [`Engine::copied`].
     pub number: u64,
     /// The shard's time when it began, in milliseconds since 1970. What has expired by then is left out.
@@ -28,7 +28,7 @@ pub struct Copying {
 
 /// A part of a copy.
 #[derive(Debug)]
-pub struct Copied {
+pub struct ExportChunk {
     time_ms: u64,
     chunk: Vec<u8>,
     large: VecDeque<LargeRecord>,
@@ -39,9 +39,9 @@ pub struct Copied {
 /// The replica has taken over another state since the copy began, so the rest of the copy is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the copy is no longer under way")]
-pub struct CopyLost;
+pub struct ExportLost;
 
-impl Copied {
+impl ExportChunk {
     pub(crate) fn take_chunk(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.chunk)
     }
@@ -87,7 +87,7 @@ impl Engine {
         slot_version: u64,
         slots: &BTreeSet<Slot>,
         number: u64,
-    ) -> Option<Copying> {
+    ) -> Option<ExportHandle> {
         let home = self.store.databases.get(&database.0).map(|database| &database.home);
         let is_refused = home.is_some_and(|home| {
             home.refusal(FORMAT_OF_OWNERSHIP, slot_version, &[]).is_some()
@@ -100,7 +100,7 @@ impl Engine {
         let libraries = known.into_iter().flat_map(|known| known.libraries().iter());
         let libraries = libraries.map(|(_, library)| library.program.text().to_vec()).collect();
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
-        is_begun.then_some(Copying {
+        is_begun.then_some(ExportHandle {
             number,
             time_ms: self.time_ms,
             libraries,
@@ -110,9 +110,9 @@ impl Engine {
 
     /// Begins to copy the keys of a database as they are now, also those of slots that are not served here. `number` is as for
     /// [`Engine::begin_copy`]; `None` if it is taken.
-    pub fn begin_export(&mut self, database: DatabaseId, number: u64) -> Option<Copying> {
+    pub fn begin_export(&mut self, database: DatabaseId, number: u64) -> Option<ExportHandle> {
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
-        is_begun.then_some(Copying {
+        is_begun.then_some(ExportHandle {
             number,
             time_ms: self.time_ms,
             libraries: Vec::new(),
@@ -122,7 +122,7 @@ impl Engine {
 
     fn rdb_version(&self, database: DatabaseId) -> u16 {
         let database = self.store.databases.get(&database.0);
-        let keyspaces = (0..NUMBERED_COUNT).filter_map(|numbered| database?.keyspace(numbered));
+        let keyspaces = (0..DB_COUNT).filter_map(|db_index| database?.keyspace(db_index));
         keyspaces.map(Keyspace::rdb_version).fold(rdb::VERSION, u16::max)
     }
 
@@ -132,9 +132,9 @@ impl Engine {
         &mut self,
         number: u64,
         detail: BTreeSet<(DatabaseId, u16)>,
-    ) -> Option<(Copying, Digest)> {
+    ) -> Option<(ExportHandle, Digest)> {
         let copying =
-            Copying { number, time_ms: self.time_ms, libraries: Vec::new(), rdb_version: rdb::VERSION };
+            ExportHandle { number, time_ms: self.time_ms, libraries: Vec::new(), rdb_version: rdb::VERSION };
         let is_begun = self.store.shared.walks.begin(number, Walk::of_keys());
         is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))
     }
@@ -144,10 +144,10 @@ impl Engine {
     ///
     /// # Errors
     /// If this engine has no such copy.
-    pub fn copied(&mut self, copying: &Copying, budget: usize) -> Result<Option<Copied>, CopyLost> {
-        let walk = self.store.shared.walks.get(copying.number).ok_or(CopyLost)?;
+    pub fn copied(&mut self, copying: &ExportHandle, budget: usize) -> Result<Option<ExportChunk>, ExportLost> {
+        let walk = self.store.shared.walks.get(copying.number).ok_or(ExportLost)?;
         let chunk = walk.chunk(&self.store.databases, budget);
-        Ok(chunk.map(|chunk| Copied {
+        Ok(chunk.map(|chunk| ExportChunk {
             time_ms: copying.time_ms,
             chunk,
             large: walk.take_large(),

@@ -1,17 +1,17 @@
 //! What leaders ask about slots on their way to another shard.
 
-use meridian_topology::{DatabaseId, Slot, SlotRange, Whereabouts};
+use meridian_topology::{DatabaseId, Slot, SlotRange, SlotOwner};
 
 use super::{Engine, redirect};
 use crate::{
     entry::FORMAT_OF_OWNERSHIP,
-    keyspace::NUMBERED_COUNT,
-    migration::{Lent, NoSuchMove, Standing},
+    keyspace::DB_COUNT,
+    migration::{MigrationChunk, NoSuchMove, HostingState},
 };
 
 /// What has become of a move in the log of the shard that is to have the slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub enum ImportState {
     /// Nothing yet.
     Unknown,
     /// It is being copied.
@@ -31,7 +31,7 @@ pub enum Arrival {
 
 /// What a shard has to do with a move that is under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MoveStep {
+pub enum MigrationStep {
     /// It is to have slots, and copies them.
     Coming,
     /// It lends them.
@@ -44,34 +44,34 @@ pub enum MoveStep {
 
 impl Engine {
     /// How far a move is of which the log of this shard knows.
-    pub fn move_step(&self, database: DatabaseId) -> Option<MoveStep> {
+    pub fn move_step(&self, database: DatabaseId) -> Option<MigrationStep> {
         match &self.store.databases.get(&database.0)?.home.standing {
-            Standing::Importing(_) => Some(MoveStep::Coming),
-            Standing::Migrating(_) => Some(MoveStep::Lent),
-            Standing::Closed(_) => Some(MoveStep::Closed),
-            Standing::Freeing(_) => Some(MoveStep::Freeing),
-            Standing::Here | Standing::Gone(_) => None,
+            HostingState::Importing(_) => Some(MigrationStep::Coming),
+            HostingState::Migrating(_) => Some(MigrationStep::Lent),
+            HostingState::Closed(_) => Some(MigrationStep::Closed),
+            HostingState::Freeing(_) => Some(MigrationStep::Freeing),
+            HostingState::Here | HostingState::Gone(_) => None,
         }
     }
 
     /// What has become here of a move to this shard.
-    pub fn arrival(&self, database: DatabaseId, version: u64) -> Arrival {
+    pub fn arrival(&self, database: DatabaseId, version: u64) -> ImportState {
         let Some(home) = self.store.databases.get(&database.0).map(|database| &database.home) else {
-            return Arrival::Unknown;
+            return ImportState::Unknown;
         };
         match &home.standing {
-            Standing::Importing(coming) if coming.version == version => Arrival::Coming {
+            HostingState::Importing(coming) if coming.version == version => ImportState::Coming {
                 position: coming.position.encode(),
                 have: coming.position.changes,
                 is_whole: coming.position.is_whole(),
             },
-            _ if home.last < version => Arrival::Unknown,
-            _ if home.is_served() && home.changed >= version => Arrival::Arrived,
-            _ => Arrival::Refused,
+            _ if home.last < version => ImportState::Unknown,
+            _ if home.is_served() && home.changed >= version => ImportState::Arrived,
+            _ => ImportState::Refused,
         }
     }
 
-    /// Reads on, behind a position of [`Arrival::Coming`], in a database that this shard lends: about `budget` bytes. Any
+    /// Reads on, behind a position of [`ImportState::Coming`], in a database that this shard lends: about `budget` bytes. Any
     /// replica may answer: what it does not know yet has a number that is still to be read.
     ///
     /// # Errors
@@ -82,14 +82,14 @@ impl Engine {
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<Lent, NoSuchMove> {
+    ) -> Result<MigrationChunk, NoSuchMove> {
         self.store.lent(database.0, version, position, budget)
     }
 
     /// The slots of databases that were closed for another shard, and are not dropped yet.
-    pub fn closed(&self) -> impl Iterator<Item = (DatabaseId, Whereabouts, &[SlotRange])> {
+    pub fn closed(&self) -> impl Iterator<Item = (DatabaseId, SlotOwner, &[SlotRange])> {
         self.store.databases.iter().filter_map(|(id, database)| match &database.home.standing {
-            Standing::Closed(lend) => Some((DatabaseId(*id), lend.to, &lend.runs[..])),
+            HostingState::Closed(lend) => Some((DatabaseId(*id), lend.to, &lend.runs[..])),
             _ => None,
         })
     }
@@ -98,7 +98,7 @@ impl Engine {
     pub fn freeing(&self) -> impl Iterator<Item = DatabaseId> {
         let databases = self.store.databases.iter();
         let freeing =
-            databases.filter(|(_, database)| matches!(database.home.standing, Standing::Freeing(_)));
+            databases.filter(|(_, database)| matches!(database.home.standing, HostingState::Freeing(_)));
         freeing.map(|(id, _)| DatabaseId(*id))
     }
 
@@ -107,7 +107,7 @@ impl Engine {
     pub fn strays(&self) -> impl Iterator<Item = (DatabaseId, Vec<SlotRange>)> {
         self.store.databases.iter().filter_map(|(id, database)| {
             let away = Some(database.home.settled_away()).filter(|away| !away.is_empty())?;
-            let mut keyspaces = (0..NUMBERED_COUNT).filter_map(|numbered| database.keyspace(numbered));
+            let mut keyspaces = (0..DB_COUNT).filter_map(|db_index| database.keyspace(db_index));
             keyspaces.any(|keyspace| keyspace.keys_in(&away) > 0).then_some((DatabaseId(*id), away))
         })
     }

@@ -21,7 +21,7 @@ use crate::{
 
 /// The results of a read besides its replies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Looked {
+pub struct ReadOutcome {
     /// Events of keys that were not there.
     pub effects: Vec<Effect>,
     /// A script was ended by [`RunningScripts`](crate::RunningScripts), and its reply says so.
@@ -63,7 +63,7 @@ pub enum ReadError {
     NotARead,
     /// The database is served by another shard, which the log tells whoever asks there.
     #[error("the database is served by another shard")]
-    Elsewhere,
+    Moved,
     /// It exceeds its [`Allowance`].
     #[error("the read needs a larger allowance")]
     Long,
@@ -91,7 +91,7 @@ impl Engine {
         mode: ReadMode,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> Result<Looked, ReadError> {
+    ) -> Result<ReadOutcome, ReadError> {
         let start = replies.len();
         let answered = self.read_all(database, moment, mode, commands, replies);
         if answered.is_err() {
@@ -107,7 +107,7 @@ impl Engine {
         mode: ReadMode,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> Result<Looked, ReadError> {
+    ) -> Result<ReadOutcome, ReadError> {
         let (entry_ms, now_ms) = match moment {
             Moment::Now(now_ms) => (self.time_ms, now_ms),
             Moment::Ahead(now_ms) => (self.time_ms.max(now_ms), now_ms),
@@ -119,7 +119,7 @@ impl Engine {
         let is_away =
             |home: &Home| !home.is_served() && redirect::is_bound(FORMAT_OF_OWNERSHIP, id, home, commands);
         if database.is_some_and(|database| is_away(&database.home)) {
-            return Err(ReadError::Elsewhere);
+            return Err(ReadError::Moved);
         }
         let limits = self.store.shared.limits(database);
         let meter = Meter::new(limits.within(mode.allowance), None);
@@ -160,6 +160,6 @@ impl Engine {
         if let Some(observed) = observed {
             observed.end();
         }
-        Ok(Looked { effects: reader.take_misses(), killed: reader.was_killed() })
+        Ok(ReadOutcome { effects: reader.take_misses(), killed: reader.was_killed() })
     }
 }

@@ -1,7 +1,7 @@
 //! How the shard says, and remembers, that commands have to go to another one: a reply that no client gets.
 
 use meridian_command::{EngineCommand, wire};
-use meridian_topology::{DatabaseId, ShardId, Whereabouts};
+use meridian_topology::{DatabaseId, ShardId, SlotOwner};
 
 use crate::{entry::FORMAT_OF_OWNERSHIP, migration::Home};
 
@@ -25,7 +25,7 @@ pub(super) fn is_bound(format: u8, database: u32, home: &Home, commands: &[u8]) 
 }
 
 /// Appends the reply to one command, with its length.
-pub(super) fn put(place: Whereabouts, replies: &mut Vec<u8>) {
+pub(super) fn put(place: SlotOwner, replies: &mut Vec<u8>) {
     replies.extend_from_slice(&13_u32.to_le_bytes());
     replies.push(MARK);
     replies.extend_from_slice(&place.shard.0.to_le_bytes());
@@ -33,9 +33,9 @@ pub(super) fn put(place: Whereabouts, replies: &mut Vec<u8>) {
 }
 
 /// Where the first of these replies says that the commands have to go, if it does.
-pub(super) fn read(replies: &[u8]) -> Option<Whereabouts> {
+pub(super) fn read(replies: &[u8]) -> Option<SlotOwner> {
     let rest = replies.get(4..)?.strip_prefix(&[MARK])?;
     let (shard, rest) = rest.split_first_chunk()?;
     let version = rest.first_chunk()?;
-    Some(Whereabouts { shard: ShardId(u32::from_le_bytes(*shard)), version: u64::from_le_bytes(*version) })
+    Some(SlotOwner { shard: ShardId(u32::from_le_bytes(*shard)), version: u64::from_le_bytes(*version) })
 }

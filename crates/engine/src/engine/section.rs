@@ -16,7 +16,7 @@ use crate::{
     budget::{Limits, Meter, Spent, throttle::passes},
     entry::{CorruptEntry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, SectionHead},
     key_watch::Origin,
-    keyspace::{Database, Shared, Writer},
+    keyspace::{Database, StoreContext, Writer},
     random::Random,
     session::{Admission, Block},
 };
@@ -58,7 +58,7 @@ impl Run {
     }
 
     /// Puts the limits of a database into force.
-    pub(super) fn enter(&self, database: &Database, shared: &Shared) -> Limits {
+    pub(super) fn enter(&self, database: &Database, shared: &StoreContext) -> Limits {
         let limits =
             if self.format >= FORMAT_OF_BUDGETS { shared.limits(Some(database)) } else { Limits::NONE };
         self.meter.set_limits(limits);
@@ -109,7 +109,7 @@ impl Engine {
         self.sessions.remember(head.session, block);
         self.time_ms = self.time_ms.max(self.store.shared.time_min_ms);
         // All commands of a section are sent away, or none.
-        Ok(redirect::read(&replies).map_or(SectionResult::Done(replies), SectionResult::Elsewhere))
+        Ok(redirect::read(&replies).map_or(SectionResult::Done(replies), SectionResult::Moved))
     }
 
     /// Appends the replies to the commands behind the first `remembered` ones.

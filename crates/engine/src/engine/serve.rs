@@ -41,7 +41,7 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
     };
     let waiter = Waiter {
         database,
-        numbered: call.head.numbered,
+        db_index: call.head.db_index,
         origin,
         keys: parking.keys,
         awaits: parking.awaits,
@@ -61,9 +61,9 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
 pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool {
     let any = writer.key_watch().waiters.has_ready();
     while writer.key_watch().waiters.has_ready() {
-        for (database, numbered, key) in writer.key_watch().waiters.take_ready() {
-            for number in writer.key_watch().waiters.of_key(database, numbered, &key) {
-                writer.select(numbered);
+        for (database, db_index, key) in writer.key_watch().waiters.take_ready() {
+            for number in writer.key_watch().waiters.of_key(database, db_index, &key) {
+                writer.select(db_index);
                 let type_name = writer.type_of(writer.key(&key));
                 let waiter = writer.key_watch().waiters.get(number);
                 if let Some(waiter) = waiter.filter(|waiter| waiter.awaits.wakes(type_name)).cloned() {

@@ -25,9 +25,9 @@ impl Leader {
         self.call_in(0, command, args);
     }
 
-    fn call_in(&mut self, numbered: u8, command: EngineCommand, args: &[&[u8]]) {
+    fn call_in(&mut self, db_index: u8, command: EngineCommand, args: &[&[u8]]) {
         let mut record = Vec::new();
-        let head = wire::Head { command, protocol: Protocol::Resp2, numbered };
+        let head = wire::Head { command, protocol: Protocol::Resp2, db_index };
         wire::encode(&mut record, head, args.iter().copied());
         let mut builder = Builder::new(Header { time_ms: self.now_ms, seed: self.index });
         builder.section(SectionHead { count: 1, ..SectionHead::default() }, &record);
@@ -45,7 +45,7 @@ impl Leader {
 
     fn read(&self, key: &str) {
         let mut record = Vec::new();
-        let head = wire::Head { command: EngineCommand::Get, protocol: Protocol::Resp2, numbered: 0 };
+        let head = wire::Head { command: EngineCommand::Get, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut record, head, [key.as_bytes()].into_iter());
         let mut replies = Vec::new();
         self.engine.read(DatabaseId::default(), self.now_ms, &record, &mut replies).unwrap();
@@ -186,17 +186,17 @@ fn keys_of_one_slot_have_their_turn_like_others() {
 #[test]
 fn keys_of_all_numbered_databases_go_and_each_is_named_with_its_own() {
     let mut leader = Leader::new("allkeys-random");
-    for numbered in [0, 3, 15] {
+    for db_index in [0, 3, 15] {
         for n in 0..50 {
-            let key = format!("{numbered}:{n}");
-            leader.call_in(numbered, EngineCommand::Set, &[key.as_bytes(), b"value"]);
+            let key = format!("{db_index}:{n}");
+            leader.call_in(db_index, EngineCommand::Set, &[key.as_bytes(), b"value"]);
         }
     }
     let victims = leader.engine.victims(&mut Evictor::new(1), leader.now_ms, usize::MAX, 60);
-    for numbered in [0, 3, 15] {
-        let own: Vec<_> = victims.iter().filter(|victim| victim.numbered == numbered).collect();
+    for db_index in [0, 3, 15] {
+        let own: Vec<_> = victims.iter().filter(|victim| victim.db_index == db_index).collect();
         assert!(own.len() > 5);
-        assert!(own.iter().all(|victim| victim.key.starts_with(format!("{numbered}:").as_bytes())));
+        assert!(own.iter().all(|victim| victim.key.starts_with(format!("{db_index}:").as_bytes())));
     }
 }
 

@@ -18,7 +18,7 @@ use meridian_command::{
     number::{parse_f64, shortest},
 };
 
-use grid::{LATITUDE_MAX, LONGITUDE_MAX, Place};
+use grid::{LATITUDE_MAX, LONGITUDE_MAX, Coordinates};
 
 /// Metres in a unit.
 fn unit(name: &[u8]) -> Result<f64, ReplyError> {
@@ -28,9 +28,9 @@ fn unit(name: &[u8]) -> Result<f64, ReplyError> {
 }
 
 /// A longitude and a latitude that must be on the map.
-fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, ReplyError> {
+fn place(longitude: &[u8], latitude: &[u8]) -> Result<Coordinates, ReplyError> {
     let number = |text: &[u8]| parse_f64(text).ok_or(ReplyError::NOT_A_FLOAT);
-    let place = Place { longitude: number(longitude)?, latitude: number(latitude)? };
+    let place = Coordinates { longitude: number(longitude)?, latitude: number(latitude)? };
     if place.longitude.abs() > LONGITUDE_MAX || place.latitude.abs() > LATITUDE_MAX {
         return Err(ReplyError::geo_invalid_place(place.longitude, place.latitude));
     }
@@ -43,7 +43,7 @@ fn write_distance(reply: &mut ReplyWriter<'_>, metres: f64, unit: f64) {
 }
 
 /// Answers longitude and latitude.
-fn write_place(reply: &mut ReplyWriter<'_>, place: Place) {
+fn write_place(reply: &mut ReplyWriter<'_>, place: Coordinates) {
     reply.array(2);
     for degrees in [place.longitude, place.latitude] {
         if !reply.is_legacy() {

@@ -2,13 +2,13 @@
 //! [`crate::migration`].
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
-use meridian_topology::{SlotRange, Whereabouts, all_slots, are_runs};
+use meridian_topology::{SlotRange, SlotOwner, all_slots, are_runs};
 
 use super::Outcome;
 use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
-    migration::{ChangeLog, Hold, Home, Importing, Order, Position, Rest, Standing, items},
+    migration::{ChangeLog, SlotHold, Home, Importing, MigrationOrder, Position, PartialKey, HostingState, items},
     snapshot::Input,
 };
 
@@ -29,32 +29,32 @@ const BUSY: ReplyError = ReplyError::new("ERR the shard is still busy with the s
 const HELD: ReplyError = ReplyError::new("ERR a command for all shards of the database is under way");
 const CHANGED: ReplyError = ReplyError::new("ERR the slots of the database have changed meanwhile");
 
-/// `order`, see [`Order`].
+/// `order`, see [`MigrationOrder`].
 pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    match Order::decode(&args[0]).map_err(malformed)? {
-        Order::Expect { version, from, runs, joins } => {
+    match MigrationOrder::decode(&args[0]).map_err(malformed)? {
+        MigrationOrder::Expect { version, from, runs, joins } => {
             check_runs(&runs)?;
             let coming = Importing { version, from, runs, joins, position: Position::beginning() };
             if joins { expect_more(writer, coming) } else { expect(writer, coming) }?;
         }
-        Order::Take { version, chunk } => take(writer, version, chunk)?,
-        Order::Open { version, rest } => open(writer, version, rest)?,
-        Order::Refuse { version, from, runs, joins } => {
-            let from = Whereabouts { shard: from, version };
+        MigrationOrder::Take { version, chunk } => take(writer, version, chunk)?,
+        MigrationOrder::Open { version, rest } => open(writer, version, rest)?,
+        MigrationOrder::Refuse { version, from, runs, joins } => {
+            let from = SlotOwner { shard: from, version };
             if joins { refuse_more(writer.home(), from) } else { refuse(writer, from, &runs) }?;
         }
-        Order::Lend { version, to, runs, have } => {
+        MigrationOrder::Lend { version, to, runs, have } => {
             check_runs(&runs)?;
-            lend(writer.home(), Whereabouts { shard: to, version }, runs, have)?;
+            lend(writer.home(), SlotOwner { shard: to, version }, runs, have)?;
         }
-        Order::Close { version, have } => return close(writer, version, have, reply),
-        Order::Reopen { version } => reopen(writer, version)?,
-        Order::Drop { version, keeps } => drop_slots(writer, version, keeps)?,
-        Order::Sweep { runs } if !runs.is_empty() && runs == writer.home().settled_away() => {
-            writer.home().standing = Standing::Freeing(runs);
+        MigrationOrder::Close { version, have } => return close(writer, version, have, reply),
+        MigrationOrder::Reopen { version } => reopen(writer, version)?,
+        MigrationOrder::Drop { version, keeps } => drop_slots(writer, version, keeps)?,
+        MigrationOrder::Sweep { runs } if !runs.is_empty() && runs == writer.home().settled_away() => {
+            writer.home().standing = HostingState::Freeing(runs);
         }
-        Order::Sweep { .. } => return Err(CHANGED),
-        Order::Free => {
+        MigrationOrder::Sweep { .. } => return Err(CHANGED),
+        MigrationOrder::Free => {
             let left = writer.free_hidden(KEYS_FREED);
             if left > 0 {
                 reply.integer(left as i64);
@@ -94,7 +94,7 @@ pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         return Err(CHANGED);
     } else {
         let until_ms = now_ms + for_ms.min(HELD_MS_MAX);
-        home.held.insert(token, Hold { until_ms, is_last: false });
+        home.held.insert(token, SlotHold { until_ms, is_last: false });
     }
     reply.ok();
     Ok(())
@@ -118,7 +118,7 @@ fn expect(writer: &mut Writer<'_>, coming: Importing) -> Outcome {
         return Err(SERVED);
     }
     writer.forget_database();
-    writer.home().standing = Standing::Importing(Box::new(coming));
+    writer.home().standing = HostingState::Importing(Box::new(coming));
     Ok(())
 }
 
@@ -128,20 +128,20 @@ fn expect_more(writer: &mut Writer<'_>, coming: Importing) -> Outcome {
     if home.knows(coming.version) {
         return Ok(());
     }
-    if !matches!(home.standing, Standing::Here | Standing::Migrating(_)) {
+    if !matches!(home.standing, HostingState::Here | HostingState::Migrating(_)) {
         return Err(BUSY);
     }
     if writer.has_keys(&coming.runs) {
         return Err(SERVED);
     }
-    writer.home().standing = Standing::Importing(Box::new(coming));
+    writer.home().standing = HostingState::Importing(Box::new(coming));
     Ok(())
 }
 
 /// Whether slots come by this move; not if that was decided before.
 fn comes(home: &Home, version: u64) -> Result<Option<&Importing>, ReplyError> {
     match &home.standing {
-        Standing::Importing(coming) if coming.version == version => Ok(Some(coming)),
+        HostingState::Importing(coming) if coming.version == version => Ok(Some(coming)),
         _ if version <= home.last => Ok(None),
         _ => Err(NO_SUCH_MOVE),
     }
@@ -157,7 +157,7 @@ fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
     let next = Position::decode(input.bytes().map_err(malformed)?).map_err(malformed)?;
     let items = items(&mut Input::new(input.bytes().map_err(malformed)?)).map_err(malformed)?;
     writer.take_over(items);
-    if let Standing::Importing(coming) = &mut writer.home().standing {
+    if let HostingState::Importing(coming) = &mut writer.home().standing {
         coming.position = next;
     }
     Ok(())
@@ -169,20 +169,20 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
         return Err(INCOMPLETE);
     }
     let (runs, joins) = (coming.runs.clone(), coming.joins);
-    let rest = Rest::read(rest).map_err(malformed)?;
+    let rest = PartialKey::read(rest).map_err(malformed)?;
     let items = items(&mut Input::new(rest.items)).map_err(malformed)?;
     writer.take_rest(&rest, items, joins).map_err(malformed)?;
     let home = writer.home();
     if joins {
         home.away.clear(&runs);
-        (home.changed, home.last, home.standing) = (version, version, Standing::Here);
+        (home.changed, home.last, home.standing) = (version, version, HostingState::Here);
     } else {
         *home = Home::arrived(version, &runs);
     }
     Ok(())
 }
 
-fn refuse(writer: &mut Writer<'_>, from: Whereabouts, runs: &[SlotRange]) -> Outcome {
+fn refuse(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outcome {
     let home = writer.home();
     if from.version <= home.last {
         return Ok(());
@@ -196,26 +196,26 @@ fn refuse(writer: &mut Writer<'_>, from: Whereabouts, runs: &[SlotRange]) -> Out
 }
 
 /// What has come already is freed, and the other slots are served as before.
-fn refuse_more(home: &mut Home, from: Whereabouts) -> Outcome {
+fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
     if from.version <= home.last {
         return Ok(());
     }
     home.last = from.version;
-    if let Standing::Importing(coming) = &home.standing {
+    if let HostingState::Importing(coming) = &home.standing {
         let runs = coming.runs.clone();
         home.away.set(&runs, &from);
-        home.standing = Standing::Freeing(runs);
+        home.standing = HostingState::Freeing(runs);
     }
     Ok(())
 }
 
-fn lend(home: &mut Home, to: Whereabouts, runs: Vec<SlotRange>, have: u64) -> Outcome {
+fn lend(home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outcome {
     match &mut home.standing {
-        Standing::Migrating(lend) | Standing::Closed(lend) if lend.to == to => lend.forget_before(have),
-        Standing::Here | Standing::Migrating(_) if to.version > home.last => {
-            home.standing = Standing::Migrating(Box::new(ChangeLog::new(to, runs)));
+        HostingState::Migrating(lend) | HostingState::Closed(lend) if lend.to == to => lend.forget_before(have),
+        HostingState::Here | HostingState::Migrating(_) if to.version > home.last => {
+            home.standing = HostingState::Migrating(Box::new(ChangeLog::new(to, runs)));
         }
-        Standing::Freeing(_) => return Err(BUSY),
+        HostingState::Freeing(_) => return Err(BUSY),
         _ => return Err(NO_SUCH_MOVE),
     }
     Ok(())
@@ -224,23 +224,23 @@ fn lend(home: &mut Home, to: Whereabouts, runs: Vec<SlotRange>, have: u64) -> Ou
 fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (left, now_ms) = (writer.bytes_left(have, CLOSE_BYTES), writer.time_ms());
     let home = writer.home();
-    let lends = matches!(&home.standing, Standing::Migrating(lend) if lend.to.version == version);
+    let lends = matches!(&home.standing, HostingState::Migrating(lend) if lend.to.version == version);
     if lends && home.is_held(now_ms) {
         return Err(HELD);
     }
     home.standing = match std::mem::take(&mut home.standing) {
-        Standing::Migrating(lend) if lends && left <= CLOSE_BYTES => {
+        HostingState::Migrating(lend) if lends && left <= CLOSE_BYTES => {
             if !lend.is_all() {
                 // Whoever has sent a command before may have sent others that are refused from now on.
                 (home.since, home.changed) = (version, version);
             }
-            Standing::Closed(lend)
+            HostingState::Closed(lend)
         }
         other => other,
     };
     match &home.standing {
-        Standing::Closed(lend) if lend.to.version == version => reply.bulk(&writer.rest(have)),
-        Standing::Migrating(lend) if lend.to.version == version => {
+        HostingState::Closed(lend) if lend.to.version == version => reply.bulk(&writer.rest(have)),
+        HostingState::Migrating(lend) if lend.to.version == version => {
             reply.integer(i64::try_from(left).unwrap_or(i64::MAX));
         }
         _ => return Err(NO_SUCH_MOVE),
@@ -256,11 +256,11 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
         return Err(HELD);
     }
     match &home.standing {
-        Standing::Closed(lend) if lend.to.version == version => {
+        HostingState::Closed(lend) if lend.to.version == version => {
             home.since = version;
-            home.standing = Standing::Here;
+            home.standing = HostingState::Here;
         }
-        Standing::Migrating(lend) if lend.to.version == version => home.standing = Standing::Here,
+        HostingState::Migrating(lend) if lend.to.version == version => home.standing = HostingState::Here,
         _ if home.is_served() => {}
         _ if version <= home.last => return Ok(()),
         _ => return Err(NO_SUCH_MOVE),
@@ -274,15 +274,15 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
 fn drop_slots(writer: &mut Writer<'_>, version: u64, keeps: bool) -> Outcome {
     let home = writer.home();
     let (to, runs) = match &home.standing {
-        Standing::Closed(lend) if lend.to.version == version => (lend.to, lend.runs.clone()),
-        Standing::Gone(_) => return Ok(()),
+        HostingState::Closed(lend) if lend.to.version == version => (lend.to, lend.runs.clone()),
+        HostingState::Gone(_) => return Ok(()),
         _ if version <= home.last => return Ok(()),
         _ => return Err(NO_SUCH_MOVE),
     };
     if keeps {
         home.away.set(&runs, &to);
         home.last = version;
-        home.standing = Standing::Freeing(runs);
+        home.standing = HostingState::Freeing(runs);
         return Ok(());
     }
     writer.forget_database();

@@ -22,29 +22,29 @@ impl<T> Names<T> {
         self.spaces.is_empty()
     }
 
-    pub(super) fn get(&self, database: u32, numbered: u8, key: &[u8]) -> Option<&T> {
-        self.spaces.get(&(database, numbered))?.get(key)
+    pub(super) fn get(&self, database: u32, db_index: u8, key: &[u8]) -> Option<&T> {
+        self.spaces.get(&(database, db_index))?.get(key)
     }
 
-    pub(super) fn get_mut(&mut self, database: u32, numbered: u8, key: &[u8]) -> Option<&mut T> {
-        self.spaces.get_mut(&(database, numbered))?.get_mut(key)
+    pub(super) fn get_mut(&mut self, database: u32, db_index: u8, key: &[u8]) -> Option<&mut T> {
+        self.spaces.get_mut(&(database, db_index))?.get_mut(key)
     }
 
     pub(super) fn get_or_insert(
         &mut self,
         database: u32,
-        numbered: u8,
+        db_index: u8,
         key: &[u8],
         make: impl FnOnce() -> T,
     ) -> &mut T {
-        self.spaces.entry((database, numbered)).or_default().entry(key.into()).or_insert_with(make)
+        self.spaces.entry((database, db_index)).or_default().entry(key.into()).or_insert_with(make)
     }
 
-    pub(super) fn remove(&mut self, database: u32, numbered: u8, key: &[u8]) {
-        if let Some(space) = self.spaces.get_mut(&(database, numbered)) {
+    pub(super) fn remove(&mut self, database: u32, db_index: u8, key: &[u8]) {
+        if let Some(space) = self.spaces.get_mut(&(database, db_index)) {
             space.remove(key);
             if space.is_empty() {
-                self.spaces.remove(&(database, numbered));
+                self.spaces.remove(&(database, db_index));
             }
         }
     }
@@ -69,13 +69,13 @@ impl<T> Names<T> {
         self.spaces.retain(|_, space| !space.is_empty());
     }
 
-    pub(super) fn keys_in(&self, database: u32, numbered: u8) -> Vec<Box<[u8]>> {
-        self.spaces.get(&(database, numbered)).map_or_else(Vec::new, |space| space.keys().cloned().collect())
+    pub(super) fn keys_in(&self, database: u32, db_index: u8) -> Vec<Box<[u8]>> {
+        self.spaces.get(&(database, db_index)).map_or_else(Vec::new, |space| space.keys().cloned().collect())
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, u8, &[u8], &T)> {
-        self.spaces.iter().flat_map(|((database, numbered), space)| {
-            space.iter().map(move |(key, value)| (*database, *numbered, &**key, value))
+        self.spaces.iter().flat_map(|((database, db_index), space)| {
+            space.iter().map(move |(key, value)| (*database, *db_index, &**key, value))
         })
     }
 }

@@ -115,7 +115,7 @@ impl From<Block<'_>> for Parking {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Waiter {
     pub(crate) database: u32,
-    pub(crate) numbered: u8,
+    pub(crate) db_index: u8,
     pub(crate) origin: Origin,
     pub(crate) keys: Vec<Box<[u8]>>,
     pub(crate) awaits: Awaits,
@@ -167,17 +167,17 @@ impl Waiter {
 
 impl Waiters {
     /// Notes that those who wait for a key have to look again.
-    pub(crate) fn touched(&mut self, database: u32, numbered: u8, key: &[u8]) {
-        if self.known.is_empty() || self.by_key.get(database, numbered, key).is_none() {
+    pub(crate) fn touched(&mut self, database: u32, db_index: u8, key: &[u8]) {
+        if self.known.is_empty() || self.by_key.get(database, db_index, key).is_none() {
             return;
         }
-        if !self.ready.iter().any(|ready| ready.0 == database && ready.1 == numbered && *ready.2 == *key) {
-            self.ready.push((database, numbered, key.into()));
+        if !self.ready.iter().any(|ready| ready.0 == database && ready.1 == db_index && *ready.2 == *key) {
+            self.ready.push((database, db_index, key.into()));
         }
     }
 
-    pub(super) fn keys_in(&self, database: u32, numbered: u8) -> Vec<Box<[u8]>> {
-        self.by_key.keys_in(database, numbered)
+    pub(super) fn keys_in(&self, database: u32, db_index: u8) -> Vec<Box<[u8]>> {
+        self.by_key.keys_in(database, db_index)
     }
 
     /// Whether somebody may have to be served.
@@ -219,7 +219,7 @@ impl Waiters {
 
     fn insert(&mut self, number: u64, waiter: Waiter) {
         for key in &waiter.keys {
-            let waiting = self.by_key.get_or_insert(waiter.database, waiter.numbered, key, BTreeSet::new);
+            let waiting = self.by_key.get_or_insert(waiter.database, waiter.db_index, key, BTreeSet::new);
             waiting.insert((waiter.rank(number), number));
         }
         self.by_origin.insert(waiter.origin, number);
@@ -254,17 +254,17 @@ impl Waiters {
         for number in due.map(|(_, number)| *number).collect::<Vec<_>>() {
             self.set_look(number, None);
             let Some(waiter) = self.known.get(&number) else { continue };
-            let (database, numbered, keys) = (waiter.database, waiter.numbered, waiter.keys.clone());
+            let (database, db_index, keys) = (waiter.database, waiter.db_index, waiter.keys.clone());
             for key in &keys {
-                self.touched(database, numbered, key);
+                self.touched(database, db_index, key);
             }
         }
     }
 
     /// Who waits for a key, in the order in which they came.
-    pub(crate) fn of_key(&self, database: u32, numbered: u8, key: &[u8]) -> Vec<u64> {
+    pub(crate) fn of_key(&self, database: u32, db_index: u8, key: &[u8]) -> Vec<u64> {
         self.by_key
-            .get(database, numbered, key)
+            .get(database, db_index, key)
             .map_or_else(Vec::new, |waiting| waiting.iter().map(|(_, number)| *number).collect())
     }
 
@@ -286,10 +286,10 @@ impl Waiters {
             self.looks.remove(&(look_ms, number));
         }
         for key in &waiter.keys {
-            if let Some(waiting) = self.by_key.get_mut(waiter.database, waiter.numbered, key) {
+            if let Some(waiting) = self.by_key.get_mut(waiter.database, waiter.db_index, key) {
                 waiting.remove(&(waiter.rank(number), number));
                 if waiting.is_empty() {
-                    self.by_key.remove(waiter.database, waiter.numbered, key);
+                    self.by_key.remove(waiter.database, waiter.db_index, key);
                 }
             }
         }
@@ -357,7 +357,7 @@ impl Waiters {
         for (number, waiter) in &self.known {
             put_varint(out, *number);
             put_varint(out, u64::from(waiter.database));
-            out.push(waiter.numbered);
+            out.push(waiter.db_index);
             put_varint(out, waiter.origin.session);
             put_varint(out, waiter.origin.sequence);
             out.push(waiter.awaits as u8);
@@ -384,7 +384,7 @@ impl Waiters {
         for _ in 0..input.varint()? {
             let number = input.varint()?;
             let database = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
-            let numbered = input.byte()?;
+            let db_index = input.byte()?;
             let origin = Origin { session: input.varint()?, sequence: input.varint()? };
             let awaits = Awaits::of(input.byte()?).ok_or(CorruptSnapshot::Malformed)?;
             let empty = if input.byte()? == 0 { Empty::Array } else { Empty::Bulk };
@@ -397,7 +397,7 @@ impl Waiters {
             }
             let waiter = Waiter {
                 database,
-                numbered,
+                db_index,
                 origin,
                 keys,
                 awaits,

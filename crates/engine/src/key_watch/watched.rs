@@ -32,10 +32,10 @@ pub(crate) struct Watched {
 
 impl Watched {
     /// Begins to note changes of a key, and answers from which moment on.
-    pub(crate) fn watch(&mut self, database: u32, numbered: u8, key: &[u8], now_ms: u64) -> u64 {
+    pub(crate) fn watch(&mut self, database: u32, db_index: u8, key: &[u8], now_ms: u64) -> u64 {
         let moment = self.moment + 1;
         let fresh = || Watch { since: moment, changed: moment, watchers: 0, watched_ms: now_ms };
-        let watch = self.names.get_or_insert(database, numbered, key, fresh);
+        let watch = self.names.get_or_insert(database, db_index, key, fresh);
         watch.watchers += 1;
         watch.watched_ms = now_ms;
         self.moment = moment;
@@ -43,33 +43,33 @@ impl Watched {
     }
 
     /// One watcher less.
-    pub(crate) fn unwatch(&mut self, database: u32, numbered: u8, key: &[u8]) {
-        if let Some(watch) = self.names.get_mut(database, numbered, key) {
+    pub(crate) fn unwatch(&mut self, database: u32, db_index: u8, key: &[u8]) {
+        if let Some(watch) = self.names.get_mut(database, db_index, key) {
             watch.watchers = watch.watchers.saturating_sub(1);
             if watch.watchers == 0 {
-                self.names.remove(database, numbered, key);
+                self.names.remove(database, db_index, key);
             }
         }
     }
 
     /// Whether a key is known not to have changed since that moment.
-    pub(crate) fn holds(&self, database: u32, numbered: u8, key: &[u8], moment: u64) -> bool {
-        let watch = self.names.get(database, numbered, key);
+    pub(crate) fn holds(&self, database: u32, db_index: u8, key: &[u8], moment: u64) -> bool {
+        let watch = self.names.get(database, db_index, key);
         watch.is_some_and(|watch| watch.since <= moment && watch.changed <= moment)
     }
 
-    pub(super) fn touched(&mut self, database: u32, numbered: u8, key: &[u8]) {
+    pub(super) fn touched(&mut self, database: u32, db_index: u8, key: &[u8]) {
         if self.names.is_empty() {
             return;
         }
-        if let Some(watch) = self.names.get_mut(database, numbered, key) {
+        if let Some(watch) = self.names.get_mut(database, db_index, key) {
             self.moment += 1;
             watch.changed = self.moment;
         }
     }
 
-    pub(super) fn keys_in(&self, database: u32, numbered: u8) -> Vec<Box<[u8]>> {
-        self.names.keys_in(database, numbered)
+    pub(super) fn keys_in(&self, database: u32, db_index: u8) -> Vec<Box<[u8]>> {
+        self.names.keys_in(database, db_index)
     }
 
     pub(super) fn sweep(&mut self, now_ms: u64) {
@@ -110,9 +110,9 @@ impl Watched {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.moment);
         put_varint(out, self.len() as u64);
-        for (database, numbered, key, watch) in self.names.iter() {
+        for (database, db_index, key, watch) in self.names.iter() {
             put_varint(out, u64::from(database));
-            out.push(numbered);
+            out.push(db_index);
             put_bytes(out, key);
             for number in [watch.since, watch.changed, watch.watchers, watch.watched_ms] {
                 put_varint(out, number);
@@ -124,7 +124,7 @@ impl Watched {
         let mut watched = Watched { moment: input.varint()?, names: Names::default() };
         for _ in 0..input.varint()? {
             let database = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
-            let numbered = input.byte()?;
+            let db_index = input.byte()?;
             let key = input.bytes()?;
             let watch = Watch {
                 since: input.varint()?,
@@ -132,7 +132,7 @@ impl Watched {
                 watchers: input.varint()?,
                 watched_ms: input.varint()?,
             };
-            watched.names.get_or_insert(database, numbered, key, || watch);
+            watched.names.get_or_insert(database, db_index, key, || watch);
         }
         Ok(watched)
     }

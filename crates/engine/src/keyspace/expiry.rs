@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Record, place::Place};
+use super::{Record, place::KeyLocation};
 
 /// The index of keys that fall due as a whole, and the place of their time in [`Dues`].
 pub(crate) const KEYS: usize = 0;
@@ -30,7 +30,7 @@ pub(crate) struct Entry {
     at_high: u32,
     at_low: u32,
     database: u32,
-    numbered_and_slot: u32,
+    db_index_and_slot: u32,
     hash: u32,
 }
 
@@ -39,8 +39,8 @@ pub(crate) struct Entry {
 pub(crate) struct Due {
     pub(crate) at_ms: u64,
     pub(crate) database: u32,
-    pub(crate) numbered: u8,
-    pub(crate) place: Place,
+    pub(crate) db_index: u8,
+    pub(crate) place: KeyLocation,
 }
 
 /// Parts are reclaimed so many milliseconds after their time, and up to twice as many.
@@ -53,7 +53,7 @@ impl Entry {
             at_high: (at_ms >> 32) as u32,
             at_low: at_ms as u32,
             database: due.database,
-            numbered_and_slot: u32::from(due.numbered) << 16 | u32::from(due.place.slot.number()),
+            db_index_and_slot: u32::from(due.db_index) << 16 | u32::from(due.place.slot.number()),
             hash: due.place.hash,
         }
     }
@@ -63,12 +63,12 @@ impl Entry {
     }
 
     fn due(self, wait_ms: u64) -> Due {
-        let slot = meridian_topology::Slot::new(self.numbered_and_slot as u16).expect("was made from a slot");
+        let slot = meridian_topology::Slot::new(self.db_index_and_slot as u16).expect("was made from a slot");
         Due {
             at_ms: self.at_ms() - wait_of(self.hash, wait_ms),
             database: self.database,
-            numbered: (self.numbered_and_slot >> 16) as u8,
-            place: Place { slot, hash: self.hash },
+            db_index: (self.db_index_and_slot >> 16) as u8,
+            place: KeyLocation { slot, hash: self.hash },
         }
     }
 }
@@ -98,13 +98,13 @@ impl ExpiryIndex {
 
     pub(crate) fn insert(&mut self, due: Due) {
         if self.entries.insert(Entry::of(due, self.wait_ms)) {
-            *self.counts.entry((due.database, due.numbered)).or_default() += 1;
+            *self.counts.entry((due.database, due.db_index)).or_default() += 1;
         }
     }
 
     pub(crate) fn remove(&mut self, due: Due) {
         if self.entries.remove(&Entry::of(due, self.wait_ms))
-            && let Some(count) = self.counts.get_mut(&(due.database, due.numbered))
+            && let Some(count) = self.counts.get_mut(&(due.database, due.db_index))
         {
             *count -= 1;
         }
@@ -132,8 +132,8 @@ impl ExpiryIndex {
     }
 
     /// Bytes that the entries of one numbered database take.
-    pub(crate) fn bytes_of(&self, database: u32, numbered: u8) -> usize {
-        self.counts.get(&(database, numbered)).map_or(0, |count| count * ENTRY_BYTES)
+    pub(crate) fn bytes_of(&self, database: u32, db_index: u8) -> usize {
+        self.counts.get(&(database, db_index)).map_or(0, |count| count * ENTRY_BYTES)
     }
 
     /// All entries, by their time.
@@ -150,20 +150,20 @@ impl ExpiryIndex {
             at_high: (at_ms >> 32) as u32,
             at_low: at_ms as u32,
             database: 0,
-            numbered_and_slot: 0,
+            db_index_and_slot: 0,
             hash: 0,
         };
         self.entries.range(from..).map(|entry| entry.due(self.wait_ms))
     }
 
     /// Takes all entries of a numbered database out. Takes no time if there are no others.
-    pub(crate) fn clear(&mut self, database: u32, numbered: u8) -> BTreeSet<Entry> {
-        let count = self.counts.remove(&(database, numbered)).unwrap_or(0);
+    pub(crate) fn clear(&mut self, database: u32, db_index: u8) -> BTreeSet<Entry> {
+        let count = self.counts.remove(&(database, db_index)).unwrap_or(0);
         if count == self.entries.len() {
             return std::mem::take(&mut self.entries);
         }
         let cleared = |entry: &Entry| {
-            entry.database == database && entry.numbered_and_slot >> 16 == u32::from(numbered)
+            entry.database == database && entry.db_index_and_slot >> 16 == u32::from(db_index)
         };
         self.entries.retain(|entry| !cleared(entry));
         BTreeSet::new()

@@ -1,8 +1,8 @@
 //! Keeps the indexes of what falls due in step with the keys.
 
-use super::{Due, Dues, ExpiryIndex, Keyspace, Place, Shared, Table, dues};
+use super::{Due, Dues, ExpiryIndex, Keyspace, MemberPosition, StoreContext, Table, dues};
 
-impl Shared {
+impl StoreContext {
     /// Enters when a record falls due.
     pub(super) fn index(&mut self, dues: Dues, due: impl Fn(u64) -> Due) {
         for (index, at_ms) in self.expiries.iter_mut().zip(dues) {
@@ -23,13 +23,13 @@ impl Shared {
     }
 
     /// Takes all keys of a keyspace out of the indexes: one by one, or by one pass over each if they have not many others.
-    pub(super) fn forget_expiries(&mut self, database: u32, numbered: u8, keyspace: &Keyspace) {
+    pub(super) fn forget_expiries(&mut self, database: u32, db_index: u8, keyspace: &Keyspace) {
         let expiring = keyspace.expiring() + keyspace.expiring_parts;
         if expiring == 0 {
             return;
         }
         if expiring > self.expiries.iter().map(ExpiryIndex::len).sum::<usize>() / 8 {
-            let cleared = self.expiries.each_mut().map(|index| index.clear(database, numbered));
+            let cleared = self.expiries.each_mut().map(|index| index.clear(database, db_index));
             cleared.into_iter().for_each(|cleared| self.garbage.add_expiries(cleared));
             return;
         }
@@ -37,7 +37,7 @@ impl Shared {
             for (hash, record) in table.iter() {
                 for (index, at_ms) in self.expiries.iter_mut().zip(dues(record)) {
                     if let Some(at_ms) = at_ms {
-                        index.remove(Due { at_ms, database, numbered, place: Place { slot, hash } });
+                        index.remove(Due { at_ms, database, db_index, place: MemberPosition { slot, hash } });
                     }
                 }
             }
@@ -45,14 +45,14 @@ impl Shared {
     }
 
     /// Enters all keys of a keyspace.
-    pub(super) fn note_expiries(&mut self, database: u32, numbered: u8, keyspace: &Keyspace) {
+    pub(super) fn note_expiries(&mut self, database: u32, db_index: u8, keyspace: &Keyspace) {
         if keyspace.expiring() + keyspace.expiring_parts == 0 {
             return;
         }
         for (slot, table) in keyspace.tables() {
             for (hash, record) in table.iter() {
-                let place = Place { slot, hash };
-                self.index(dues(record), |at_ms| Due { at_ms, database, numbered, place });
+                let place = MemberPosition { slot, hash };
+                self.index(dues(record), |at_ms| Due { at_ms, database, db_index, place });
             }
         }
     }

@@ -8,7 +8,7 @@ use siphasher::sip::SipHasher13;
 
 /// Slot and hash of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct KeyLocation {
     pub(crate) slot: Slot,
     pub(crate) hash: u32,
 }
@@ -24,8 +24,8 @@ impl Placing {
         Placing { hasher: SipHasher13::new_with_keys(seed as u64, (seed >> 64) as u64) }
     }
 
-    pub(crate) fn of(&self, key: &[u8]) -> Place {
+    pub(crate) fn of(&self, key: &[u8]) -> KeyLocation {
         let hash = (self.hasher.hash(key) >> 32) as u32;
-        Place { slot: slot_of(key), hash: hash.max(1) }
+        KeyLocation { slot: slot_of(key), hash: hash.max(1) }
     }
 }

@@ -14,7 +14,7 @@ use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport};
 use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Slot, have_slot};
 
-use super::{Access, Database, Keyspace, OwnSettings, Place, Position, Record, Shared, Table, prefetch_keys};
+use super::{Access, Database, Keyspace, OwnSettings, MemberPosition, Position, Record, StoreContext, Table, prefetch_keys};
 use crate::{
     budget::Meter,
     effect::{Effect, EventClass, KeyAt, is_wanted},
@@ -22,7 +22,7 @@ use crate::{
     migration::Home,
     random::Random,
     running::RunningScripts,
-    scripts::Known,
+    scripts::DatabaseScripts,
     settings::Settings,
     value::{Collection, ValueRef},
 };
@@ -33,8 +33,8 @@ pub(crate) struct Reader<'a> {
     /// The number of the database, which need not have held anything yet.
     id: u32,
     database: Option<&'a Database>,
-    numbered: u8,
-    shared: &'a Shared,
+    db_index: u8,
+    shared: &'a StoreContext,
     entry_ms: u64,
     now_ms: u64,
     random: &'a Random,
@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn new(
         id: u32,
         database: Option<&'a Database>,
-        shared: &'a Shared,
+        shared: &'a StoreContext,
         random: &'a Random,
         meter: &'a Meter,
         entry_ms: u64,
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         Reader {
             id,
             database,
-            numbered: 0,
+            db_index: 0,
             shared,
             entry_ms,
             now_ms,
@@ -118,8 +118,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads another numbered database from now on.
-    pub(crate) fn select(&mut self, numbered: u8) {
-        self.numbered = numbered;
+    pub(crate) fn select(&mut self, db_index: u8) {
+        self.db_index = db_index;
     }
 
     /// A reader of the same state that may go to other numbered databases.
@@ -133,7 +133,7 @@ impl<'a> Reader<'a> {
             self.entry_ms,
             self.now_ms,
         );
-        again.select(self.numbered);
+        again.select(self.db_index);
         again.leave_untouched(self.untouched);
         again.replaces_log = self.replaces_log;
         again
@@ -145,8 +145,8 @@ impl<'a> Reader<'a> {
     }
 
     /// The numbered database that is read.
-    pub(crate) fn numbered(&self) -> u8 {
-        self.numbered
+    pub(crate) fn db_index(&self) -> u8 {
+        self.db_index
     }
 
     /// What cannot be answered outside the log goes through it, as if a key had fallen due.
@@ -155,7 +155,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The scripts and functions that the database knows, if it ever learned one.
-    pub(crate) fn scripts(&self) -> Option<&'a Known> {
+    pub(crate) fn scripts(&self) -> Option<&'a DatabaseScripts> {
         self.shared.scripts.of(self.id)
     }
 
@@ -191,13 +191,13 @@ impl<'a> Reader<'a> {
 
     /// The keys, if there are any.
     pub(crate) fn keyspace(&self) -> Option<&'a Keyspace> {
-        self.database?.keyspace(self.numbered)
+        self.database?.keyspace(self.db_index)
     }
 
     /// How many keys there are, those included that are due but not yet reclaimed.
     pub(crate) fn keys(&self) -> usize {
         let Some((database, keyspace)) = self.database.zip(self.keyspace()) else { return 0 };
-        keyspace.keys() - database.hidden_keys(self.numbered)
+        keyspace.keys() - database.hidden_keys(self.db_index)
     }
 
     /// The tables from a slot on that hold keys, in slot order, of the slots that are served here.
@@ -279,7 +279,7 @@ impl<'a> Reader<'a> {
     fn missed(&self, key: &[u8]) {
         let wanted = self.database.map_or(0, |database| database.events(&self.shared.settings));
         if is_wanted(wanted, EventClass::Missed) {
-            let key = KeyAt { database: DatabaseId(self.id), numbered: self.numbered, key: key.into() };
+            let key = KeyAt { database: DatabaseId(self.id), db_index: self.db_index, key: key.into() };
             let miss = Effect::Event { class: EventClass::Missed, name: "keymiss", key, wanted };
             self.misses.borrow_mut().push(miss);
         }
@@ -298,7 +298,7 @@ impl<'a> Reader<'a> {
     /// A script has read the keys. To be told only if [`Reader::tells_reads`].
     pub(crate) fn read_by_script<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let database = DatabaseId(self.id);
-        let read = |key: &[u8]| Effect::Read(KeyAt { database, numbered: self.numbered, key: key.into() });
+        let read = |key: &[u8]| Effect::Read(KeyAt { database, db_index: self.db_index, key: key.into() });
         self.misses.borrow_mut().extend(keys.map(read));
     }
 
@@ -398,7 +398,7 @@ impl<'a> Reader<'a> {
     }
 
     fn position(&self, key: &[u8]) -> Option<(&'a Table, Position)> {
-        let Place { slot, hash } = self.shared.placing.of(key);
+        let MemberPosition { slot, hash } = self.shared.placing.of(key);
         let table = self.keyspace()?.table(slot)?;
         let position = table.locate(hash, key).ok()?;
         Some((table, position))

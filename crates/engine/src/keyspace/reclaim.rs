@@ -7,7 +7,7 @@ use meridian_topology::DatabaseId;
 use smallvec::SmallVec;
 
 use super::{
-    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Record, Shared, Store, dues, prefetch::look_at,
+    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Record, StoreContext, Store, dues, prefetch::look_at,
 };
 use crate::{
     effect::{Effect, EventClass, KeyAt},
@@ -29,7 +29,7 @@ impl Store {
                 if due.is_empty() {
                     break;
                 }
-                let keyspace = |due: &Due| self.databases.get(&due.database)?.keyspace(due.numbered);
+                let keyspace = |due: &Due| self.databases.get(&due.database)?.keyspace(due.db_index);
                 look_at(due.iter().filter_map(|due| Some((keyspace(due)?, due.place))));
                 for due in due {
                     let done = match self.databases.get_mut(&due.database) {
@@ -50,7 +50,7 @@ impl Store {
 /// how many keys and parts it were. Of what stands here and is served by another shard, that one tells.
 pub(super) fn drop_due(
     database: &mut Database,
-    shared: &mut Shared,
+    shared: &mut StoreContext,
     kind: usize,
     due: Due,
     now_ms: u64,
@@ -69,24 +69,24 @@ pub(super) fn drop_due(
 
 fn take_due(
     database: &mut Database,
-    shared: &mut Shared,
+    shared: &mut StoreContext,
     kind: usize,
     due: Due,
     now_ms: u64,
     parts_max: usize,
 ) -> usize {
-    let Due { at_ms, numbered, place, .. } = due;
+    let Due { at_ms, db_index, place, .. } = due;
     shared.expiries[kind].remove(due);
     shared.note_writer(due.database);
     shared.effects.want_events(database.events(&shared.settings));
-    let Database { numbered: keyspaces, counts, home, .. } = database;
-    let Some(keyspace) = keyspaces.get_mut(usize::from(numbered)).and_then(Option::as_deref_mut) else {
+    let Database { keyspaces, counts, home, .. } = database;
+    let Some(keyspace) = keyspaces.get_mut(usize::from(db_index)).and_then(Option::as_deref_mut) else {
         return 0;
     };
-    home.note(|| Change::of(numbered, place));
-    shared.chain.add_change(numbered, place);
+    home.note(|| Change::of(db_index, place));
+    shared.chain.add_change(db_index, place);
     if !shared.walks.is_empty() {
-        shared.walks.before_write(due.database, numbered, place, keyspace.table(place.slot));
+        shared.walks.before_write(due.database, db_index, place, keyspace.table(place.slot));
     }
     let mut done = 0;
     loop {
@@ -109,13 +109,13 @@ fn take_due(
     }
 }
 
-fn drop_key(keyspace: &mut Keyspace, shared: &mut Shared, due: Due, position: Position) {
+fn drop_key(keyspace: &mut Keyspace, shared: &mut StoreContext, due: Due, position: Position) {
     let Some(record) = keyspace.take(due.place.slot, position) else { return };
     let (table, left) = (keyspace.table(due.place.slot), [None, record.part_due()]);
     shared.reindex(table, left, [None; 2], |at_ms| Due { at_ms, ..due });
     let at =
-        || KeyAt { database: DatabaseId(due.database), numbered: due.numbered, key: record.key().into() };
-    shared.key_changed(due.database, due.numbered, record.key());
+        || KeyAt { database: DatabaseId(due.database), db_index: due.db_index, key: record.key().into() };
+    shared.key_changed(due.database, due.db_index, record.key());
     shared.effects.push(|| Effect::Expired(at()));
     shared.effects.event(EventClass::Expired, "expired", at);
     shared.garbage.add(record);
@@ -126,7 +126,7 @@ fn drop_key(keyspace: &mut Keyspace, shared: &mut Shared, due: Due, position: Po
 fn drop_parts(
     keyspace: &mut Keyspace,
     counts: &mut Counts,
-    shared: &mut Shared,
+    shared: &mut StoreContext,
     due: Due,
     position: Position,
     now_ms: u64,
@@ -147,8 +147,8 @@ fn drop_parts(
     let key: Box<[u8]> = record.key().into();
     keyspace.resized(size, grown);
     keyspace.dues_changed(old, new);
-    shared.key_changed(due.database, due.numbered, &key);
-    let at = || KeyAt { database: DatabaseId(due.database), numbered: due.numbered, key: key.clone() };
+    shared.key_changed(due.database, due.db_index, &key);
+    let at = || KeyAt { database: DatabaseId(due.database), db_index: due.db_index, key: key.clone() };
     shared.effects.event(EventClass::Hash, "hexpired", at);
     if empty {
         if let Some(record) = keyspace.take(due.place.slot, position) {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::DatabaseId;
 
-use super::{Database, Fill, NUMBERED_COUNT, Shared, Store};
-use crate::{local::Local, scripts::Known};
+use super::{Database, Fill, DB_COUNT, StoreContext, Store};
+use crate::{local::Local, scripts::DatabaseScripts};
 
 /// What a database holds, or several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,16 +19,16 @@ pub struct Size {
 }
 
 impl Size {
-    fn of(database: &Database, shared: &Shared, local: Local) -> Size {
+    fn of(database: &Database, shared: &StoreContext, local: Local) -> Size {
         let (mut size, expiries) = (Size::default(), &shared.expiries);
         // The first database has no limit of its own, and `maxmemory` is about keys.
         if database.id != DatabaseId::DEFAULT.0 {
-            let scripts = shared.scripts.of(database.id).map_or(0, Known::bytes);
+            let scripts = shared.scripts.of(database.id).map_or(0, DatabaseScripts::bytes);
             size.bytes = scripts + shared.answers.bytes_of(database.id) + database.user_bytes;
         }
-        for numbered in 0..NUMBERED_COUNT {
-            let Some(keyspace) = database.keyspace(numbered) else { continue };
-            let indexes = expiries.iter().map(|index| index.bytes_of(database.id, numbered));
+        for db_index in 0..DB_COUNT {
+            let Some(keyspace) = database.keyspace(db_index) else { continue };
+            let indexes = expiries.iter().map(|index| index.bytes_of(database.id, db_index));
             size.bytes +=
                 (keyspace.record_bytes() + keyspace.table_bytes()).bytes(local) + indexes.sum::<usize>();
             size.keys += keyspace.keys();
@@ -125,7 +125,7 @@ impl Store {
     pub(crate) fn served_size(&self, id: u32) -> Size {
         let size = self.sizes.databases.get(&id).copied().unwrap_or_default();
         let Some(database) = self.databases.get(&id) else { return size };
-        let hidden: usize = (0..NUMBERED_COUNT).map(|numbered| database.hidden_keys(numbered)).sum();
+        let hidden: usize = (0..DB_COUNT).map(|db_index| database.hidden_keys(db_index)).sum();
         let keys = size.keys - hidden;
         Size { keys, expiring: size.expiring.min(keys), ..size }
     }

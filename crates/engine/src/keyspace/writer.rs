@@ -14,8 +14,8 @@ use meridian_command::{ReplyError, acl::ScriptReport};
 use meridian_topology::DatabaseId;
 
 use super::{
-    Access, Database, Due, Dues, Fill, KEYS, Keyspace, OwnSettings, PARTS, Place, Position, Reader, Record,
-    Shared, dues, reclaim::drop_due,
+    Access, Database, Due, Dues, Fill, KEYS, Keyspace, OwnSettings, PARTS, MemberPosition, Position, Reader, Record,
+    StoreContext, dues, reclaim::drop_due,
 };
 use crate::{
     budget::Meter,
@@ -26,7 +26,7 @@ use crate::{
     local::Footprint,
     migration::Change,
     random::Random,
-    scripts::Known,
+    scripts::DatabaseScripts,
     settings::Settings,
     value::{Collection, StringForm, ValueRef},
     verdict::Verdict,
@@ -36,7 +36,7 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Key<'k> {
     pub(crate) bytes: &'k [u8],
-    place: Place,
+    place: MemberPosition,
 }
 
 /// Which uses of keys count: one for each command.
@@ -45,12 +45,12 @@ struct Uses {
     /// None of the command under way.
     untouched: bool,
     /// The key that the command has used last.
-    last: Option<Place>,
+    last: Option<MemberPosition>,
 }
 
 impl Uses {
     /// Whether the use of a key counts, as one more than its last.
-    fn count(&mut self, place: Place) -> bool {
+    fn count(&mut self, place: MemberPosition) -> bool {
         !self.untouched && self.last.replace(place) != Some(place)
     }
 }
@@ -59,8 +59,8 @@ impl Uses {
 #[derive(Debug)]
 pub(crate) struct Writer<'a> {
     database: &'a mut Database,
-    shared: &'a mut Shared,
-    numbered: u8,
+    shared: &'a mut StoreContext,
+    db_index: u8,
     time_ms: u64,
     random: &'a Random,
     meter: &'a Meter,
@@ -74,7 +74,7 @@ pub(crate) struct Writer<'a> {
 impl<'a> Writer<'a> {
     pub(crate) fn new(
         database: &'a mut Database,
-        shared: &'a mut Shared,
+        shared: &'a mut StoreContext,
         random: &'a Random,
         meter: &'a Meter,
         time_ms: u64,
@@ -85,7 +85,7 @@ impl<'a> Writer<'a> {
         Writer {
             database,
             shared,
-            numbered: 0,
+            db_index: 0,
             time_ms,
             random,
             meter,
@@ -106,8 +106,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Works on another numbered database from now on.
-    pub(crate) fn select(&mut self, numbered: u8) {
-        self.numbered = numbered;
+    pub(crate) fn select(&mut self, db_index: u8) {
+        self.db_index = db_index;
         self.uses.last = None;
     }
 
@@ -117,12 +117,12 @@ impl<'a> Writer<'a> {
     }
 
     /// The numbered database it works on.
-    pub(crate) fn numbered(&self) -> u8 {
-        self.numbered
+    pub(crate) fn db_index(&self) -> u8 {
+        self.db_index
     }
 
     /// The scripts and functions that the database knows.
-    pub(crate) fn scripts(&mut self) -> &mut Known {
+    pub(crate) fn scripts(&mut self) -> &mut DatabaseScripts {
         self.shared.scripts.of_mut(self.database.id)
     }
 
@@ -223,7 +223,7 @@ impl<'a> Writer<'a> {
             self.time_ms,
             self.time_ms,
         );
-        reader.select(self.numbered);
+        reader.select(self.db_index);
         reader.leave_untouched(self.uses.untouched);
         reader
     }
@@ -241,7 +241,7 @@ impl<'a> Writer<'a> {
 
     /// The record at a key's position, noting that it was used.
     fn used_at(&mut self, key: Key<'_>, position: Position) -> Option<&Record> {
-        let table = self.database.keyspace(self.numbered)?.table(key.place.slot)?;
+        let table = self.database.keyspace(self.db_index)?.table(key.place.slot)?;
         let record = table.at(position);
         if self.uses.count(key.place) {
             self.access.touch(record, self.time_ms);
@@ -308,7 +308,7 @@ impl<'a> Writer<'a> {
             return Err(ReplyError::WRONG_TYPE);
         }
         self.before_write(key);
-        let keyspace = self.database.keyspace_or_new(self.numbered);
+        let keyspace = self.database.keyspace_or_new(self.db_index);
         let Some(table) = keyspace.table_mut(key.place.slot) else { return Err(ReplyError::WRONG_TYPE) };
         let record = table.at_mut(position);
         let (size, old, was_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
@@ -379,8 +379,8 @@ impl<'a> Writer<'a> {
 
     /// Tells of a keyspace event; every handler that changes something does, as Redis would.
     pub(crate) fn event(&mut self, class: EventClass, name: &'static str, key: Key<'_>) {
-        let (database, numbered) = (DatabaseId(self.database.id), self.numbered);
-        let at = || KeyAt { database, numbered, key: key.bytes.into() };
+        let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
+        let at = || KeyAt { database, db_index, key: key.bytes.into() };
         self.shared.effects.event(class, name, at);
     }
 
@@ -389,7 +389,7 @@ impl<'a> Writer<'a> {
         self.before_write(key);
         let position = self.place(key);
         let now_ms = self.time_ms;
-        let keyspace = self.database.keyspace_or_new(self.numbered);
+        let keyspace = self.database.keyspace_or_new(self.db_index);
         let old = match position {
             Err(position) => {
                 let record = Record::string(key.bytes, value, form, expiry);
@@ -432,7 +432,7 @@ impl<'a> Writer<'a> {
         self.before_write(key);
         let position = self.place_of(key).unwrap_or_else(|position| position);
         self.access.put_in(&record, self.time_ms);
-        self.database.keyspace_or_new(self.numbered).put(key.place, position, record);
+        self.database.keyspace_or_new(self.db_index).put(key.place, position, record);
         self.reindex(key.place, [None; 2], dues);
         if !replaced {
             self.event(EventClass::New, "new", key);
@@ -448,7 +448,7 @@ impl<'a> Writer<'a> {
     ) -> Option<R> {
         let position = self.position(key)?;
         self.before_write(key);
-        let keyspace = self.database.keyspace_mut(self.numbered)?;
+        let keyspace = self.database.keyspace_mut(self.db_index)?;
         let record = keyspace.table_mut(key.place.slot)?.at_mut(position);
         if self.uses.count(key.place) {
             self.access.touch(record, self.time_ms);
@@ -469,7 +469,7 @@ impl<'a> Writer<'a> {
         change: impl FnOnce(&mut [u8]) -> R,
     ) -> Result<R, ReplyError> {
         let position = self.position(key);
-        let table = self.database.keyspace(self.numbered).and_then(|keyspace| keyspace.table(key.place.slot));
+        let table = self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot));
         match position.zip(table).map(|(position, table)| table.at(position).value()) {
             Some(ValueRef::Str { bytes, .. }) => self.meter.grow(length_min.saturating_sub(bytes.len()))?,
             Some(_) => {}
@@ -490,7 +490,7 @@ impl<'a> Writer<'a> {
             Some(())
         });
         if done.is_some() {
-            if let Some(keyspace) = self.database.keyspace_mut(self.numbered) {
+            if let Some(keyspace) = self.database.keyspace_mut(self.db_index) {
                 keyspace.dues_changed([old, part], [expiry, part]);
             }
             self.reindex(key.place, [old, part], [expiry, part]);
@@ -501,7 +501,7 @@ impl<'a> Writer<'a> {
     /// Says for how long a key was not used, or how often it was, as far as the policy in force notes such.
     pub(crate) fn set_use(&mut self, key: Key<'_>, idle_s: Option<u64>, frequency: Option<u8>) {
         let Some(position) = self.position(key) else { return };
-        let table = self.database.keyspace(self.numbered).and_then(|keyspace| keyspace.table(key.place.slot));
+        let table = self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot));
         let Some(record) = table.map(|table| table.at(position)) else { return };
         if let Some(idle_s) = idle_s {
             self.access.set_idle(record, idle_s, self.time_ms);
@@ -591,27 +591,27 @@ impl<'a> Writer<'a> {
     fn remove(&mut self, key: Key<'_>) -> Option<Record> {
         let position = self.position(key)?;
         self.before_write(key);
-        let record = self.database.keyspace_mut(self.numbered)?.take(key.place.slot, position)?;
+        let record = self.database.keyspace_mut(self.db_index)?.take(key.place.slot, position)?;
         self.reindex(key.place, dues(&record), [None; 2]);
         Some(record)
     }
 
     /// Drops all keys of the numbered database.
     pub(crate) fn flush(&mut self) {
-        let (id, numbered) = (self.database.id, self.numbered);
-        let Some(place) = self.database.numbered.get_mut(usize::from(numbered)) else { return };
-        self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), numbered });
-        self.database.home.begin_again(numbered);
+        let (id, db_index) = (self.database.id, self.db_index);
+        let Some(place) = self.database.keyspaces.get_mut(usize::from(db_index)) else { return };
+        self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
+        self.database.home.begin_again(db_index);
         let Some(keyspace) = place.take() else { return };
         // A replica that began with a snapshot has no keyspace where others have an empty one.
         if keyspace.keys() > 0 || self.shared.format < FORMAT_OF_CONTENTS {
             self.shared.changed = true;
-            self.database.home.note(|| Change::Space { numbered });
+            self.database.home.note(|| Change::Space { db_index });
             self.shared.chain.add_number(keyspace.keys() as u64);
         }
-        self.shared.touch_contents(id, numbered, &[&keyspace]);
-        self.shared.forget_expiries(id, numbered, &keyspace);
-        if let Some(unneeded) = self.shared.walks.detach(id, numbered, keyspace) {
+        self.shared.touch_contents(id, db_index, &[&keyspace]);
+        self.shared.forget_expiries(id, db_index, &keyspace);
+        if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
             self.shared.garbage.add_keyspace(unneeded);
         }
     }
@@ -624,7 +624,7 @@ impl<'a> Writer<'a> {
     /// The position of a key, or the position where it belongs; reclaims it if it is due.
     fn place(&mut self, key: Key<'_>) -> Result<Position, Position> {
         loop {
-            let keyspace = self.database.keyspace(self.numbered);
+            let keyspace = self.database.keyspace(self.db_index);
             let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));
             let Some(table) = table else { return Err(Position::default()) };
             let position = table.locate(key.place.hash, key.bytes)?;
@@ -640,7 +640,7 @@ impl<'a> Writer<'a> {
 
     /// The position of a key, due or not, or the position where it belongs.
     fn place_of(&self, key: Key<'_>) -> Result<Position, Position> {
-        match self.database.keyspace(self.numbered).and_then(|keyspace| keyspace.table(key.place.slot)) {
+        match self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot)) {
             Some(table) => table.locate(key.place.hash, key.bytes),
             None => Err(Position::default()),
         }
@@ -649,27 +649,27 @@ impl<'a> Writer<'a> {
     /// Hands a key to the snapshot if that still needs it as it is, and notes for a shard that copies the database that it
     /// changes.
     fn before_write(&mut self, key: Key<'_>) {
-        let numbered = self.numbered;
-        self.database.home.note(|| Change::of(numbered, key.place));
-        self.shared.chain.add_change(numbered, key.place);
+        let db_index = self.db_index;
+        self.database.home.note(|| Change::of(db_index, key.place));
+        self.shared.chain.add_change(db_index, key.place);
         if !self.shared.walks.is_empty() {
-            let keyspace = self.database.keyspace(self.numbered);
+            let keyspace = self.database.keyspace(self.db_index);
             let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));
-            self.shared.walks.before_write(self.database.id, self.numbered, key.place, table);
+            self.shared.walks.before_write(self.database.id, self.db_index, key.place, table);
         }
     }
 
-    fn due(&self, place: Place, at_ms: u64) -> Due {
-        Due { at_ms, database: self.database.id, numbered: self.numbered, place }
+    fn due(&self, place: MemberPosition, at_ms: u64) -> Due {
+        Due { at_ms, database: self.database.id, db_index: self.db_index, place }
     }
 
-    fn reindex(&mut self, place: Place, old: Dues, new: Dues) {
+    fn reindex(&mut self, place: MemberPosition, old: Dues, new: Dues) {
         if old == new {
             return;
         }
-        let (database, numbered) = (self.database.id, self.numbered);
-        let table = self.database.keyspace(numbered).and_then(|keyspace| keyspace.table(place.slot));
-        self.shared.reindex(table, old, new, |at_ms| Due { at_ms, database, numbered, place });
+        let (database, db_index) = (self.database.id, self.db_index);
+        let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
+        self.shared.reindex(table, old, new, |at_ms| Due { at_ms, database, db_index, place });
     }
 
     /// Counts the command that has just ended if it changed something.
@@ -693,22 +693,22 @@ impl<'a> Writer<'a> {
     /// to look again; for WATCH and for caches it is the same.
     pub(crate) fn changed_beside(&mut self, key: Key<'_>) {
         self.shared.changed = true;
-        self.shared.key_watch.waiters.touched(self.database.id, self.numbered, key.bytes);
+        self.shared.key_watch.waiters.touched(self.database.id, self.db_index, key.bytes);
     }
 
     fn effect(&mut self, key: Key<'_>, kind: fn(KeyAt) -> Effect) {
         self.shared.changed = true;
-        let (database, numbered) = (DatabaseId(self.database.id), self.numbered);
-        self.shared.key_changed(self.database.id, numbered, key.bytes);
-        self.shared.effects.push(|| kind(KeyAt { database, numbered, key: key.bytes.into() }));
+        let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
+        self.shared.key_changed(self.database.id, db_index, key.bytes);
+        self.shared.effects.push(|| kind(KeyAt { database, db_index, key: key.bytes.into() }));
     }
 }
 
-impl Shared {
+impl StoreContext {
     /// Every change, removal and expiry of a key passes here: what WATCH and blocked clients have to know of. (A flush
     /// drops all at once.)
-    pub(super) fn key_changed(&mut self, database: u32, numbered: u8, key: &[u8]) {
-        self.key_watch.touched(database, numbered, key);
+    pub(super) fn key_changed(&mut self, database: u32, db_index: u8, key: &[u8]) {
+        self.key_watch.touched(database, db_index, key);
     }
 }
 

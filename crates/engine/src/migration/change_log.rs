@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_topology::{Slot, SlotRange, Whereabouts, are_all_slots, have_slot};
+use meridian_topology::{Slot, SlotRange, SlotOwner, are_all_slots, have_slot};
 
 use super::order::shard;
 use crate::{
-    keyspace::Place,
+    keyspace::MemberPosition,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
@@ -19,16 +19,16 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
     /// The keys of one slot and hash.
-    Place { numbered: u8, slot: u16, hash: u32 },
+    Place { db_index: u8, slot: u16, hash: u32 },
     /// A whole numbered database.
-    Space { numbered: u8 },
+    Space { db_index: u8 },
     /// The answer under an idempotency key.
     Answer { key: Bytes },
 }
 
 impl Change {
-    pub(crate) fn of(numbered: u8, place: Place) -> Change {
-        Change::Place { numbered, slot: place.slot.number(), hash: place.hash }
+    pub(crate) fn of(db_index: u8, place: MemberPosition) -> Change {
+        Change::Place { db_index, slot: place.slot.number(), hash: place.hash }
     }
 }
 
@@ -36,7 +36,7 @@ impl Change {
 #[derive(Debug)]
 pub(crate) struct ChangeLog {
     /// Where the slots go.
-    pub(crate) to: Whereabouts,
+    pub(crate) to: SlotOwner,
     /// Which.
     pub(crate) runs: Vec<SlotRange>,
     next: u64,
@@ -45,7 +45,7 @@ pub(crate) struct ChangeLog {
 }
 
 impl ChangeLog {
-    pub(crate) fn new(to: Whereabouts, runs: Vec<SlotRange>) -> ChangeLog {
+    pub(crate) fn new(to: SlotOwner, runs: Vec<SlotRange>) -> ChangeLog {
         ChangeLog { to, runs, next: 1, by_number: BTreeMap::new(), numbers: BTreeMap::new() }
     }
 
@@ -61,9 +61,9 @@ impl ChangeLog {
         {
             return;
         }
-        if let Change::Space { numbered } = change {
+        if let Change::Space { db_index } = change {
             // All of it is copied again.
-            let place = |slot, hash| Change::Place { numbered, slot, hash };
+            let place = |slot, hash| Change::Place { db_index, slot, hash };
             let places = self.numbers.extract_if(place(0, 0)..=place(u16::MAX, u32::MAX), |_, _| true);
             for (_, number) in places {
                 self.by_number.remove(&number);
@@ -101,12 +101,12 @@ impl ChangeLog {
         for (number, change) in &self.by_number {
             put_varint(out, *number);
             match change {
-                Change::Place { numbered, slot, hash } => {
-                    out.extend_from_slice(&[0, *numbered]);
+                Change::Place { db_index, slot, hash } => {
+                    out.extend_from_slice(&[0, *db_index]);
                     out.extend_from_slice(&slot.to_le_bytes());
                     out.extend_from_slice(&hash.to_le_bytes());
                 }
-                Change::Space { numbered } => out.extend_from_slice(&[1, *numbered]),
+                Change::Space { db_index } => out.extend_from_slice(&[1, *db_index]),
                 Change::Answer { key } => {
                     out.push(2);
                     put_bytes(out, key);
@@ -116,17 +116,17 @@ impl ChangeLog {
     }
 
     pub(super) fn decode(runs: Vec<SlotRange>, input: &mut Input<'_>) -> Result<ChangeLog, CorruptSnapshot> {
-        let mut lend = ChangeLog::new(Whereabouts { shard: shard(input)?, version: input.varint()? }, runs);
+        let mut lend = ChangeLog::new(SlotOwner { shard: shard(input)?, version: input.varint()? }, runs);
         lend.next = input.varint()?;
         for _ in 0..input.varint()? {
             let number = input.varint()?;
             let change = match input.byte()? {
                 0 => Change::Place {
-                    numbered: input.byte()?,
+                    db_index: input.byte()?,
                     slot: u16::from_le_bytes(input.array()?),
                     hash: u32::from_le_bytes(input.array()?),
                 },
-                1 => Change::Space { numbered: input.byte()? },
+                1 => Change::Space { db_index: input.byte()? },
                 2 => Change::Answer { key: Bytes::copy_from_slice(input.bytes()?) },
                 _ => return Err(CorruptSnapshot::Malformed),
             };
@@ -145,8 +145,8 @@ mod tests {
 
     use super::*;
 
-    fn place(numbered: u8, hash: u32) -> Change {
-        Change::Place { numbered, slot: 5, hash }
+    fn place(db_index: u8, hash: u32) -> Change {
+        Change::Place { db_index, slot: 5, hash }
     }
 
     fn numbers(lend: &ChangeLog) -> Vec<u64> {
@@ -155,12 +155,12 @@ mod tests {
 
     #[test]
     fn what_changes_again_comes_last_and_a_space_takes_its_places_with_it() {
-        let mut lend = ChangeLog::new(Whereabouts::default(), vec![all_slots()]);
+        let mut lend = ChangeLog::new(SlotOwner::default(), vec![all_slots()]);
         for change in [place(0, 1), place(0, 2), place(1, 1), place(0, 1)] {
             lend.note(change);
         }
         assert_eq!(numbers(&lend), [2, 3, 4]);
-        lend.note(Change::Space { numbered: 0 });
+        lend.note(Change::Space { db_index: 0 });
         assert_eq!(numbers(&lend), [3, 5]);
         let mut bytes = Vec::new();
         lend.encode(&mut bytes);
@@ -173,9 +173,9 @@ mod tests {
     #[test]
     fn what_stays_is_not_noted() {
         let first = SlotRange { first: Slot::default(), last: Slot::default() };
-        let mut lend = ChangeLog::new(Whereabouts::default(), vec![first]);
+        let mut lend = ChangeLog::new(SlotOwner::default(), vec![first]);
         lend.note(place(0, 1));
-        lend.note(Change::Place { numbered: 0, slot: 0, hash: 1 });
+        lend.note(Change::Place { db_index: 0, slot: 0, hash: 1 });
         assert_eq!(numbers(&lend), [1]);
     }
 }

@@ -7,7 +7,7 @@ use meridian_command::{
     wire::{Record, Records},
 };
 use meridian_topology::{
-    Runs, SLOT_COUNT, ShardId, Slot, SlotRange, Whereabouts, all_slots, are_all_slots, have_slot,
+    SlotRuns, SLOT_COUNT, ShardId, Slot, SlotRange, SlotOwner, all_slots, are_all_slots, have_slot,
     other_slots, slot_of,
 };
 
@@ -33,15 +33,15 @@ pub(crate) struct Home {
     /// The last move that is over for this shard. It is not taken up again, however late an order for it comes.
     pub(crate) last: u64,
     /// The slots that other shards have, as far as this one has ever had to do with them.
-    pub(crate) away: Runs<Whereabouts>,
+    pub(crate) away: SlotRuns<SlotOwner>,
     /// Commands for all shards that are under way: no slots are handed over meanwhile.
-    pub(crate) held: BTreeMap<u64, Hold>,
-    pub(crate) standing: Standing,
+    pub(crate) held: BTreeMap<u64, SlotHold>,
+    pub(crate) standing: HostingState,
 }
 
 /// Until when a command for all shards counts, unless the process that sends it says so again.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hold {
+pub(crate) struct SlotHold {
     pub(crate) until_ms: u64,
     /// It had run out before, and was prolonged.
     pub(crate) is_last: bool,
@@ -53,7 +53,7 @@ const HELD_AGAIN_MS: u64 = 2000;
 
 /// What a shard has to do with a database.
 #[derive(Debug, Default)]
-pub(crate) enum Standing {
+pub(crate) enum HostingState {
     /// It serves it.
     #[default]
     Here,
@@ -64,7 +64,7 @@ pub(crate) enum Standing {
     /// It will serve more slots, or any at all.
     Importing(Box<Importing>),
     /// Other shards have all of it: this one, but for what [`Home::away`] says.
-    Gone(Whereabouts),
+    Gone(SlotOwner),
     /// It serves it, and has yet to free the keys of slots that other shards have.
     Freeing(Vec<SlotRange>),
 }
@@ -81,50 +81,50 @@ const IN_RUNS: u8 = 16;
 impl Home {
     /// Of a database that has arrived as a whole, or as much of it as there are runs.
     pub(crate) fn arrived(version: u64, runs: &[SlotRange]) -> Home {
-        let mut away = Runs::default();
-        away.set(&other_slots(runs), &Whereabouts::default());
+        let mut away = SlotRuns::default();
+        away.set(&other_slots(runs), &SlotOwner::default());
         Home { since: version, changed: version, last: version, away, ..Home::default() }
     }
 
     /// The last slots that were here, or were to come, are elsewhere: nothing is here any more.
-    pub(crate) fn go(&mut self, to: Whereabouts, runs: &[SlotRange]) {
+    pub(crate) fn go(&mut self, to: SlotOwner, runs: &[SlotRange]) {
         (self.changed, self.last) = (to.version, to.version);
         if are_all_slots(runs) {
-            self.away = Runs::default();
-            self.standing = Standing::Gone(to);
+            self.away = SlotRuns::default();
+            self.standing = HostingState::Gone(to);
         } else {
             self.away.set(runs, &to);
-            self.standing = Standing::Gone(Whereabouts::default());
+            self.standing = HostingState::Gone(SlotOwner::default());
         }
     }
 
     /// Whether the log has had to do with a move by which slots come, or has decided about it already.
     pub(crate) fn knows(&self, version: u64) -> bool {
-        let is_coming = matches!(&self.standing, Standing::Importing(coming) if coming.version == version);
+        let is_coming = matches!(&self.standing, HostingState::Importing(coming) if coming.version == version);
         is_coming || version <= self.last
     }
 
     /// Whether the shard serves slots of the database.
     pub(crate) fn is_served(&self) -> bool {
         match &self.standing {
-            Standing::Here | Standing::Migrating(_) | Standing::Freeing(_) => true,
-            Standing::Closed(lend) => !lend.is_all(),
-            Standing::Importing(coming) => coming.joins,
-            Standing::Gone(_) => false,
+            HostingState::Here | HostingState::Migrating(_) | HostingState::Freeing(_) => true,
+            HostingState::Closed(lend) => !lend.is_all(),
+            HostingState::Importing(coming) => coming.joins,
+            HostingState::Gone(_) => false,
         }
     }
 
     /// Whether other shards have all of it.
     pub(crate) fn is_gone(&self) -> bool {
-        matches!(self.standing, Standing::Gone(_))
+        matches!(self.standing, HostingState::Gone(_))
     }
 
     /// The slots whose keys are here and not served, of a database that is.
     pub(crate) fn hidden(&self) -> &[SlotRange] {
         match &self.standing {
-            Standing::Closed(lend) if !lend.is_all() => &lend.runs,
-            Standing::Importing(coming) if coming.joins => &coming.runs,
-            Standing::Freeing(runs) => runs,
+            HostingState::Closed(lend) if !lend.is_all() => &lend.runs,
+            HostingState::Importing(coming) if coming.joins => &coming.runs,
+            HostingState::Freeing(runs) => runs,
             _ => &[],
         }
     }
@@ -146,11 +146,11 @@ impl Home {
 
     /// Where commands have to go that were planned with this version of the slots, if not here; 0 is not known. `format` is
     /// that of their log entry.
-    pub(crate) fn refusal(&self, format: u8, version: u64, commands: &[u8]) -> Option<Whereabouts> {
+    pub(crate) fn refusal(&self, format: u8, version: u64, commands: &[u8]) -> Option<SlotOwner> {
         match &self.standing {
-            Standing::Closed(lend) if lend.is_all() => return Some(lend.to),
-            Standing::Importing(coming) if !coming.joins => return Some(coming.here()),
-            Standing::Gone(to) => return Some(*to),
+            HostingState::Closed(lend) if lend.is_all() => return Some(lend.to),
+            HostingState::Importing(coming) if !coming.joins => return Some(coming.here()),
+            HostingState::Gone(to) => return Some(*to),
             _ => {}
         }
         // Mostly this is all that is to be asked.
@@ -158,7 +158,7 @@ impl Home {
             let is_old =
                 version < self.since || Records::new(commands).flatten().any(|call| call.is_about_all());
             if is_old {
-                return Some(Whereabouts { shard: ShardId::META, version: self.changed });
+                return Some(SlotOwner { shard: ShardId::META, version: self.changed });
             }
         }
         let checks_away = format >= FORMAT_OF_OWNERSHIP && !self.away.is_empty();
@@ -178,66 +178,66 @@ impl Home {
     }
 
     /// Who serves a slot that is hidden here, or with `checks_away` one that is not here at all.
-    fn whereabouts_of(&self, slot: Slot, checks_away: bool) -> Option<Whereabouts> {
+    fn whereabouts_of(&self, slot: Slot, checks_away: bool) -> Option<SlotOwner> {
         if !have_slot(self.hidden(), slot) {
             return self.away.get(slot).copied().filter(|_| checks_away);
         }
         Some(match &self.standing {
-            Standing::Closed(lend) => lend.to,
-            Standing::Importing(coming) => coming.here(),
+            HostingState::Closed(lend) => lend.to,
+            HostingState::Importing(coming) => coming.here(),
             _ => self.away.get(slot).copied().unwrap_or_default(),
         })
     }
 
     /// All slots that the shard does not serve, with who does, as far as it knows.
-    pub(crate) fn absent(&self) -> Runs<Whereabouts> {
+    pub(crate) fn absent(&self) -> SlotRuns<SlotOwner> {
         let mut absent = self.away.clone();
         match &self.standing {
-            Standing::Closed(lend) => absent.set(&lend.runs, &lend.to),
-            Standing::Importing(coming) => {
+            HostingState::Closed(lend) => absent.set(&lend.runs, &lend.to),
+            HostingState::Importing(coming) => {
                 let runs = if coming.joins { &coming.runs[..] } else { &[all_slots()] };
                 absent.set(runs, &coming.here());
             }
-            Standing::Gone(to) => {
+            HostingState::Gone(to) => {
                 // What went before went elsewhere, perhaps.
                 let known: Vec<SlotRange> = absent.iter().map(|(run, _)| run).collect();
                 absent.set(&other_slots(&known), to);
             }
-            Standing::Here | Standing::Migrating(_) | Standing::Freeing(_) => {}
+            HostingState::Here | HostingState::Migrating(_) | HostingState::Freeing(_) => {}
         }
         absent
     }
 
     /// The slots that other shards have, while no move is under way.
     pub(crate) fn settled_away(&self) -> Vec<SlotRange> {
-        let away = self.away.iter().filter(|_| matches!(self.standing, Standing::Here));
+        let away = self.away.iter().filter(|_| matches!(self.standing, HostingState::Here));
         away.map(|(run, _)| run).collect()
     }
 
     /// A number for the rolling hash that changes with every step of a move.
     pub(crate) fn progress(&self) -> u64 {
         let (standing, changes) = match &self.standing {
-            Standing::Here => (HERE, 0),
-            Standing::Migrating(lend) => (LENT, lend.next()),
-            Standing::Closed(lend) => (CLOSED, lend.next()),
-            Standing::Importing(coming) => (COMING, coming.position.changes),
-            Standing::Gone(_) => (GONE, 0),
-            Standing::Freeing(_) => (FREEING, 0),
+            HostingState::Here => (HERE, 0),
+            HostingState::Migrating(lend) => (LENT, lend.next()),
+            HostingState::Closed(lend) => (CLOSED, lend.next()),
+            HostingState::Importing(coming) => (COMING, coming.position.changes),
+            HostingState::Gone(_) => (GONE, 0),
+            HostingState::Freeing(_) => (FREEING, 0),
         };
         changes << 3 | u64::from(standing)
     }
 
     /// Notes a change for the shard that copies slots of the database, if one does.
     pub(crate) fn note(&mut self, change: impl FnOnce() -> Change) {
-        if let Standing::Migrating(lend) | Standing::Closed(lend) = &mut self.standing {
+        if let HostingState::Migrating(lend) | HostingState::Closed(lend) = &mut self.standing {
             lend.note(change());
         }
     }
 
     /// The keys of a numbered database are no more those that have come from another shard: they have to come again.
-    pub(crate) fn begin_again(&mut self, numbered: u8) {
-        if let Standing::Importing(coming) = &mut self.standing {
-            coming.position.spaces.insert(numbered, (0, 0));
+    pub(crate) fn begin_again(&mut self, db_index: u8) {
+        if let HostingState::Importing(coming) = &mut self.standing {
+            coming.position.spaces.insert(db_index, (0, 0));
         }
     }
 
@@ -248,7 +248,7 @@ impl Home {
                 return true;
             }
             let was_last = hold.is_last;
-            *hold = Hold { until_ms: now_ms + HELD_AGAIN_MS, is_last: true };
+            *hold = SlotHold { until_ms: now_ms + HELD_AGAIN_MS, is_last: true };
             !was_last
         });
         !self.held.is_empty()
@@ -259,16 +259,16 @@ impl Home {
         !has_numbers
             && self.away.is_empty()
             && self.held.is_empty()
-            && matches!(self.standing, Standing::Here)
+            && matches!(self.standing, HostingState::Here)
     }
 
     /// Whether all that there is to say is what is said of databases that only ever move as a whole.
     fn is_whole(&self) -> bool {
         let is_whole = match &self.standing {
-            Standing::Here | Standing::Gone(_) => true,
-            Standing::Migrating(lend) | Standing::Closed(lend) => lend.is_all(),
-            Standing::Importing(coming) => coming.is_all(),
-            Standing::Freeing(_) => false,
+            HostingState::Here | HostingState::Gone(_) => true,
+            HostingState::Migrating(lend) | HostingState::Closed(lend) => lend.is_all(),
+            HostingState::Importing(coming) => coming.is_all(),
+            HostingState::Freeing(_) => false,
         };
         is_whole && self.changed == self.since.max(self.last) && self.away.is_empty() && self.held.is_empty()
     }
@@ -278,22 +278,22 @@ impl Home {
         put_varint(out, self.last);
         let in_runs = if self.is_whole() { 0 } else { IN_RUNS };
         let (number, runs) = match &self.standing {
-            Standing::Here => (HERE, None),
-            Standing::Migrating(lend) => (LENT, Some(&lend.runs)),
-            Standing::Closed(lend) => (CLOSED, Some(&lend.runs)),
-            Standing::Importing(coming) => (COMING, Some(&coming.runs)),
-            Standing::Gone(_) => (GONE, None),
-            Standing::Freeing(runs) => (FREEING, Some(runs)),
+            HostingState::Here => (HERE, None),
+            HostingState::Migrating(lend) => (LENT, Some(&lend.runs)),
+            HostingState::Closed(lend) => (CLOSED, Some(&lend.runs)),
+            HostingState::Importing(coming) => (COMING, Some(&coming.runs)),
+            HostingState::Gone(_) => (GONE, None),
+            HostingState::Freeing(runs) => (FREEING, Some(runs)),
         };
         out.push(number | in_runs);
         if in_runs != 0 {
             self.encode_runs(runs.map_or(&[], Vec::as_slice), out);
         }
         match &self.standing {
-            Standing::Here | Standing::Freeing(_) => {}
-            Standing::Migrating(lend) | Standing::Closed(lend) => lend.encode(out),
-            Standing::Importing(coming) => coming.encode(out),
-            Standing::Gone(to) => put_whereabouts(out, *to),
+            HostingState::Here | HostingState::Freeing(_) => {}
+            HostingState::Migrating(lend) | HostingState::Closed(lend) => lend.encode(out),
+            HostingState::Importing(coming) => coming.encode(out),
+            HostingState::Gone(to) => put_whereabouts(out, *to),
         }
     }
 
@@ -309,7 +309,7 @@ impl Home {
             put_varint(out, *token);
             put_varint(out, hold.until_ms << 1 | u64::from(hold.is_last));
         }
-        let joins = matches!(&self.standing, Standing::Importing(coming) if coming.joins);
+        let joins = matches!(&self.standing, HostingState::Importing(coming) if coming.joins);
         out.push(u8::from(joins));
         put_runs(out, runs);
     }
@@ -327,18 +327,18 @@ impl Home {
             }
             for _ in 0..input.varint()? {
                 let (token, until) = (input.varint()?, input.varint()?);
-                home.held.insert(token, Hold { until_ms: until >> 1, is_last: until & 1 != 0 });
+                home.held.insert(token, SlotHold { until_ms: until >> 1, is_last: until & 1 != 0 });
             }
             joins = input.byte()? != 0;
             in_runs = runs(input)?;
         }
         home.standing = match number & !IN_RUNS {
-            HERE => Standing::Here,
-            LENT => Standing::Migrating(Box::new(ChangeLog::decode(in_runs, input)?)),
-            CLOSED => Standing::Closed(Box::new(ChangeLog::decode(in_runs, input)?)),
-            COMING => Standing::Importing(Box::new(Importing::decode(joins, in_runs, input)?)),
-            GONE => Standing::Gone(whereabouts(input)?),
-            FREEING => Standing::Freeing(in_runs),
+            HERE => HostingState::Here,
+            LENT => HostingState::Migrating(Box::new(ChangeLog::decode(in_runs, input)?)),
+            CLOSED => HostingState::Closed(Box::new(ChangeLog::decode(in_runs, input)?)),
+            COMING => HostingState::Importing(Box::new(Importing::decode(joins, in_runs, input)?)),
+            GONE => HostingState::Gone(whereabouts(input)?),
+            FREEING => HostingState::Freeing(in_runs),
             _ => return Err(CorruptSnapshot::Malformed),
         };
         Ok(home)
@@ -353,13 +353,13 @@ fn scanned(call: &Record<'_>) -> Option<SlotRange> {
     (first <= last).then_some(SlotRange { first, last })
 }
 
-fn put_whereabouts(out: &mut Vec<u8>, to: Whereabouts) {
+fn put_whereabouts(out: &mut Vec<u8>, to: SlotOwner) {
     put_varint(out, to.shard.0.into());
     put_varint(out, to.version);
 }
 
-fn whereabouts(input: &mut Input<'_>) -> Result<Whereabouts, CorruptSnapshot> {
-    Ok(Whereabouts { shard: shard(input)?, version: input.varint()? })
+fn whereabouts(input: &mut Input<'_>) -> Result<SlotOwner, CorruptSnapshot> {
+    Ok(SlotOwner { shard: shard(input)?, version: input.varint()? })
 }
 
 impl Store {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_topology::{ShardId, SlotRange, Whereabouts, are_all_slots};
+use meridian_topology::{ShardId, SlotRange, SlotOwner, are_all_slots};
 
 use super::order::shard;
 use crate::{
-    keyspace::NUMBERED_COUNT,
+    keyspace::DB_COUNT,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
@@ -24,7 +24,7 @@ pub(crate) struct Position {
 
 impl Position {
     pub(crate) fn beginning() -> Position {
-        let spaces = (0..NUMBERED_COUNT).map(|numbered| (numbered, (0, 0))).collect();
+        let spaces = (0..DB_COUNT).map(|db_index| (db_index, (0, 0))).collect();
         Position { spaces, answers: Some(Bytes::new()), changes: 1 }
     }
 
@@ -36,8 +36,8 @@ impl Position {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, self.spaces.len() as u64);
-        for (numbered, (slot, hash)) in &self.spaces {
-            out.push(*numbered);
+        for (db_index, (slot, hash)) in &self.spaces {
+            out.push(*db_index);
             out.extend_from_slice(&slot.to_le_bytes());
             out.extend_from_slice(&hash.to_le_bytes());
         }
@@ -51,9 +51,9 @@ impl Position {
         let mut input = Input::new(bytes);
         let mut spaces = BTreeMap::new();
         for _ in 0..input.varint()? {
-            let numbered = input.byte()?;
+            let db_index = input.byte()?;
             let place = (u16::from_le_bytes(input.array()?), u32::from_le_bytes(input.array()?));
-            if numbered >= NUMBERED_COUNT || spaces.insert(numbered, place).is_some() {
+            if db_index >= DB_COUNT || spaces.insert(db_index, place).is_some() {
                 return Err(CorruptSnapshot::Malformed);
             }
         }
@@ -86,8 +86,8 @@ impl Importing {
     }
 
     /// It will be served here.
-    pub(super) fn here(&self) -> Whereabouts {
-        Whereabouts { shard: ShardId::META, version: self.version }
+    pub(super) fn here(&self) -> SlotOwner {
+        SlotOwner { shard: ShardId::META, version: self.version }
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

@@ -5,7 +5,7 @@ use meridian_topology::Slot;
 
 use crate::{
     idempotency::{self, IdempotencyKey, IdempotencyRecord},
-    keyspace::{NUMBERED_COUNT, Place, Record},
+    keyspace::{DB_COUNT, MemberPosition, Record},
     snapshot::{CorruptSnapshot, Input, decode_record, encode_record},
 };
 
@@ -13,25 +13,25 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum Item {
     /// These are the keys of a place; there may be none.
-    Place { numbered: u8, place: Place, records: Vec<Record> },
+    Place { db_index: u8, place: MemberPosition, records: Vec<Record> },
     /// A numbered database begins anew: nothing is in it but what follows.
-    Space { numbered: u8 },
+    Space { db_index: u8 },
     /// An answer.
     Answer(IdempotencyKey, IdempotencyRecord),
 }
 
 const PLACE: u8 = 1;
 const SPACE: u8 = 2;
-const ANSWER: u8 = 3;
+const IDEMPOTENCY_RECORD: u8 = 3;
 
 /// Appends a place with its keys.
 pub(super) fn put_place<'r>(
     out: &mut Vec<u8>,
-    numbered: u8,
-    place: Place,
+    db_index: u8,
+    place: MemberPosition,
     records: impl Iterator<Item = &'r Record>,
 ) {
-    out.extend_from_slice(&[PLACE, numbered]);
+    out.extend_from_slice(&[PLACE, db_index]);
     out.extend_from_slice(&place.slot.number().to_le_bytes());
     out.extend_from_slice(&place.hash.to_le_bytes());
     let count_at = out.len();
@@ -44,13 +44,13 @@ pub(super) fn put_place<'r>(
     out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
 }
 
-pub(super) fn put_space(out: &mut Vec<u8>, numbered: u8) {
-    out.extend_from_slice(&[SPACE, numbered]);
+pub(super) fn put_space(out: &mut Vec<u8>, db_index: u8) {
+    out.extend_from_slice(&[SPACE, db_index]);
 }
 
 /// Appends an answer.
 pub(super) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
-    out.push(ANSWER);
+    out.push(IDEMPOTENCY_RECORD);
     idempotency::encode(out, name, answer);
 }
 
@@ -60,24 +60,24 @@ pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<Item>, CorruptSnapshot>
     while !input.is_empty() {
         let item = match input.byte()? {
             PLACE => {
-                let numbered = input.byte()?;
+                let db_index = input.byte()?;
                 let slot = Slot::new(u16::from_le_bytes(input.array()?)).ok_or(CorruptSnapshot::Malformed)?;
                 let hash = u32::from_le_bytes(input.array()?);
                 let mut records = Vec::new();
                 for _ in 0..u32::from_le_bytes(input.array()?) {
                     records.push(decode_record(input)?);
                 }
-                Item::Place { numbered, place: Place { slot, hash }, records }
+                Item::Place { db_index, place: MemberPosition { slot, hash }, records }
             }
-            SPACE => Item::Space { numbered: input.byte()? },
-            ANSWER => {
+            SPACE => Item::Space { db_index: input.byte()? },
+            IDEMPOTENCY_RECORD => {
                 let (name, answer) = idempotency::decode(input)?;
                 Item::Answer(name, answer)
             }
             _ => return Err(CorruptSnapshot::Malformed),
         };
-        if let Item::Place { numbered, .. } | Item::Space { numbered } = &item
-            && *numbered >= NUMBERED_COUNT
+        if let Item::Place { db_index, .. } | Item::Space { db_index } = &item
+            && *db_index >= DB_COUNT
         {
             return Err(CorruptSnapshot::Malformed);
         }

@@ -7,7 +7,7 @@ use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 /// A step of a move: the argument of `MOVE-SLOTS`, which the leader of a shard proposes for the database at hand. `version`
 /// names the move.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order<'a> {
+pub enum MigrationOrder<'a> {
     /// Slots are to come from another shard.
     Expect {
         /// Which move.
@@ -30,7 +30,7 @@ pub enum Order<'a> {
     Open {
         /// Which move.
         version: u64,
-        /// What [`Order::Close`] has answered.
+        /// What [`MigrationOrder::Close`] has answered.
         rest: &'a [u8],
     },
     /// The slots do not come.
@@ -41,7 +41,7 @@ pub enum Order<'a> {
         from: ShardId,
         /// Which slots.
         runs: Vec<SlotRange>,
-        /// See [`Order::Expect`].
+        /// See [`MigrationOrder::Expect`].
         joins: bool,
     },
     /// What changes from now on is noted for another shard.
@@ -85,7 +85,7 @@ pub enum Order<'a> {
 
 /// What an order was answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer<'a> {
+pub enum MigrationReply<'a> {
     /// It is done, or was before.
     Done,
     /// The slots are closed: these are the last changes.
@@ -96,21 +96,21 @@ pub enum Answer<'a> {
     Refused(&'a [u8]),
 }
 
-impl<'a> Answer<'a> {
+impl<'a> MigrationReply<'a> {
     /// Reads a reply.
-    pub fn read(reply: &'a [u8]) -> Answer<'a> {
+    pub fn read(reply: &'a [u8]) -> MigrationReply<'a> {
         let line = |reply: &'a [u8]| reply.strip_suffix(b"\r\n");
         match reply.split_first() {
-            Some((b'+', _)) => Answer::Done,
+            Some((b'+', _)) => MigrationReply::Done,
             Some((b'$', rest)) => {
                 let behind = rest.iter().position(|byte| *byte == b'\n').map(|end| &rest[end + 1..]);
-                Answer::Rest(behind.and_then(line).unwrap_or_default())
+                MigrationReply::Rest(behind.and_then(line).unwrap_or_default())
             }
             Some((b':', rest)) => {
                 let number = line(rest).and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
-                Answer::Left(number.unwrap_or(u64::MAX))
+                MigrationReply::Left(number.unwrap_or(u64::MAX))
             }
-            _ => Answer::Refused(line(reply).unwrap_or(reply)),
+            _ => MigrationReply::Refused(line(reply).unwrap_or(reply)),
         }
     }
 }
@@ -129,7 +129,7 @@ const DROP_SOME: u8 = 11;
 const FREE: u8 = 12;
 const SWEEP: u8 = 13;
 
-impl<'a> Order<'a> {
+impl<'a> MigrationOrder<'a> {
     /// The bytes: `what u8 | version`, and the fields in their order.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -138,20 +138,20 @@ impl<'a> Order<'a> {
             put_varint(&mut out, version);
         };
         match self {
-            Order::Expect { version, from, runs, joins } => {
+            MigrationOrder::Expect { version, from, runs, joins } => {
                 begin(if *joins { EXPECT_MORE } else { EXPECT }, *version);
                 put_varint(&mut out, from.0.into());
                 put_runs(&mut out, runs);
             }
-            Order::Take { version, chunk } => {
+            MigrationOrder::Take { version, chunk } => {
                 begin(TAKE, *version);
                 put_bytes(&mut out, chunk);
             }
-            Order::Open { version, rest } => {
+            MigrationOrder::Open { version, rest } => {
                 begin(OPEN, *version);
                 put_bytes(&mut out, rest);
             }
-            Order::Refuse { version, from, runs, joins } => {
+            MigrationOrder::Refuse { version, from, runs, joins } => {
                 let is_whole = are_all_slots(runs) && !joins;
                 begin(if is_whole { REFUSE } else { REFUSE_SOME }, *version);
                 put_varint(&mut out, from.0.into());
@@ -160,20 +160,20 @@ impl<'a> Order<'a> {
                     put_runs(&mut out, runs);
                 }
             }
-            Order::Lend { version, to, runs, have } => {
+            MigrationOrder::Lend { version, to, runs, have } => {
                 begin(LEND, *version);
                 put_varint(&mut out, to.0.into());
                 put_runs(&mut out, runs);
                 put_varint(&mut out, *have);
             }
-            Order::Close { version, have } => {
+            MigrationOrder::Close { version, have } => {
                 begin(CLOSE, *version);
                 put_varint(&mut out, *have);
             }
-            Order::Reopen { version } => begin(REOPEN, *version),
-            Order::Drop { version, keeps } => begin(if *keeps { DROP_SOME } else { DROP }, *version),
-            Order::Free => begin(FREE, 0),
-            Order::Sweep { runs } => {
+            MigrationOrder::Reopen { version } => begin(REOPEN, *version),
+            MigrationOrder::Drop { version, keeps } => begin(if *keeps { DROP_SOME } else { DROP }, *version),
+            MigrationOrder::Free => begin(FREE, 0),
+            MigrationOrder::Sweep { runs } => {
                 begin(SWEEP, 0);
                 put_runs(&mut out, runs);
             }
@@ -181,33 +181,33 @@ impl<'a> Order<'a> {
         out
     }
 
-    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Order<'a>, CorruptSnapshot> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<MigrationOrder<'a>, CorruptSnapshot> {
         let mut input = Input::new(bytes);
         let (what, version) = (input.byte()?, input.varint()?);
         let order = match what {
             EXPECT | EXPECT_MORE => {
                 let (from, runs) = (shard(&mut input)?, runs(&mut input)?);
-                Order::Expect { version, from, runs, joins: what == EXPECT_MORE }
+                MigrationOrder::Expect { version, from, runs, joins: what == EXPECT_MORE }
             }
-            TAKE => Order::Take { version, chunk: input.bytes()? },
-            OPEN => Order::Open { version, rest: input.bytes()? },
+            TAKE => MigrationOrder::Take { version, chunk: input.bytes()? },
+            OPEN => MigrationOrder::Open { version, rest: input.bytes()? },
             REFUSE => {
                 let (from, runs) = (shard(&mut input)?, vec![all_slots()]);
-                Order::Refuse { version, from, runs, joins: false }
+                MigrationOrder::Refuse { version, from, runs, joins: false }
             }
             REFUSE_SOME => {
                 let (from, joins) = (shard(&mut input)?, input.byte()? != 0);
-                Order::Refuse { version, from, runs: runs(&mut input)?, joins }
+                MigrationOrder::Refuse { version, from, runs: runs(&mut input)?, joins }
             }
             LEND => {
                 let (to, runs) = (shard(&mut input)?, runs(&mut input)?);
-                Order::Lend { version, to, runs, have: input.varint()? }
+                MigrationOrder::Lend { version, to, runs, have: input.varint()? }
             }
-            CLOSE => Order::Close { version, have: input.varint()? },
-            REOPEN => Order::Reopen { version },
-            DROP | DROP_SOME => Order::Drop { version, keeps: what == DROP_SOME },
-            FREE => Order::Free,
-            SWEEP => Order::Sweep { runs: runs(&mut input)? },
+            CLOSE => MigrationOrder::Close { version, have: input.varint()? },
+            REOPEN => MigrationOrder::Reopen { version },
+            DROP | DROP_SOME => MigrationOrder::Drop { version, keeps: what == DROP_SOME },
+            FREE => MigrationOrder::Free,
+            SWEEP => MigrationOrder::Sweep { runs: runs(&mut input)? },
             _ => return Err(CorruptSnapshot::Malformed),
         };
         if input.is_empty() { Ok(order) } else { Err(CorruptSnapshot::Malformed) }
@@ -248,31 +248,31 @@ mod tests {
     fn orders_read_back_and_cut_ones_are_refused() {
         let (version, shard, runs) = (300, ShardId(7), vec![all_slots()]);
         let orders = [
-            Order::Expect { version, from: shard, runs: runs.clone(), joins: false },
-            Order::Expect { version, from: shard, runs: runs.clone(), joins: true },
-            Order::Take { version, chunk: b"abc" },
-            Order::Open { version, rest: b"" },
-            Order::Refuse { version, from: shard, runs: runs.clone(), joins: false },
-            Order::Refuse { version, from: shard, runs: runs.clone(), joins: true },
-            Order::Lend { version, to: shard, runs, have: 9 },
-            Order::Close { version, have: 1 << 40 },
-            Order::Reopen { version },
-            Order::Drop { version, keeps: false },
-            Order::Drop { version, keeps: true },
-            Order::Free,
+            MigrationOrder::Expect { version, from: shard, runs: runs.clone(), joins: false },
+            MigrationOrder::Expect { version, from: shard, runs: runs.clone(), joins: true },
+            MigrationOrder::Take { version, chunk: b"abc" },
+            MigrationOrder::Open { version, rest: b"" },
+            MigrationOrder::Refuse { version, from: shard, runs: runs.clone(), joins: false },
+            MigrationOrder::Refuse { version, from: shard, runs: runs.clone(), joins: true },
+            MigrationOrder::Lend { version, to: shard, runs, have: 9 },
+            MigrationOrder::Close { version, have: 1 << 40 },
+            MigrationOrder::Reopen { version },
+            MigrationOrder::Drop { version, keeps: false },
+            MigrationOrder::Drop { version, keeps: true },
+            MigrationOrder::Free,
         ];
         for order in orders {
             let bytes = order.encode();
-            assert_eq!(Order::decode(&bytes), Ok(order));
-            assert!((0..bytes.len()).all(|cut| Order::decode(&bytes[..cut]).is_err()));
+            assert_eq!(MigrationOrder::decode(&bytes), Ok(order));
+            assert!((0..bytes.len()).all(|cut| MigrationOrder::decode(&bytes[..cut]).is_err()));
         }
     }
 
     #[test]
     fn replies_are_answers() {
-        assert_eq!(Answer::read(b"+OK\r\n"), Answer::Done);
-        assert_eq!(Answer::read(b"$4\r\na\r\nb\r\n"), Answer::Rest(b"a\r\nb"));
-        assert_eq!(Answer::read(b":17\r\n"), Answer::Left(17));
-        assert_eq!(Answer::read(b"-ERR no\r\n"), Answer::Refused(b"-ERR no"));
+        assert_eq!(MigrationReply::read(b"+OK\r\n"), MigrationReply::Done);
+        assert_eq!(MigrationReply::read(b"$4\r\na\r\nb\r\n"), MigrationReply::Rest(b"a\r\nb"));
+        assert_eq!(MigrationReply::read(b":17\r\n"), MigrationReply::Left(17));
+        assert_eq!(MigrationReply::read(b"-ERR no\r\n"), MigrationReply::Refused(b"-ERR no"));
     }
 }

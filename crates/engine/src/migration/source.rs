@@ -3,18 +3,18 @@
 use bytes::Bytes;
 use meridian_topology::{Slot, SlotRange, have_slot};
 
-use super::{Change, ChangeLog, Position, Standing, items};
+use super::{Change, ChangeLog, Position, HostingState, items};
 use crate::{
     idempotency::IdempotencyRecords,
-    keyspace::{Database, Keyspace, Place, Record, Store},
+    keyspace::{Database, Keyspace, MemberPosition, Record, Store},
     local::{Footprint, Local},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
 /// The next chunk of slots that another shard copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lent {
-    /// For [`super::Order::Take`].
+pub struct MigrationChunk {
+    /// For [`super::MigrationOrder::Take`].
     pub chunk: Vec<u8>,
     /// Nothing else has changed by now.
     pub is_last: bool,
@@ -27,7 +27,7 @@ pub struct NoSuchMove;
 
 /// What the last order hands over besides keys.
 #[derive(Debug)]
-pub(crate) struct Rest<'a> {
+pub(crate) struct MigrationTail<'a> {
     /// The time of the log when the database was closed: what had expired by then stays gone.
     pub(crate) time_ms: u64,
     /// The last moment of a watch there: none that was begun there holds here.
@@ -40,10 +40,10 @@ pub(crate) struct Rest<'a> {
     pub(crate) items: &'a [u8],
 }
 
-impl<'a> Rest<'a> {
-    pub(crate) fn read(bytes: &'a [u8]) -> Result<Rest<'a>, CorruptSnapshot> {
+impl<'a> MigrationTail<'a> {
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<MigrationTail<'a>, CorruptSnapshot> {
         let mut input = Input::new(bytes);
-        let rest = Rest {
+        let rest = MigrationTail {
             time_ms: input.u64()?,
             moment: input.varint()?,
             settings: input.bytes()?,
@@ -74,10 +74,10 @@ pub(crate) fn encode_changes(
     let mut changed = Vec::new();
     for (_, change) in lend.since(have) {
         match change {
-            Change::Space { numbered } => {
-                items::put_space(&mut changed, *numbered);
-                if let Some(keyspace) = database.keyspace(*numbered) {
-                    put_from(&mut changed, *numbered, keyspace, &lend.runs, 0, 0, usize::MAX);
+            Change::Space { db_index } => {
+                items::put_space(&mut changed, *db_index);
+                if let Some(keyspace) = database.keyspace(*db_index) {
+                    put_from(&mut changed, *db_index, keyspace, &lend.runs, 0, 0, usize::MAX);
                 }
             }
             change => put_change(&mut changed, database, answers, change),
@@ -98,18 +98,18 @@ pub(crate) fn bytes_left(
     for (_, change) in lend.since(have) {
         encoded.clear();
         match change {
-            Change::Place { numbered, slot, hash } => {
+            Change::Place { db_index, slot, hash } => {
                 // A large value is not encoded just to measure it.
                 let amounts =
-                    at(database, *numbered, *slot, *hash).map(|(_, record)| record.value().amount());
+                    at(database, *db_index, *slot, *hash).map(|(_, record)| record.value().amount());
                 match amounts.map(|amount| amount.bytes.max(amount.elements)).sum::<usize>() {
                     least if least > enough => left += least,
                     _ => put_change(&mut encoded, database, answers, change),
                 }
             }
-            Change::Space { numbered } => {
-                if let Some(keyspace) = database.keyspace(*numbered) {
-                    put_from(&mut encoded, *numbered, keyspace, &lend.runs, 0, 0, enough + 1);
+            Change::Space { db_index } => {
+                if let Some(keyspace) = database.keyspace(*db_index) {
+                    put_from(&mut encoded, *db_index, keyspace, &lend.runs, 0, 0, enough + 1);
                 }
             }
             Change::Answer { .. } => put_change(&mut encoded, database, answers, change),
@@ -127,12 +127,12 @@ pub(crate) fn bytes_left(
 pub(crate) fn memory_left(database: &Database, lend: &ChangeLog, have: u64) -> usize {
     let size = |record: &Record| Footprint::of(record.key().len()) + record.heap_size();
     let sizes = lend.since(have).map(|(_, change)| match change {
-        Change::Place { numbered, slot, hash } => {
-            at(database, *numbered, *slot, *hash).map(|(_, record)| size(record)).sum::<Footprint>()
+        Change::Place { db_index, slot, hash } => {
+            at(database, *db_index, *slot, *hash).map(|(_, record)| size(record)).sum::<Footprint>()
                 + Footprint::of(16)
         }
-        Change::Space { numbered } => {
-            database.keyspace(*numbered).map(Keyspace::record_bytes).unwrap_or_default()
+        Change::Space { db_index } => {
+            database.keyspace(*db_index).map(Keyspace::record_bytes).unwrap_or_default()
         }
         // One is no longer than a reply that is kept.
         Change::Answer { .. } => Footprint::of(1024),
@@ -141,20 +141,20 @@ pub(crate) fn memory_left(database: &Database, lend: &ChangeLog, have: u64) -> u
 }
 
 /// The records of a place.
-fn at(database: &Database, numbered: u8, slot: u16, hash: u32) -> impl Iterator<Item = (Place, &Record)> {
+fn at(database: &Database, db_index: u8, slot: u16, hash: u32) -> impl Iterator<Item = (MemberPosition, &Record)> {
     let slot = Slot::new(slot);
-    let table = slot.and_then(|slot| database.keyspace(numbered)?.table(slot));
-    let place = Place { slot: slot.unwrap_or_default(), hash };
+    let table = slot.and_then(|slot| database.keyspace(db_index)?.table(slot));
+    let place = MemberPosition { slot: slot.unwrap_or_default(), hash };
     table.into_iter().flat_map(move |table| table.iter_equal(hash)).map(move |record| (place, record))
 }
 
 /// Appends a change of a place or an answer, as it is now.
 fn put_change(out: &mut Vec<u8>, database: &Database, answers: &IdempotencyRecords, change: &Change) {
     match change {
-        Change::Place { numbered, slot, hash } => {
-            let place = Place { slot: Slot::new(*slot).unwrap_or_default(), hash: *hash };
-            let records = at(database, *numbered, *slot, *hash).map(|(_, record)| record);
-            items::put_place(out, *numbered, place, records);
+        Change::Place { db_index, slot, hash } => {
+            let place = MemberPosition { slot: Slot::new(*slot).unwrap_or_default(), hash: *hash };
+            let records = at(database, *db_index, *slot, *hash).map(|(_, record)| record);
+            items::put_place(out, *db_index, place, records);
         }
         // One that is forgotten by now counts no more elsewhere either.
         Change::Answer { key } => {
@@ -162,14 +162,14 @@ fn put_change(out: &mut Vec<u8>, database: &Database, answers: &IdempotencyRecor
                 items::put_answer(out, name, answer);
             }
         }
-        Change::Space { numbered } => items::put_space(out, *numbered),
+        Change::Space { db_index } => items::put_space(out, *db_index),
     }
 }
 
 /// Appends places from a slot and hash on, until there are about `budget` bytes. Where to go on; `None` at the end.
 fn put_from(
     out: &mut Vec<u8>,
-    numbered: u8,
+    db_index: u8,
     keyspace: &Keyspace,
     runs: &[SlotRange],
     from: u16,
@@ -187,7 +187,7 @@ fn put_from(
             if out.len() >= budget {
                 return Some((slot.number(), hash));
             }
-            items::put_place(out, numbered, Place { slot, hash }, table.iter_equal(hash));
+            items::put_place(out, db_index, MemberPosition { slot, hash }, table.iter_equal(hash));
             last = Some(hash);
         }
     }
@@ -202,9 +202,9 @@ impl Store {
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<Lent, NoSuchMove> {
+    ) -> Result<MigrationChunk, NoSuchMove> {
         let database = self.databases.get(&id).ok_or(NoSuchMove)?;
-        let (Standing::Migrating(lend) | Standing::Closed(lend)) = &database.home.standing else {
+        let (HostingState::Migrating(lend) | HostingState::Closed(lend)) = &database.home.standing else {
             return Err(NoSuchMove);
         };
         if lend.to.version != version {
@@ -213,16 +213,16 @@ impl Store {
         let mut next = Position::decode(position).map_err(|_| NoSuchMove)?;
         let (mut found, mut is_last) = (Vec::new(), false);
         while found.len() < budget && !is_last {
-            if let Some((numbered, from)) = next.spaces.pop_first() {
+            if let Some((db_index, from)) = next.spaces.pop_first() {
                 if from == (0, 0) {
                     // Something else may have come before.
-                    items::put_space(&mut found, numbered);
+                    items::put_space(&mut found, db_index);
                 }
-                let keyspace = database.keyspace(numbered);
+                let keyspace = database.keyspace(db_index);
                 let behind = keyspace.and_then(|keyspace| {
-                    put_from(&mut found, numbered, keyspace, &lend.runs, from.0, from.1, budget)
+                    put_from(&mut found, db_index, keyspace, &lend.runs, from.0, from.1, budget)
                 });
-                next.spaces.extend(behind.map(|behind| (numbered, behind)));
+                next.spaces.extend(behind.map(|behind| (db_index, behind)));
             } else if let Some(after) = next.answers.take() {
                 for (name, answer) in self.shared.answers.behind(id, &after) {
                     items::put_answer(&mut found, name, answer);
@@ -232,8 +232,8 @@ impl Store {
                     }
                 }
             } else if let Some((number, change)) = lend.since(next.changes).next() {
-                if let Change::Space { numbered } = change {
-                    next.spaces.insert(*numbered, (0, 0));
+                if let Change::Space { db_index } = change {
+                    next.spaces.insert(*db_index, (0, 0));
                 } else {
                     put_change(&mut found, database, &self.shared.answers, change);
                 }
@@ -246,6 +246,6 @@ impl Store {
         put_bytes(&mut chunk, position);
         put_bytes(&mut chunk, &next.encode());
         put_bytes(&mut chunk, &found);
-        Ok(Lent { chunk, is_last })
+        Ok(MigrationChunk { chunk, is_last })
     }
 }

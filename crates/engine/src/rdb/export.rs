@@ -28,10 +28,10 @@ pub(crate) fn items(
                 continue;
             }
             // Items of several chunks may stand in any order, so each chunk says where its first key belongs.
-            if selected != Some(run.numbered) {
+            if selected != Some(run.db_index) {
                 out.push(opcode::DATABASE);
-                put_length(&mut out, run.numbered.into());
-                selected = Some(run.numbered);
+                put_length(&mut out, run.db_index.into());
+                selected = Some(run.db_index);
             }
             put_item(&mut out, record.key(), &write(&value), record.expiry());
             count += 1;

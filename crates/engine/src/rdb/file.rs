@@ -76,7 +76,7 @@ pub struct RdbFile<R> {
     value: Vec<u8>,
     in_pieces: bool,
     /// The key whose next piece comes next.
-    rest: Option<pieces::Rest>,
+    rest: Option<pieces::PartialKey>,
 }
 
 /// A length, or what a short text is written as instead.

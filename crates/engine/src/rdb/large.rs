@@ -21,11 +21,11 @@ pub(crate) struct Export {
     time_ms: u64,
     /// The earliest expiry of a hash's fields, from which the others count.
     earliest: Option<u64>,
-    next: Option<Place>,
+    next: Option<ExportCursor>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum ExportCursor {
     Element(Cursor),
     Entry(StreamId),
 }
@@ -37,7 +37,7 @@ impl Export {
             return None;
         }
         let mut head = vec![opcode::DATABASE];
-        put_length(&mut head, record.numbered().into());
+        put_length(&mut head, record.db_index().into());
         if let Some(at_ms) = record.expiry {
             head.push(opcode::EXPIRY_MS);
             head.extend(at_ms.to_le_bytes());
@@ -64,7 +64,7 @@ impl Export {
                 (piece, next) = plain_entries(entries, from, self.value.piece);
                 nodes += stream::nodes(&piece).len() as u64;
             }
-            self.next = Some(Place::Entry(StreamId::MIN));
+            self.next = Some(ExportCursor::Entry(StreamId::MIN));
             return Some((stream::kind_of(entries.needs_redis_8()), nodes));
         }
         let (mut found, mut count, mut next) = (None, 0, Some(Cursor::default()));
@@ -84,7 +84,7 @@ impl Export {
                 count += 1;
             });
         }
-        self.next = Some(Place::Element(Cursor::default()));
+        self.next = Some(ExportCursor::Element(Cursor::default()));
         Some((found?, count))
     }
 
@@ -129,10 +129,10 @@ impl Iterator for Export {
     fn next(&mut self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         self.next = match self.next? {
-            Place::Element(cursor) => {
-                self.value.visit(cursor, |element| self.put(&mut out, element)).map(Place::Element)
+            ExportCursor::Element(cursor) => {
+                self.value.visit(cursor, |element| self.put(&mut out, element)).map(ExportCursor::Element)
             }
-            Place::Entry(from) => self.put_entries(&mut out, self.value.stream()?, from).map(Place::Entry),
+            ExportCursor::Entry(from) => self.put_entries(&mut out, self.value.stream()?, from).map(ExportCursor::Entry),
         };
         Some(out)
     }

@@ -85,9 +85,9 @@ impl Plain {
     }
 
     /// The bytes of a snapshot file for a key with this value in a numbered database.
-    pub fn item(&self, dialect: Dialect, numbered: u64, key: &[u8], expires_at: Option<u64>) -> Vec<u8> {
+    pub fn item(&self, dialect: Dialect, db_index: u64, key: &[u8], expires_at: Option<u64>) -> Vec<u8> {
         let mut out = vec![opcode::DATABASE];
-        put_length(&mut out, numbered);
+        put_length(&mut out, db_index);
         put_item(&mut out, key, &self.payload(dialect), expires_at);
         out
     }

@@ -12,7 +12,7 @@ use crate::{
     budget::throttle::Throttle,
     chain::Chain,
     key_watch::KeyWatch,
-    keyspace::{Database, NUMBERED_COUNT, Store},
+    keyspace::{Database, DB_COUNT, Store},
     scripts::Scripts,
     session::Sessions,
     verdict::Verdict,
@@ -70,7 +70,7 @@ enum State {
 /// What stands in front of the records of one slot.
 pub(crate) struct RunHead {
     pub(crate) database: u32,
-    pub(crate) numbered: u8,
+    pub(crate) db_index: u8,
     pub(crate) slot: Slot,
     /// How many records follow.
     pub(crate) count: u32,
@@ -79,12 +79,12 @@ pub(crate) struct RunHead {
 impl RunHead {
     fn read(input: &mut Input<'_>) -> Result<RunHead, CorruptSnapshot> {
         let database = u32::from_le_bytes(input.array()?);
-        let numbered = input.byte()?;
+        let db_index = input.byte()?;
         let slot = Slot::new(u16::from_le_bytes(input.array()?)).ok_or(CorruptSnapshot::Malformed)?;
-        if numbered >= NUMBERED_COUNT {
+        if db_index >= DB_COUNT {
             return Err(CorruptSnapshot::Malformed);
         }
-        Ok(RunHead { database, numbered, slot, count: u32::from_le_bytes(input.array()?) })
+        Ok(RunHead { database, db_index, slot, count: u32::from_le_bytes(input.array()?) })
     }
 
     /// The next run of a copy, which has nothing but records; `None` at its end.
@@ -202,10 +202,10 @@ impl Restorer {
     fn records(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         // With the byte that says what the item is.
         let before = input.len() + 1;
-        let RunHead { database, numbered, slot, count } = RunHead::read(input)?;
+        let RunHead { database, db_index, slot, count } = RunHead::read(input)?;
         for _ in 0..count {
             let record = codec::decode_record(input)?;
-            if !self.store.restore(database, numbered, slot, self.time_ms, record) {
+            if !self.store.restore(database, db_index, slot, self.time_ms, record) {
                 return Err(CorruptSnapshot::Misplaced);
             }
             self.keys += 1;

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     idempotency::RecordsSnapshot,
-    keyspace::{Database, Keyspace, NUMBERED_COUNT, Place, Shared, Store, Table},
+    keyspace::{Database, Keyspace, DB_COUNT, MemberPosition, StoreContext, Store, Table},
     session::Sessions,
     value::{Cursor, Frozen},
 };
@@ -71,8 +71,8 @@ impl LargeRecord {
         self.at.database
     }
 
-    pub(crate) fn numbered(&self) -> u8 {
-        self.at.numbered
+    pub(crate) fn db_index(&self) -> u8 {
+        self.at.db_index
     }
 }
 
@@ -83,19 +83,19 @@ const CHUNK_RESERVED_MAX: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Spot {
     database: u32,
-    numbered: u8,
+    db_index: u8,
     /// [`SLOT_COUNT`] stands for the end of the numbered database.
     slot: u16,
     hash: u32,
 }
 
 impl Spot {
-    fn beginning(database: u32, numbered: u8) -> Spot {
-        Spot { database, numbered, slot: 0, hash: 0 }
+    fn beginning(database: u32, db_index: u8) -> Spot {
+        Spot { database, db_index, slot: 0, hash: 0 }
     }
 
     fn keyspace(self) -> (u32, u8) {
-        (self.database, self.numbered)
+        (self.database, self.db_index)
     }
 }
 
@@ -105,7 +105,7 @@ impl Walk {
         time_ms: u64,
         index: u64,
         databases: &BTreeMap<u32, Database>,
-        shared: &Shared,
+        shared: &StoreContext,
         sessions: &Sessions,
     ) -> Walk {
         let mut ready = vec![HEAD];
@@ -198,12 +198,12 @@ impl Walk {
     }
 
     /// Must be called before the keys of a place change, with the table they are in.
-    pub(crate) fn before_write(&mut self, database: u32, numbered: u8, place: Place, table: Option<&Table>) {
+    pub(crate) fn before_write(&mut self, database: u32, db_index: u8, place: MemberPosition, table: Option<&Table>) {
         if self.only.is_some_and(|only| only != database) {
             return;
         }
-        let numbered = self.original(database, numbered);
-        let spot = Spot { database, numbered, slot: place.slot.number(), hash: place.hash };
+        let db_index = self.original(database, db_index);
+        let spot = Spot { database, db_index, slot: place.slot.number(), hash: place.hash };
         if self.position.is_none_or(|position| spot < position)
             || self.replaced.contains(&spot.keyspace())
             || !self.ahead.insert(spot)
@@ -231,15 +231,15 @@ impl Walk {
 
     /// Says that a numbered database is being flushed. Answers from where on it is still to be written: then it has to be handed
     /// [over](Self::take_over).
-    pub(super) fn needs(&mut self, database: u32, numbered: u8) -> Option<Spot> {
+    pub(super) fn needs(&mut self, database: u32, db_index: u8) -> Option<Spot> {
         if self.only.is_some_and(|only| only != database) {
             return None;
         }
         let position = self.position?;
-        let numbered = self.original(database, numbered);
-        let id = (database, numbered);
+        let db_index = self.original(database, db_index);
+        let id = (database, db_index);
         let is_needed = id >= position.keyspace() && self.replaced.insert(id);
-        let from = if id == position.keyspace() { position } else { Spot::beginning(database, numbered) };
+        let from = if id == position.keyspace() { position } else { Spot::beginning(database, db_index) };
         is_needed.then_some(from)
     }
 
@@ -250,17 +250,17 @@ impl Walk {
 
     /// The contents of two numbered databases have been exchanged.
     pub(crate) fn swapped(&mut self, database: u32, one: u8, other: u8) {
-        let originals = [one, other].map(|numbered| self.original(database, numbered));
+        let originals = [one, other].map(|db_index| self.original(database, db_index));
         for (original, now_at) in originals.into_iter().zip([other, one]) {
             self.moved.insert((database, original), now_at);
         }
     }
 
     /// Where the contents of a numbered database were at the beginning.
-    fn original(&self, database: u32, numbered: u8) -> u8 {
+    fn original(&self, database: u32, db_index: u8) -> u8 {
         let moved = self.moved.range((database, 0)..=(database, u8::MAX));
-        let mut moved = moved.filter(|(_, now_at)| **now_at == numbered);
-        moved.next().map_or(numbered, |((_, original), _)| *original)
+        let mut moved = moved.filter(|(_, now_at)| **now_at == db_index);
+        moved.next().map_or(db_index, |((_, original), _)| *original)
     }
 
     /// The next chunk: about `budget` bytes and what was written out of order. `None` after the last.
@@ -339,9 +339,9 @@ impl Walk {
 }
 
 /// The beginning of the numbered database after this one.
-fn next_keyspace(databases: &BTreeMap<u32, Database>, database: u32, numbered: u8) -> Option<Spot> {
-    if numbered + 1 < NUMBERED_COUNT {
-        return Some(Spot::beginning(database, numbered + 1));
+fn next_keyspace(databases: &BTreeMap<u32, Database>, database: u32, db_index: u8) -> Option<Spot> {
+    if db_index + 1 < DB_COUNT {
+        return Some(Spot::beginning(database, db_index + 1));
     }
     let (next, _) = databases.range(database.checked_add(1)?..).next()?;
     Some(Spot::beginning(*next, 0))
@@ -384,7 +384,7 @@ fn walk_run(
     Some(run.end())
 }
 
-/// Records of one slot in the making: `RECORDS | database u32 | numbered u8 | slot u16 | count u32 | records`.
+/// Records of one slot in the making: `RECORDS | database u32 | db_index u8 | slot u16 | count u32 | records`.
 struct Run<'a> {
     buffer: &'a mut Vec<u8>,
     start: usize,
@@ -398,7 +398,7 @@ impl<'a> Run<'a> {
         let start = buffer.len();
         buffer.push(RECORDS);
         buffer.extend_from_slice(&at.database.to_le_bytes());
-        buffer.push(at.numbered);
+        buffer.push(at.db_index);
         buffer.extend_from_slice(&at.slot.to_le_bytes());
         let count_at = buffer.len();
         buffer.extend_from_slice(&[0; 4]);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::Walk;
-use crate::keyspace::{Keyspace, Place, Table};
+use crate::keyspace::{Keyspace, MemberPosition, Table};
 
 /// The number of the snapshot of the whole shard.
 pub(crate) const WHOLE: u64 = 0;
@@ -45,9 +45,9 @@ impl Walks {
     }
 
     /// Must be called before the keys of a place change, with the table they are in.
-    pub(crate) fn before_write(&mut self, database: u32, numbered: u8, place: Place, table: Option<&Table>) {
+    pub(crate) fn before_write(&mut self, database: u32, db_index: u8, place: MemberPosition, table: Option<&Table>) {
         for walk in self.under_way.values_mut() {
-            walk.before_write(database, numbered, place, table);
+            walk.before_write(database, db_index, place, table);
         }
     }
 
@@ -55,12 +55,12 @@ impl Walks {
     pub(crate) fn detach(
         &mut self,
         database: u32,
-        numbered: u8,
+        db_index: u8,
         keyspace: Box<Keyspace>,
     ) -> Option<Box<Keyspace>> {
         let mut needed = Vec::new();
         for walk in self.under_way.values_mut() {
-            needed.extend(walk.needs(database, numbered).map(|from| (walk, from)));
+            needed.extend(walk.needs(database, db_index).map(|from| (walk, from)));
         }
         if needed.is_empty() {
             return Some(keyspace);

@@ -55,7 +55,7 @@ impl Shard {
 
     fn internal(&mut self, command: EngineCommand, args: &[&[u8]]) -> String {
         let mut record = Vec::new();
-        let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+        let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut record, head, args.iter().copied());
         let applied = self.apply(&record, 1);
         let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
@@ -210,7 +210,7 @@ fn a_transaction_never_waits_and_serves_when_it_is_over() {
         .flat_map(|line| call(&words(line)))
         .collect();
     let mut record = Vec::new();
-    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut record, head, [&b""[..], &records].into_iter());
     let applied = shard.apply(&record, 1);
     let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };

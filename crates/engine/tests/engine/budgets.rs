@@ -71,7 +71,7 @@ fn a_transaction_has_one_budget_and_goes_on_after_a_runtime_error() {
     let endless = call(&[b"EVAL", b"0-16383", b"while true do end", b"0"]);
     let records = [call(&words("SET first 1")), endless.repeat(1000), call(&words("SET last 1"))].concat();
     let mut transaction = Vec::new();
-    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut transaction, head, [&b""[..], &records].into_iter());
     let applied = apply(&mut engine, &entry(2, 1, 0, &[transaction]));
     let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };

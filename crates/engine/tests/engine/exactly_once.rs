@@ -192,7 +192,7 @@ fn a_record_of_another_numbered_database_is_refused_politely() {
     let head = wire::Head {
         command: meridian_command::EngineCommand::Dbsize,
         protocol: meridian_command::Protocol::Resp3,
-        numbered: 16,
+        db_index: 16,
     };
     wire::encode(&mut bytes, head, [].into_iter());
     let applied = apply(&mut engine, &entry(1, 1, 0, &[bytes]));

@@ -25,7 +25,7 @@ fn record(words: &[&str], bounds: &[u8]) -> Vec<u8> {
         args.insert(0, bounds);
     }
     let mut bytes = Vec::new();
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut bytes, head, args.into_iter());
     bytes
 }
@@ -127,7 +127,7 @@ fn a_transaction_tells_of_all_its_scripts_before_its_reply() {
         record(&["EVAL", script, "0"], &bounds()),
     ];
     let mut bytes = Vec::new();
-    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, db_index: 0 };
     let records = records.concat();
     wire::encode(&mut bytes, head, [&b""[..], &records].into_iter());
     let (refused, reply) = send(&mut engine, bytes);

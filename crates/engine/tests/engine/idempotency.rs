@@ -24,7 +24,7 @@ fn run_once(engine: &mut Engine, time_ms: u64, key: &str, line: &str) -> String 
 
 fn internal(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
     let mut record = Vec::new();
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut record, head, args.iter().copied());
     record
 }

@@ -1,6 +1,6 @@
 //! Calls that Redis refuses and Upstash answers.
 
-use meridian_command::wire::Manner;
+use meridian_command::wire::ExecutionMode;
 use meridian_engine::{
     Engine, SectionResult,
     entry::{Builder, Header, SectionHead},
@@ -45,7 +45,7 @@ fn they_are_answered_to_those_who_want_it() {
     for (line, expected) in CALLS {
         let strict = call(&words(line));
         let mut lenient = strict.clone();
-        Manner { lenient: true, ..Manner::default() }.note(&mut lenient);
+        ExecutionMode { lenient: true, ..ExecutionMode::default() }.note(&mut lenient);
         let refused = |reply: &str| reply.starts_with("-ERR") && !reply.contains("read-only scripts");
         let answered = reply_in_log(&mut engine, Format::LENIENCE, &lenient);
         assert!(answered.contains(expected), "{line}: {answered}");

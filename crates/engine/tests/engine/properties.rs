@@ -52,9 +52,9 @@ fn line() -> impl Strategy<Value = Vec<String>> {
 fn step() -> impl Strategy<Value = Step> {
     let place = prop_oneof![8 => Just((0, 0)), 1 => Just((0, 1)), 1 => Just((7, 0))];
     let elapsed_ms = prop_oneof![6 => Just(0_u64), 3 => 1..10_u64, 1 => 50..100_u64];
-    (place, elapsed_ms, line()).prop_map(|((database, numbered), elapsed_ms, words)| Step {
+    (place, elapsed_ms, line()).prop_map(|((database, db_index), elapsed_ms, words)| Step {
         database,
-        numbered,
+        db_index,
         elapsed_ms,
         words,
     })
@@ -66,7 +66,7 @@ fn entries(steps: &[Step]) -> Vec<bytes::Bytes> {
     let steps = steps.iter().enumerate().map(|(n, step)| {
         time_ms += step.elapsed_ms;
         let words: Vec<&[u8]> = step.words.iter().map(|word| word.as_bytes()).collect();
-        entry(time_ms, n as u64, step.database, &[call_in(step.numbered, Protocol::Resp2, &words)])
+        entry(time_ms, n as u64, step.database, &[call_in(step.db_index, Protocol::Resp2, &words)])
     });
     steps.collect()
 }
@@ -89,8 +89,8 @@ fn check_counts(engine: &Engine, model: &Model) {
     let first = model.keys.values().filter_map(|(_, expiry)| *expiry).min();
     assert_eq!(engine.next_due_ms(), first);
     for keyspace in &stats.keyspaces {
-        let of_it = |(database, numbered, _): &(u32, u8, String)| {
-            (*database, *numbered) == (keyspace.database.0, keyspace.numbered)
+        let of_it = |(database, db_index, _): &(u32, u8, String)| {
+            (*database, *db_index) == (keyspace.database.0, keyspace.db_index)
         };
         let expiries: Vec<u64> =
             model.keys.iter().filter(|(key, _)| of_it(key)).filter_map(|(_, (_, expiry))| *expiry).collect();
@@ -113,9 +113,9 @@ proptest! {
             }
             check_counts(&engine, &model);
         }
-        for ((database, numbered, key), (value, _)) in &model.keys {
+        for ((database, db_index, key), (value, _)) in &model.keys {
             let mut replies = Vec::new();
-            let get = call_in(*numbered, Protocol::Resp2, &[b"GET", key.as_bytes()]);
+            let get = call_in(*db_index, Protocol::Resp2, &[b"GET", key.as_bytes()]);
             engine.read(DatabaseId(*database), engine.time_ms(), &get, &mut replies).unwrap();
             let expected = format!("${}\r\n{value}\r\n", value.len());
             prop_assert_eq!(unframed(&replies), [expected.into_bytes()]);

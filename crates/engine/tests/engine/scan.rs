@@ -11,7 +11,7 @@ use meridian_topology::{DatabaseId, slot_of};
 fn scan(engine: &Engine, last_slot: &str, cursor: &str, options: &[&str]) -> (String, Vec<String>) {
     let args: Vec<&[u8]> = [last_slot, cursor].iter().chain(options).map(|arg| arg.as_bytes()).collect();
     let mut bytes = Vec::new();
-    let head = wire::Head { command: EngineCommand::Scan, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command: EngineCommand::Scan, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut bytes, head, args.into_iter());
     let mut replies = Vec::new();
     engine.read(DatabaseId::DEFAULT, engine.time_ms(), &bytes, &mut replies).unwrap();

@@ -15,14 +15,14 @@ pub(crate) fn call(words: &[&[u8]]) -> Vec<u8> {
 }
 
 /// One command record. SCAN gets the hidden argument of one shard that has all slots.
-pub(crate) fn call_in(numbered: u8, protocol: Protocol, words: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn call_in(db_index: u8, protocol: Protocol, words: &[&[u8]]) -> Vec<u8> {
     let (Command::Engine(command), used) = resolve(words).unwrap() else { panic!("not the engine's") };
     let mut args = words[used..].to_vec();
     if command.spec().name == "SCAN" {
         args.insert(0, b"16383");
     }
     let mut bytes = Vec::new();
-    wire::encode(&mut bytes, wire::Head { command, protocol, numbered }, args.into_iter());
+    wire::encode(&mut bytes, wire::Head { command, protocol, db_index }, args.into_iter());
     bytes
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn run(engine: &mut Engine, time_ms: u64, line: &str) -> String {
 /// Changes a setting that the shard keeps.
 pub(crate) fn set(engine: &mut Engine, name: &str, value: &str) {
     let mut record = Vec::new();
-    let head = wire::Head { command: EngineCommand::Setting, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command: EngineCommand::Setting, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut record, head, [name.as_bytes(), value.as_bytes()].into_iter());
     let applied = apply(engine, &entry(1, 0, 0, &[record]));
     assert!(format!("{applied:?}").contains("+OK"), "{name} {value}: {applied:?}");

@@ -4,9 +4,9 @@ use crate::support::{apply, call, call_in, entry, rest_of_snapshot, restored, ru
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{Engine, Restorer, SectionResult};
 
-fn internal(command: EngineCommand, numbered: u8, args: &[&[u8]]) -> Vec<u8> {
+fn internal(command: EngineCommand, db_index: u8, args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index };
     wire::encode(&mut bytes, head, args.iter().copied());
     bytes
 }

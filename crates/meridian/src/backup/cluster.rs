@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_node::Follower;
+use meridian_node::MapWatcher;
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::disk::RealDisk;
 use meridian_topology::{AdminRole, ListedDatabase};
@@ -27,7 +27,7 @@ pub(crate) struct Cluster {
     pub(crate) id: String,
     admin: Admin,
     /// Follows the map until it is dropped, which it keeps in the folder.
-    _follower: Follower,
+    _follower: MapWatcher,
     _folder: TempDir,
 }
 
@@ -45,7 +45,7 @@ impl Cluster {
             tempfile::tempdir().map_err(|error| Failure::running(format!("temporary folder: {error}")))?;
         let dialer = admin.dialer().clone();
         let seeds = vec![target.address.clone()];
-        let follower = Follower::start(Arc::new(RealDisk), folder.path(), seeds, dialer.clone()).await;
+        let follower = MapWatcher::start(Arc::new(RealDisk), folder.path(), seeds, dialer.clone()).await;
         let follower = follower.map_err(Failure::running)?;
         let silent = |_| Failure::running(format!("{} does not tell of the cluster", target.address));
         timeout(ANSWER, follower.ready()).await.map_err(silent)?;

@@ -126,7 +126,7 @@ impl Copying<'_> {
         // The snapshot is smaller than what it needs in memory.
         let mut upload = self.store.create(self.backup, &file, listed.memory_bytes);
         let (router, pace, mut progress) = (&self.cluster.router, &mut self.pace, Progress::new());
-        let again = |error: meridian_router::CopyError| Trouble::Again(error.to_string());
+        let again = |error: meridian_router::DatabaseExportError| Trouble::Again(error.to_string());
         let copied = self.stop.run_until_cancelled(async {
             let mut snapshot = Snapshot::begin(router, listed.id).await.map_err(again)?;
             let taken = now();

@@ -12,7 +12,7 @@ use meridian_command::{
     wire::{Head, Records, encode},
 };
 use meridian_engine::RdbItem;
-use meridian_router::{ForAll, Link, Router};
+use meridian_router::{AllShardsCall, Link, Router};
 use meridian_rt::{
     clock::{Instant, wall_ms},
     random,
@@ -33,7 +33,7 @@ const AGAIN: Duration = Duration::from_millis(250);
 /// The restore is a client like others, so shards defer its commands where other databases would wait for them.
 const CLIENT: u64 = 1;
 /// Numbered databases of `SELECT`.
-const NUMBERED: u8 = 16;
+const DB_INDEX: u8 = 16;
 
 /// What was written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(super) struct Written {
 pub(super) struct Writer<'r> {
     router: &'r Arc<Router>,
     database: DatabaseId,
-    numbered: u8,
+    db_index: u8,
     /// What is gathered for each shard, and with which version of its slots that was planned: they may move meanwhile, and then
     /// the shard has to be told that these keys were for it before.
     parts: BTreeMap<Way, Part>,
@@ -91,7 +91,7 @@ impl<'r> Writer<'r> {
         Writer {
             router,
             database,
-            numbered: 0,
+            db_index: 0,
             parts: BTreeMap::new(),
             under_way: FuturesUnordered::new(),
             staged: None,
@@ -106,8 +106,8 @@ impl<'r> Writer<'r> {
     pub(super) async fn take(&mut self, item: RdbItem) -> Result<(), Failure> {
         match item {
             RdbItem::Database(number) => {
-                let known = u8::try_from(number).ok().filter(|number| *number < NUMBERED);
-                self.numbered = known
+                let known = u8::try_from(number).ok().filter(|number| *number < DB_INDEX);
+                self.db_index = known
                     .ok_or_else(|| Failure::running(format!("there is no numbered database {number}")))?;
                 Ok(())
             }
@@ -136,7 +136,7 @@ impl<'r> Writer<'r> {
                 let way = (link.shard(), table.version_on(self.database, link.shard()));
                 let begin = || Part { link: Arc::clone(link), count: 0, commands: Vec::new() };
                 let part = self.parts.entry(way).or_insert_with(begin);
-                encode(&mut part.commands, head(EngineCommand::Restore, self.numbered), words.into_iter());
+                encode(&mut part.commands, head(EngineCommand::Restore, self.db_index), words.into_iter());
                 part.count += 1;
                 self.written.keys += 1;
                 if part.commands.len() >= PART_BYTES || part.count >= PART_KEYS {
@@ -174,7 +174,7 @@ impl<'r> Writer<'r> {
 
     fn record(&self, command: EngineCommand, words: &[&[u8]]) -> Vec<u8> {
         let mut record = Vec::new();
-        encode(&mut record, head(command, self.numbered), words.iter().copied());
+        encode(&mut record, head(command, self.db_index), words.iter().copied());
         record
     }
 
@@ -229,7 +229,7 @@ impl<'r> Writer<'r> {
         let give_up_at = Instant::now() + PATIENCE;
         let replies = loop {
             let (database, commands) = (self.database, record.clone());
-            let call = ForAll { database, everywhere: false, client: 0, count: 1, commands };
+            let call = AllShardsCall { database, everywhere: false, client: 0, count: 1, commands };
             match Arc::clone(self.router).call_all(call).await {
                 Ok(replies) => break replies,
                 Err(error) => again(&error, give_up_at).await?,
@@ -251,12 +251,12 @@ impl<'r> Writer<'r> {
 /// If a shard does not answer.
 pub(super) async fn count(router: &Router, database: DatabaseId) -> Result<u64, Failure> {
     let mut questions = Vec::new();
-    for numbered in 0..NUMBERED {
-        encode(&mut questions, head(EngineCommand::Dbsize, numbered), std::iter::empty());
+    for db_index in 0..DB_INDEX {
+        encode(&mut questions, head(EngineCommand::Dbsize, db_index), std::iter::empty());
     }
     let (questions, table, mut keys) = (Bytes::from(questions), router.table(), 0);
     for link in table.owners(database) {
-        let answer = router.call(table.link(link), database, false, NUMBERED.into(), questions.clone()).await;
+        let answer = router.call(table.link(link), database, false, DB_INDEX.into(), questions.clone()).await;
         let answer = answer.map_err(|error| Failure::running(error.text()))?;
         for reply in replies(&answer) {
             let count = reply
@@ -268,8 +268,8 @@ pub(super) async fn count(router: &Router, database: DatabaseId) -> Result<u64, 
     Ok(keys)
 }
 
-fn head(command: EngineCommand, numbered: u8) -> Head {
-    Head { command, protocol: Protocol::Resp2, numbered }
+fn head(command: EngineCommand, db_index: u8) -> Head {
+    Head { command, protocol: Protocol::Resp2, db_index }
 }
 
 fn gone() -> Failure {

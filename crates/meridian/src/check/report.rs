@@ -152,7 +152,7 @@ fn describe(map: &ClusterMap, difference: Difference) -> Option<DifferenceReport
         },
         Kind::Key(key) => DifferenceReport {
             database: name(key.database),
-            db: Some(key.numbered),
+            db: Some(key.db_index),
             key: Some(printable(&key.key)),
             ..report
         },

@@ -1,7 +1,7 @@
 //! Databases as people and programs read them.
 
 use meridian_command::quotes::printable;
-use meridian_topology::{ClusterMap, Database, ListedDatabase, Move, SLOT_COUNT, slot_count};
+use meridian_topology::{ClusterMap, Database, ListedDatabase, SlotMigration, SLOT_COUNT, slot_count};
 use tabled::builder::Builder;
 
 use crate::{
@@ -123,7 +123,7 @@ fn shards(database: &Database) -> String {
         wanted => format!(", is to have {wanted}"),
     };
     let step = match (&database.moving, database.next) {
-        (Some(Move { runs, from, to, .. }), _) => {
+        (Some(SlotMigration { runs, from, to, .. }), _) => {
             format!(
                 ", {} of {SLOT_COUNT} slots are on their way from shard {from} to shard {to}",
                 slot_count(runs)
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(shards(&database), "on a shard of its own, is to have 2, shard 4 is being made for it");
         let runs = SlotMap::spread(&[1, 2].map(ShardId)).runs_of(ShardId(2));
         let (from, to) = (ShardId(1), ShardId(4));
-        database.moving = Some(Move { version: 2, from, to, runs, given_up: false });
+        database.moving = Some(SlotMigration { version: 2, from, to, runs, given_up: false });
         let moving = "8192 of 16384 slots are on their way from shard 1 to shard 4";
         assert_eq!(shards(&database), format!("on a shard of its own, is to have 2, {moving}"));
         let database = Database { spread: 2, ..Database::new("shop", SlotMap::spread(&[1, 2].map(ShardId))) };

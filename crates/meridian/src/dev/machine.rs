@@ -20,7 +20,7 @@ use meridian_raft::Timing;
 use meridian_router::local::Replicas;
 use meridian_rt::{
     disk::{RealDisk, SlowDisk},
-    net::{Cuts, Dialer, TcpListener},
+    net::{Partitions, Dialer, TcpListener},
 };
 use meridian_topology::{Region, Zone};
 use tokio::sync::watch;
@@ -90,7 +90,7 @@ impl Machine {
     /// Starts the node.
     pub(super) async fn start(&mut self, listener: TcpListener) -> Result<(), Failure> {
         self.ordered.send_replace(None);
-        let cuts = Cuts::default();
+        let cuts = Partitions::default();
         self.dialer = self.place.dialer.clone().with_cuts(cuts.clone());
         let disk = Arc::new(SlowDisk::new(Arc::new(RealDisk)));
         let (ordered, severed) = (self.ordered.clone(), cuts.clone());

@@ -1,8 +1,7 @@
-//! Sends what [`spans`] tells to an OpenTelemetry collector.
+//! Exports the spans of sampled writes to an OpenTelemetry collector.
 
 use std::{fs, sync::Arc, time::Duration};
 
-use meridian_rt::spans::{self, Span};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{ExportTraceServiceRequest, trace_service_client::TraceServiceClient},
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
@@ -13,17 +12,17 @@ use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use super::Telemetry;
+use super::{Telemetry, span_layer::{self, SpanData}};
 use crate::{config::Config, failure::Failure};
 
 /// Spans that wait to be sent; more are dropped.
-const WAITING: usize = 4096;
+const EXPORT_QUEUE_SPANS: usize = 4096;
 /// Spans in one message.
-const TOGETHER: usize = 512;
+const BATCH_SPANS: usize = 512;
 /// How long they gather.
-const GATHERED: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How long the collector may take.
-const ANSWER: Duration = Duration::from_secs(10);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a process that stops waits for its last spans to be taken.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,8 +56,8 @@ pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Opti
     if endpoint.uri().scheme_str() != Some("http") || endpoint.uri().port_u16().is_none() {
         return Err(wrong());
     }
-    let (sender, spans) = mpsc::channel(WAITING);
-    spans::collect(config.trace_one_in, sender);
+    let (sender, spans) = mpsc::channel(EXPORT_QUEUE_SPANS);
+    span_layer::enable(config.trace_one_in, sender);
     let (process, telemetry) = (of_process(config), Arc::clone(telemetry));
     let resource = move || {
         let node = telemetry.node.get().and_then(|node| i64::try_from(node.0).ok());
@@ -66,7 +65,7 @@ pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Opti
         Resource { attributes: process.iter().cloned().chain(node).collect(), ..Resource::default() }
     };
     let closing = CancellationToken::new();
-    let task = tokio::spawn(run(endpoint.timeout(ANSWER).connect_lazy(), spans, resource, closing.clone()));
+    let task = tokio::spawn(run(endpoint.timeout(EXPORT_TIMEOUT).connect_lazy(), spans, resource, closing.clone()));
     Ok(Some(Exporter { task, closing }))
 }
 
@@ -88,17 +87,17 @@ fn of_process(config: &Config) -> Vec<KeyValue> {
 
 async fn run(
     channel: Channel,
-    mut spans: mpsc::Receiver<Span>,
+    mut spans: mpsc::Receiver<SpanData>,
     resource: impl Fn() -> Resource,
     closing: CancellationToken,
 ) {
     let mut client = TraceServiceClient::new(channel);
     let (mut taken, mut is_heard) = (Vec::new(), true);
     loop {
-        if closing.run_until_cancelled(spans.recv_many(&mut taken, TOGETHER)).await.is_some() {
-            closing.run_until_cancelled(tokio::time::sleep(GATHERED)).await;
+        if closing.run_until_cancelled(spans.recv_many(&mut taken, BATCH_SPANS)).await.is_some() {
+            closing.run_until_cancelled(tokio::time::sleep(BATCH_DELAY)).await;
         }
-        while taken.len() < TOGETHER
+        while taken.len() < BATCH_SPANS
             && let Ok(span) = spans.try_recv()
         {
             taken.push(span);
@@ -123,7 +122,7 @@ fn attribute(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
 }
 
-fn request(resource: Resource, spans: Vec<Span>) -> ExportTraceServiceRequest {
+fn request(resource: Resource, spans: Vec<SpanData>) -> ExportTraceServiceRequest {
     let scope = InstrumentationScope {
         name: "meridian".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -140,16 +139,16 @@ fn request(resource: Resource, spans: Vec<Span>) -> ExportTraceServiceRequest {
     }
 }
 
-fn on_the_wire(span: Span) -> WireSpan {
-    let begun = span.begun_micros * 1000;
-    let took = u64::try_from(span.took.as_nanos()).unwrap_or(u64::MAX);
-    let kind = if span.parent == 0 { SpanKind::Client } else { SpanKind::Internal };
+fn on_the_wire(span: SpanData) -> WireSpan {
+    let begun = span.start_nanos;
+    let took = u64::try_from(span.duration.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
+    let kind = if span.parent_id.is_none() { SpanKind::Client } else { SpanKind::Internal };
     let attributes = span.attributes.into_iter();
     WireSpan {
-        trace_id: span.trace.to_be_bytes().into(),
-        span_id: span.id.to_be_bytes().into(),
-        parent_span_id: if span.parent == 0 { Vec::new() } else { span.parent.to_be_bytes().into() },
-        name: span.name.to_owned(),
+        trace_id: span.trace_id.to_be_bytes().into(),
+        span_id: span.span_id.to_be_bytes().into(),
+        parent_span_id: span.parent_id.map(|id| id.to_be_bytes().into()).unwrap_or_default(),
+        name: span.name,
         kind: kind.into(),
         start_time_unix_nano: begun,
         end_time_unix_nano: begun.saturating_add(took),

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use meridian_rt::clock::Instant;
 use meridian_topology::ShardId;
 
-use crate::plan::{Assessment, Next};
+use crate::plan::{Assessment, NextStep};
 
 /// After so long without progress a shard is blocked.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
@@ -24,9 +24,9 @@ impl OverdueShards {
     ) {
         let overdue = assessment.iter().filter_map(|(shard, next)| {
             let why = match next {
-                Next::Step(_) => error(*shard)?,
-                Next::Waiting(event) => format!("it waits for {event}"),
-                Next::Done | Next::Blocked(_) => return None,
+                NextStep::Step(_) => error(*shard)?,
+                NextStep::Waiting(event) => format!("it waits for {event}"),
+                NextStep::Done | NextStep::Blocked(_) => return None,
             };
             Some((*shard, (self.0.get(shard).map_or(now, |(since, _)| *since), why)))
         });

@@ -95,7 +95,7 @@ impl Cause {
             None => format!("node {node}"),
         };
         match self {
-            Cause::Silent(node) if map.has_dismissed(node) => format!("node {node} was declared lost"),
+            Cause::Silent(node) if map.is_decommissioned(node) => format!("node {node} was declared lost"),
             Cause::Silent(node) => format!("{} does not answer", named(node)),
             Cause::Unreachable(node) => format!("{} cannot be called at its address", named(node)),
             Cause::DiskFull(node) => format!("the disk of {} is full", named(node)),

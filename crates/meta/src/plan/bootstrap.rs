@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use meridian_topology::{NodeId, ShardId};
 
-use super::{Cause, Members, Next, Problem, Step, View, voters_among};
+use super::{Cause, Members, NextStep, Problem, Step, View, voters_among};
 
-pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<Step> {
+pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<Step> {
     let promised = promised(view, shard);
     let mut voters: BTreeSet<NodeId> = wanted.voters.clone();
     let mut others: Vec<NodeId> = usable(view).filter(|node| !voters.contains(node)).collect();
@@ -21,21 +21,21 @@ pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> Next<St
     let ready = voters.iter().filter(|node| view.may_get_replicas(**node)).count();
     let is_large_enough = quorum(voters_among(view.map, voters.len())) >= quorum(promised);
     if !is_large_enough || ready < quorum(voters.len()) {
-        return Next::Blocked(Problem::NotFounded { promised, cause: view.shortage(shard, promised) });
+        return NextStep::Blocked(Problem::NotFounded { promised, cause: view.shortage(shard, promised) });
     }
     // The map says which nodes have the data: it must be as safe as they are.
     let meta = view.map.shards.get(&ShardId::META).map_or(0, |meta| meta.voters().count());
     let meta_promised = self::promised(view, ShardId::META);
     if quorum(meta) >= quorum(meta_promised) {
-        return Next::Step(Step::Found { shard, voters });
+        return NextStep::Step(Step::Found { shard, voters });
     }
     match usable(view).filter(|node| view.may_get_replicas(*node)).count() {
         ready if quorum(voters_among(view.map, ready)) >= quorum(meta_promised) => {
-            Next::Waiting("the voters of the meta group")
+            NextStep::Waiting("the voters of the meta group")
         }
         // Replicas join a group only while their nodes are present; the shard need not wait for those that are not.
-        _ if view.map.expected_nodes == 0 => Next::Step(Step::Found { shard, voters }),
-        _ => Next::Blocked(Problem::NotFounded {
+        _ if view.map.expected_nodes == 0 => NextStep::Step(Step::Found { shard, voters }),
+        _ => NextStep::Blocked(Problem::NotFounded {
             promised: meta_promised,
             cause: view.shortage(shard, meta_promised),
         }),

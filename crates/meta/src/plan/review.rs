@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_proto::admin;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, Region, ShardId};
 
-use super::{Blocker, Cause, Next, Problem, Step, Subject, View, assess, next_move, steps};
+use super::{Blocker, Cause, NextStep, Problem, Step, Subject, View, assess, next_move, steps};
 
 /// How the actual state differs from the desired one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,24 +42,24 @@ pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
     for (shard, next) in &assessment {
         let problem = match (quorum_problem(view, *shard), next) {
             (Some(problem), _) => Some(problem),
-            (None, Next::Step(_) | Next::Waiting(_)) => {
+            (None, NextStep::Step(_) | NextStep::Waiting(_)) => {
                 review.pending.insert(*shard);
                 stalls.shards.get(shard).cloned().map(Problem::Stalled)
             }
             // If no replica has to leave, only copies are missing.
-            (None, Next::Blocked(problem @ Problem::CannotChange(_))) if !holds_up_a_drain(view, *shard) => {
+            (None, NextStep::Blocked(problem @ Problem::CannotChange(_))) if !holds_up_a_drain(view, *shard) => {
                 broken_promise(view, *shard).or_else(|| Some(problem.clone()))
             }
-            (None, Next::Blocked(problem)) => Some(problem.clone()),
-            (None, Next::Done) => broken_promise(view, *shard),
+            (None, NextStep::Blocked(problem)) => Some(problem.clone()),
+            (None, NextStep::Done) => broken_promise(view, *shard),
         };
         review.blockers.extend(problem.map(|problem| Blocker { subject: Subject::Shard(*shard), problem }));
     }
     for (id, database) in view.map.databases.iter().filter(|(_, database)| !database.dropped) {
         let problem = match next_move(view, &assessment, *id) {
-            Next::Done => None,
-            Next::Blocked(problem) => Some(problem),
-            Next::Step(_) | Next::Waiting(_) => {
+            NextStep::Done => None,
+            NextStep::Blocked(problem) => Some(problem),
+            NextStep::Step(_) | NextStep::Waiting(_) => {
                 let stalled = stalls.moves.get(id).filter(|_| database.moving.is_some());
                 stalled
                     .cloned()

@@ -10,7 +10,7 @@ use std::{
 
 use meridian_topology::{ClusterMap, Format, NodeId, Region, ReplicaRole, ShardId, ShardInfo, Survive, Zone};
 
-use super::{Members, Trouble, View};
+use super::{Members, NodeTrouble, View};
 
 /// Since this format two nodes share a shard.
 const FORMAT_OF_PAIRS: Format = Format(2);
@@ -191,7 +191,7 @@ impl ReplicaPlacer<'_> {
 
     /// Replaces the voters whose disk has been full for long, as far as other nodes have room.
     fn evacuate(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) {
-        let is_overdue = |node: &NodeId| self.view.troubles.get(node) == Some(&Trouble::DiskFullForLong);
+        let is_overdue = |node: &NodeId| self.view.troubles.get(node) == Some(&NodeTrouble::DiskFullForLong);
         for full in voters.iter().copied().filter(is_overdue).collect::<Vec<_>>() {
             if self.candidates(shard, voters).next().is_some() {
                 voters.remove(&full);

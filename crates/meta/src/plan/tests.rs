@@ -51,7 +51,7 @@ fn open(map: &ClusterMap, present: &BTreeSet<NodeId>) -> BTreeSet<(NodeId, Shard
 #[derive(Clone, Default)]
 struct Known {
     present: BTreeSet<NodeId>,
-    troubles: BTreeMap<NodeId, Trouble>,
+    troubles: BTreeMap<NodeId, NodeTrouble>,
     lost: BTreeSet<NodeId>,
     forgetful: BTreeSet<(NodeId, ShardId)>,
     slow: BTreeSet<NodeId>,
@@ -201,7 +201,7 @@ fn a_silent_new_replica_does_not_keep_the_other_from_voting() {
 fn a_wrong_clock_costs_no_copy_and_leads_nothing() {
     let mut map = new_cluster(6, 3, &[("a", "1"), ("b", "1"), ("c", "1")]);
     let known =
-        Known { present: all(&map), troubles: [(NodeId(3), Trouble::WrongClock)].into(), ..Known::default() };
+        Known { present: all(&map), troubles: [(NodeId(3), NodeTrouble::WrongClock)].into(), ..Known::default() };
     for _ in 0..10 {
         known.plan(&map, &open(&map, &known.present)).iter().for_each(|step| perform(&mut map, step));
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, Database, DatabaseId, Move, MoveError, NodeId, Placement, ReplicaRole,
+    ChangeDatabaseError, ClusterMap, Database, DatabaseId, SlotMigration, MigrationError, NodeId, Placement, ReplicaRole,
     ShardId, ShardInfo, SlotMap, User, UserChange, are_all_slots,
 };
 
@@ -156,7 +156,7 @@ impl State {
         let placement = command.placement.map(Placement::from).unwrap_or_default();
         self.map.check_placement(&placement).map_err(ChangeDatabaseError::from)?;
         if let Some(in_flight) = database.moving.as_ref().filter(|moving| is_by_hand(database, moving)) {
-            return Err(MoveError::Moving(command.name, in_flight.to).into());
+            return Err(MigrationError::Moving(command.name, in_flight.to).into());
         }
         let (shards, next) = (database.slots.shards(), database.next);
         let is_shared = shards.iter().any(|shard| self.map.is_shared(id, *shard));
@@ -316,6 +316,6 @@ impl State {
 }
 
 /// Whether an administrator moves the whole database, and not what is wished of it.
-fn is_by_hand(database: &Database, moving: &Move) -> bool {
+fn is_by_hand(database: &Database, moving: &SlotMigration) -> bool {
     are_all_slots(&moving.runs) && database.next != Some(moving.to)
 }

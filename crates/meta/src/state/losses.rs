@@ -4,7 +4,7 @@
 //! administrator drops their database or accepts the loss: an empty shard in its place would answer reads wrongly.
 
 use meridian_proto::meta;
-use meridian_topology::{ChangeDatabaseError, MoveError, ShardId, ShardInfo};
+use meridian_topology::{ChangeDatabaseError, MigrationError, ShardId, ShardInfo};
 
 use super::{Refused, State};
 
@@ -14,7 +14,7 @@ impl State {
         let shards = command.shards.iter().map(|shard| ShardId(*shard));
         let shards: Vec<ShardId> = shards.filter(|shard| self.map.shards.contains_key(shard)).collect();
         let is_lost = |info: &ShardInfo| {
-            let lost = info.voters().filter(|node| self.map.has_dismissed(*node)).count();
+            let lost = info.voters().filter(|node| self.map.is_decommissioned(*node)).count();
             info.abandoned || lost > 0 && 2 * lost >= info.voters().count()
         };
         let may_go = |shard: &&ShardId| **shard != ShardId::META && is_lost(&self.map.shards[shard]);
@@ -50,7 +50,7 @@ impl State {
         let lost: Vec<ShardId> =
             shards.iter().copied().filter(|shard| self.map.is_abandoned(*shard)).collect();
         if let Some(moving) = database.moving.as_ref().filter(|_| !lost.is_empty()) {
-            return Err(MoveError::Moving(name.to_owned(), moving.to).into());
+            return Err(MigrationError::Moving(name.to_owned(), moving.to).into());
         }
         // A shard that has ever had to do with a move of the database would refuse its slots.
         let may_share = database.spread == 0 && database.version == 1 && shards.len() == 1;

@@ -13,7 +13,7 @@ impl State {
     pub(super) fn set_node_state(&mut self, command: &meta::SetNodeState) -> Result<(), Refused> {
         let state = NodeState::from(command.state());
         for id in command.nodes.iter().map(|node| NodeId(*node)) {
-            if self.map.has_dismissed(id) && state != NodeState::Lost {
+            if self.map.is_decommissioned(id) && state != NodeState::Lost {
                 return Err(Refused::Removed(id));
             }
             if !self.map.nodes.contains_key(&id) {

@@ -253,7 +253,7 @@ fn a_node_is_taken_out_once_it_holds_nothing_and_its_number_never_returns() {
     assert_eq!(state.apply(remove(3)), Err(Refused::HoldsReplicas(NodeId(3))));
     state.apply(record(meta::GroupRecord { only: true, ..record_of(1, 2, 1, &[1]) })).unwrap();
     assert!(state.apply(remove(3)).unwrap().changed);
-    assert!(state.map().has_dismissed(NodeId(3)) && !state.map().nodes.contains_key(&NodeId(3)));
+    assert!(state.map().is_decommissioned(NodeId(3)) && !state.map().nodes.contains_key(&NodeId(3)));
     assert!(!state.apply(remove(3)).unwrap().changed, "said again, it is no news");
     assert_eq!(state.apply(set_state(&[3], NodeState::Active)), Err(Refused::Removed(NodeId(3))));
     // A process that was let in and never heard of it asks with the same token.
@@ -312,7 +312,7 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     let shop = DatabaseId(1);
     let begin = |to| command(Kind::BeginMove(meta::BeginMove { database: shop.0, to, runs: Vec::new() }));
     assert!(state.apply(begin(2)).unwrap().changed);
-    assert!(matches!(state.apply(begin(3)), Err(Refused::Moves(MoveError::Moving(..)))));
+    assert!(matches!(state.apply(begin(3)), Err(Refused::Moves(MigrationError::Moving(..)))));
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
     // Dropped on its way, it ends where the shard that was to have it says.
     state.apply(command(Kind::DropDatabase(meta::DropDatabase { name: "shop".into() }))).unwrap();
@@ -496,7 +496,7 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
     let begin = meta::BeginMove { database: a.0, to: 2, runs: Vec::new() };
     state.apply(command(Kind::BeginMove(begin))).unwrap();
     let alter = command(Kind::SetPlacement(lives_in("a", &region)));
-    assert!(matches!(state.apply(alter), Err(Refused::Moves(MoveError::Moving(..)))));
+    assert!(matches!(state.apply(alter), Err(Refused::Moves(MigrationError::Moving(..)))));
     let end = meta::EndMove { database: a.0, version: 2, arrived: true, ..Default::default() };
     state.apply(command(Kind::EndMove(end))).unwrap();
     let database = &state.map.databases[&a];

@@ -100,7 +100,7 @@ impl CurrentMap {
             moved =
                 next.nodes.iter().any(|(id, node)| {
                     known.nodes.get(id).is_none_or(|before| before.address != node.address)
-                }) || known.nodes.keys().any(|node| !known.has_dismissed(*node) && next.has_dismissed(*node));
+                }) || known.nodes.keys().any(|node| !known.is_decommissioned(*node) && next.is_decommissioned(*node));
             *known = Arc::new(next);
             true
         });
@@ -118,7 +118,7 @@ impl AddressBook for MapAddressBook {
     fn address(&self, node: NodeId) -> Option<String> {
         let map = self.0.map.borrow();
         // Nobody speaks with who was declared lost.
-        map.nodes.get(&node).filter(|_| !map.has_dismissed(node)).map(|node| node.address.clone())
+        map.nodes.get(&node).filter(|_| !map.is_decommissioned(node)).map(|node| node.address.clone())
     }
 
     fn changed(&self) -> watch::Receiver<u64> {

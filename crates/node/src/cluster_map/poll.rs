@@ -77,7 +77,7 @@ pub(crate) async fn leave(current_map: &CurrentMap, peers: &PeerClients, proxy: 
 
 fn sources(map: &ClusterMap, asker: &MapPoller) -> Vec<String> {
     let is_other =
-        |id: NodeId| !matches!(asker, MapPoller::Node(this) if *this == id) && !map.has_dismissed(id);
+        |id: NodeId| !matches!(asker, MapPoller::Node(this) if *this == id) && !map.is_decommissioned(id);
     map.nodes.values().filter(|node| is_other(node.id)).map(|node| node.address.clone()).collect()
 }
 

@@ -56,7 +56,7 @@ fn sources(map: &ClusterMap, this: Option<NodeId>, seeds: &[String]) -> Vec<Stri
     let first: BTreeSet<NodeId> =
         map.shards.get(&ShardId::META).iter().flat_map(|meta| meta.voters()).collect();
     let mut nodes: Vec<_> =
-        map.nodes.values().filter(|node| Some(node.id) != this && !map.has_dismissed(node.id)).collect();
+        map.nodes.values().filter(|node| Some(node.id) != this && !map.is_decommissioned(node.id)).collect();
     // Spread over the sources, yet the same at every try: by distance from the own number.
     let own = this.map_or(0, |node| node.0);
     nodes.sort_by_key(|node| (!first.contains(&node.id), node.id.0.wrapping_sub(own)));

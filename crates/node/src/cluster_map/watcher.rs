@@ -24,14 +24,14 @@ use crate::{
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Follows the map until it is dropped.
-pub struct Follower {
+pub struct MapWatcher {
     current_map: Arc<CurrentMap>,
     peers: Arc<PeerClients>,
     asker: watch::Sender<MapPoller>,
     _stop: DropGuard,
 }
 
-impl Follower {
+impl MapWatcher {
     /// Starts with the map that `data` holds, and follows it through the nodes in it and through `seeds`.
     ///
     /// # Errors
@@ -41,7 +41,7 @@ impl Follower {
         data: &Path,
         seeds: Vec<String>,
         dialer: Dialer,
-    ) -> BoxFuture<'_, Result<Follower, StartError>> {
+    ) -> BoxFuture<'_, Result<MapWatcher, StartError>> {
         async move {
             let cache = MapFile::new(Arc::clone(&disk), data.to_owned());
             let (opened, directory) = (cache.clone(), data.to_owned());
@@ -68,7 +68,7 @@ impl Follower {
                     })
                     .await
             });
-            Ok(Follower { current_map, peers, asker, _stop: stop.drop_guard() })
+            Ok(MapWatcher { current_map, peers, asker, _stop: stop.drop_guard() })
         }
         .boxed()
     }

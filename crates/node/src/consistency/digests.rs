@@ -155,8 +155,8 @@ pub(super) fn part_to_wire(part: &DigestPart) -> Part {
     let kind = match part {
         DigestPart::Other(name) => Kind::Other(name.clone()),
         DigestPart::Slots { database, first } => Kind::Run(run_to_wire(*database, *first)),
-        DigestPart::Key { database, numbered, key } => {
-            Kind::Key(Key { database: database.0, numbered: (*numbered).into(), key: key.clone().into() })
+        DigestPart::Key { database, db_index, key } => {
+            Kind::Key(Key { database: database.0, db_index: (*db_index).into(), key: key.clone().into() })
         }
     };
     Part { kind: Some(kind) }
@@ -168,9 +168,9 @@ fn part_from_wire(part: Part) -> Option<DigestPart> {
         Kind::Run(run) => {
             run_from_wire(run).map(|(database, first)| DigestPart::Slots { database, first })?
         }
-        Kind::Key(Key { database, numbered, key }) => DigestPart::Key {
+        Kind::Key(Key { database, db_index, key }) => DigestPart::Key {
             database: DatabaseId(database),
-            numbered: numbered.try_into().ok()?,
+            db_index: db_index.try_into().ok()?,
             key: key.into(),
         },
     })

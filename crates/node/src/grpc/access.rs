@@ -40,7 +40,7 @@ impl Secrets {
 
     /// Whether callers need a credential.
     pub(crate) fn are_required(&self, map: &ClusterMap, this: Option<NodeId>) -> bool {
-        let others = map.nodes.values().filter(|node| Some(node.id) != this && !map.has_dismissed(node.id));
+        let others = map.nodes.values().filter(|node| Some(node.id) != this && !map.is_decommissioned(node.id));
         let others: Vec<u32> = others.map(|node| node.secret).collect();
         let is_accepted = |other: &u32| self.accepted.iter().any(|hash| fingerprint(hash) == *other);
         // If the others agree on another one, this node has the wrong one: that must not open it.

@@ -27,10 +27,10 @@ use meridian_proto::exec::{
 };
 use meridian_router::{
     limits::{MESSAGE_BYTES, PIECE_BYTES},
-    local::{Batch, Outcome, ReadAnswer, Replica, Replicas, Sink, Ticket},
+    local::{Batch, Outcome, LocalReadReply, Replica, Replicas, OutcomeSink, BatchTicket},
 };
 use meridian_rt::clock;
-use meridian_topology::{DatabaseId, NodeId, ShardId, Whereabouts};
+use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
@@ -179,7 +179,7 @@ pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
     let keyspaces = stats.keyspaces.iter().filter(|keyspace| is_wanted(keyspace.database));
     let keyspaces = keyspaces.map(|keyspace| KeyspaceStatistics {
         database: keyspace.database.0,
-        numbered: u32::from(keyspace.numbered),
+        db_index: u32::from(keyspace.db_index),
         keys: keyspace.keys as u64,
         expiring: keyspace.expiring as u64,
         expiring_parts: keyspace.expiring_parts as u64,
@@ -399,7 +399,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
     };
     if request.awaits {
         let target = LateReplySink { sender: sink.sender.clone(), shard: shard_id };
-        let ticket = Ticket { sink: Arc::new(target), number };
+        let ticket = BatchTicket { sink: Arc::new(target), number };
         let asked = shard.await_reply(request.session, request.first_sequence, ticket);
         return asked.err().map(|outcome| response(shard_id, number, outcome));
     }
@@ -425,10 +425,10 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
     if request.session == 0 && request.first_sequence == 0 && lane.queued_reads == 0 {
         let mut replies = Vec::with_capacity(request.commands.len() * 2 + 64);
         match shard.read(database, request.slot_version, &request.commands, &mut replies) {
-            ReadAnswer::Done => return Some(response(shard_id, number, Outcome::Done(replies.into()))),
-            ReadAnswer::Malformed => return Some(response(shard_id, number, Outcome::Malformed)),
-            ReadAnswer::Queue => {}
-            ReadAnswer::Aside => aside = true,
+            LocalReadReply::Done => return Some(response(shard_id, number, Outcome::Done(replies.into()))),
+            LocalReadReply::Malformed => return Some(response(shard_id, number, Outcome::Malformed)),
+            LocalReadReply::Queue => {}
+            LocalReadReply::Aside => aside = true,
         }
     }
     let local = lanes.note(QueuedBatch {
@@ -446,7 +446,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         commands: request.commands,
         lane: if request.takes_deferrals { request.lane } else { 0 },
         slot_version: request.slot_version,
-        ticket: Ticket { sink: Arc::clone(sink) as Arc<dyn Sink>, number: local },
+        ticket: BatchTicket { sink: Arc::clone(sink) as Arc<dyn OutcomeSink>, number: local },
     };
     let taken = if aside { shard.read_aside(batch) } else { shard.enqueue(batch) };
     match taken {
@@ -503,7 +503,7 @@ impl StreamLanes {
         lane.queued_reads -= usize::from(queued.reads);
         if !matches!(
             outcome,
-            Outcome::Done(_) | Outcome::Malformed | Outcome::Overtaken | Outcome::Elsewhere(_)
+            Outcome::Done(_) | Outcome::Malformed | Outcome::Overtaken | Outcome::Moved(_)
         ) {
             lane.refused_attempt = lane.refused_attempt.max(queued.attempt);
         }
@@ -518,7 +518,7 @@ struct LateReplySink {
     shard: u32,
 }
 
-impl Sink for LateReplySink {
+impl OutcomeSink for LateReplySink {
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
         // The receiver is gone when the proxy is: it will ask again on another stream.
         drop(self.sender.send(response(self.shard, number, outcome)));
@@ -529,7 +529,7 @@ impl Sink for LateReplySink {
     }
 }
 
-impl Sink for StreamSink {
+impl OutcomeSink for StreamSink {
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
         let Some(queued) = self.pending.lock().settle(number, &outcome) else { return };
         // The receiver is gone when the proxy is: it will ask again on another stream.
@@ -538,7 +538,7 @@ impl Sink for StreamSink {
 }
 
 fn response(shard: u32, ticket: u64, outcome: Outcome) -> ExecResponse {
-    let mut elsewhere = Whereabouts::default();
+    let mut elsewhere = SlotOwner::default();
     let (status, leader, replies) = match outcome {
         Outcome::Done(replies) => (ExecStatus::Done, None, replies),
         Outcome::NotLeader(leader) => (ExecStatus::NotLeader, leader, Default::default()),
@@ -550,7 +550,7 @@ fn response(shard: u32, ticket: u64, outcome: Outcome) -> ExecResponse {
         Outcome::Malformed => (ExecStatus::Unspecified, None, Default::default()),
         Outcome::WaiterUnknown => (ExecStatus::WaiterUnknown, None, Default::default()),
         Outcome::Overtaken => (ExecStatus::Overtaken, None, Default::default()),
-        Outcome::Elsewhere(place) => {
+        Outcome::Moved(place) => {
             elsewhere = place;
             (ExecStatus::Elsewhere, None, Default::default())
         }

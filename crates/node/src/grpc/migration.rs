@@ -13,7 +13,7 @@ use meridian_proto::{
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
-use meridian_topology::{DatabaseId, Move, ShardId};
+use meridian_topology::{DatabaseId, SlotMigration, ShardId};
 use tonic::{Request, Response, Status};
 
 use crate::{
@@ -89,8 +89,8 @@ pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendRe
         return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
     }
     let (to, runs) = (request.to, request.runs);
-    let in_flight = Move::try_from(meta::Move { version, runs, to, given_up: false });
-    let Move { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let in_flight = SlotMigration::try_from(meta::SlotMigration { version, runs, to, given_up: false });
+    let SlotMigration { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let order = MoveOrder::Lend { version, to, runs, have: request.have };
     shard.order(database, order).await.map_err(status)?;
     Ok(LendResponse {})

@@ -8,12 +8,12 @@ use std::{
 
 use futures_util::Stream;
 use meridian_proto::pubsub::{
-    Interests, Messages, NamesRequest, NamesResponse, PublishRequest, PublishResponse, Space as WireSpace,
+    Interests, Messages, NamesRequest, NamesResponse, PublishRequest, PublishResponse, ChannelSpace as WireSpace,
     pub_sub_service_server::{PubSubService, PubSubServiceServer},
 };
 use meridian_router::{
     limits::MESSAGE_BYTES,
-    pubsub::{Following, Hub, Message, Space},
+    pubsub::{HubRegistration, Hub, Message, ChannelSpace},
 };
 use meridian_topology::DatabaseId;
 use tonic::{Request, Response, Status, Streaming};
@@ -43,7 +43,7 @@ impl PubSubService for PubSubHandler {
             let asking = self.hub.ask(&message.channel, &message.payload);
             return Ok(Response::new(asking.answer().await.into()));
         }
-        let space = known(Space::of_wire(message.space()))?;
+        let space = known(ChannelSpace::of_wire(message.space()))?;
         let database = DatabaseId(message.database);
         let counting = match message.census {
             true => self.hub.census(database, space, &message.channel),
@@ -62,18 +62,18 @@ impl PubSubService for PubSubHandler {
         if space == WireSpace::Processes {
             return Ok(Response::new(NamesResponse { names: self.hub.processes() }));
         }
-        let space = known(Space::of_wire(space))?;
+        let space = known(ChannelSpace::of_wire(space))?;
         Ok(Response::new(NamesResponse { names: self.hub.names(database, space).into_iter().collect() }))
     }
 }
 
-fn known(space: Option<Space>) -> Result<Space, Status> {
+fn known(space: Option<ChannelSpace>) -> Result<ChannelSpace, Status> {
     space.ok_or_else(|| Status::invalid_argument("unknown kind of names"))
 }
 
 /// A stream under way: polled for messages, it takes what the process says.
 pub(crate) struct HubStream {
-    following: Following,
+    following: HubRegistration,
     interests: Streaming<Interests>,
 }
 

@@ -34,7 +34,7 @@ pub struct NodeClock {
     ahead: AtomicI64,
     source: Mutex<TimeSource>,
     known: watch::Sender<bool>,
-    standing: watch::Sender<Standing>,
+    standing: watch::Sender<ClockStanding>,
 }
 
 /// Who says what time it is.
@@ -54,7 +54,7 @@ enum TimeSource {
 
 /// What the cluster says of this node's wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct ClockStanding {
     /// How far it is ahead of those of most nodes, in milliseconds, if that is known.
     pub offset_ms: Option<i64>,
     /// It is off by more than a second.
@@ -106,7 +106,7 @@ impl NodeClock {
     }
 
     /// How this node's wall clock stands, as it changes.
-    pub fn standing(&self) -> watch::Receiver<Standing> {
+    pub fn standing(&self) -> watch::Receiver<ClockStanding> {
         self.standing.subscribe()
     }
 
@@ -176,7 +176,7 @@ impl NodeClock {
         let step = (now.saturating_sub(drawn).min(SLEW_WINDOW_MAX_US) / SLEW_RATE_DIVISOR).cast_signed();
         let next = self.ahead().map_or(own, |known| known + own.saturating_sub(known).clamp(-step, step));
         self.set(&mut source, next, TimeSource::Own { drawn: now });
-        self.standing.send_if_modified(|standing| std::mem::take(standing) != Standing::default());
+        self.standing.send_if_modified(|standing| std::mem::take(standing) != ClockStanding::default());
     }
 
     fn set(&self, source: &mut TimeSource, ahead: i64, next: TimeSource) {
@@ -193,7 +193,7 @@ impl NodeClock {
             offset if offset <= SKEW_ALERT_MS => (before.off, before.wrong),
             _ => (true, answer.wrong),
         };
-        let now = Standing { offset_ms: Some(offset_ms), off, wrong };
+        let now = ClockStanding { offset_ms: Some(offset_ms), off, wrong };
         self.standing.send_if_modified(|standing| std::mem::replace(standing, now) != now);
         match (before.off, off) {
             (false, true) if wrong => tracing::warn!(
@@ -268,7 +268,7 @@ mod tests {
         }
         assert_eq!(seen, [false, true, true, false, false]);
         clock.stand(&reported(1, Some(-3_600_000), false));
-        let standing = Standing { offset_ms: Some(-3_600_000), off: true, wrong: false };
+        let standing = ClockStanding { offset_ms: Some(-3_600_000), off: true, wrong: false };
         assert_eq!(*clock.standing.borrow(), standing, "of two nodes nobody can say which is wrong");
     }
 }

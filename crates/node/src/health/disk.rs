@@ -56,7 +56,7 @@ pub(crate) async fn watch(member: Arc<Member>) {
             handed_over_at = Some(Instant::now());
         }
         cramped = member.log.is_cramped();
-        limit_room(&member, full, cramped);
+        limit_log_space(&member, full, cramped);
         if cramped && !has_failed {
             compactor.poll(&member);
         }
@@ -113,7 +113,7 @@ async fn hand_over_group(group: &Group, unfit: &BTreeSet<NodeId>) {
 }
 
 /// Tells the replicas here what their logs have room for.
-fn limit_room(member: &Member, full: bool, cramped: bool) {
+fn limit_log_space(member: &Member, full: bool, cramped: bool) {
     let mut without_room = member.local_replicas.conditions.watch().borrow().disk_full.clone();
     if full {
         without_room.insert(member.id);
@@ -137,6 +137,6 @@ fn limit_room(member: &Member, full: bool, cramped: bool) {
             (false, true) => u64::MAX,
             (false, false) => all / 2,
         };
-        shard.limit_room(room, left.min(FREEING_BYTES), largest);
+        shard.limit_log_space(room, left.min(FREEING_BYTES), largest);
     }
 }

@@ -55,7 +55,7 @@ mod tests {
 
     fn of(command: EngineCommand, args: &[&[u8]], reply: u64) -> Vec<(Vec<String>, u64)> {
         let mut record = Vec::new();
-        let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+        let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut record, head, args.iter().copied());
         let mut all = Vec::new();
         for call in Records::new(&record) {
@@ -80,7 +80,7 @@ mod tests {
     fn the_commands_of_a_transaction_count_one_by_one() {
         let mut inner = Vec::new();
         for (command, args) in [(EngineCommand::Set, &[&b"a"[..], b"1"][..]), (EngineCommand::Get, &[b"b"])] {
-            let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+            let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
             wire::encode(&mut inner, head, args.iter().copied());
         }
         let all = of(EngineCommand::ExecuteAll, &[b"", &inner], 20);

@@ -19,7 +19,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a node is refused, if it is.
 pub(crate) fn reason(map: &ClusterMap, node: NodeId) -> Option<String> {
-    map.has_dismissed(node).then(|| {
+    map.is_decommissioned(node).then(|| {
         format!(
             "node {node} was taken out of the cluster for ever: remove the data directory, and the process joins as a new node"
         )
@@ -35,7 +35,7 @@ pub(crate) fn check(map: &ClusterMap, node: NodeId) -> Result<(), Status> {
 pub(crate) async fn watch(member: Arc<Member>) -> String {
     let mut maps = member.current_map.watch();
     let told = async {
-        let map = maps.wait_for(|map| map.has_dismissed(member.id)).await;
+        let map = maps.wait_for(|map| map.is_decommissioned(member.id)).await;
         match map.ok().and_then(|map| reason(&map, member.id)) {
             Some(reason) => reason,
             // The member outlives its tasks: it stops.

@@ -99,7 +99,7 @@ impl LocalReplicas {
             let turn = self.turn.lock().await;
             let mut done = self.take_over(&map, &mut saved).await;
             let is_saved = SaveUrgency::of(&saved.map, &map) == SaveUrgency::Nothing;
-            if done && map.epoch > Epoch(0) && !map.has_dismissed(self.node) {
+            if done && map.epoch > Epoch(0) && !map.is_decommissioned(self.node) {
                 // What an earlier run was about to remove when it ended.
                 done = self.forget(&map, &mut found).await;
             }
@@ -138,13 +138,13 @@ impl LocalReplicas {
                     self.close_unplaced(map).await;
                     // The other replicas that were placed here before can be served all the same, from a full disk too.
                     let mut kept = ClusterMap::clone(&saved.map);
-                    kept.shards.retain(|shard, _| self.placed(map, *shard) || map.has_dismissed(self.node));
+                    kept.shards.retain(|shard, _| self.placed(map, *shard) || map.is_decommissioned(self.node));
                     (done, fallback) = (false, Arc::new(kept));
                     map = &fallback;
                 }
             }
         }
-        if map.has_dismissed(self.node) {
+        if map.is_decommissioned(self.node) {
             // The process ends. What is here may be all that is left of something: nobody but the owner removes it.
             return done;
         }
@@ -174,7 +174,7 @@ impl LocalReplicas {
 
     /// Removes the replicas that a map does not place here.
     async fn close_unplaced(&self, map: &ClusterMap) {
-        if map.epoch == Epoch(0) || map.has_dismissed(self.node) {
+        if map.epoch == Epoch(0) || map.is_decommissioned(self.node) {
             return;
         }
         let mut held: BTreeSet<ShardId> = self.groups.read().keys().copied().collect();

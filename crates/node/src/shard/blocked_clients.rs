@@ -12,7 +12,7 @@ use std::{
 
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{Engine, Waiting};
-use meridian_router::local::{Batch, Outcome, Replica, Sink, Ticket};
+use meridian_router::local::{Batch, Outcome, Replica, OutcomeSink, BatchTicket};
 use meridian_rt::clock;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ pub(super) type CommandOrigin = (u64, u64);
 /// Who asks for late replies.
 #[derive(Debug)]
 pub(super) struct LateReplyRequests {
-    asked: Mutex<BTreeMap<CommandOrigin, Ticket>>,
+    asked: Mutex<BTreeMap<CommandOrigin, BatchTicket>>,
     /// Somebody waits, or asks.
     any: watch::Sender<bool>,
 }
@@ -44,7 +44,7 @@ impl Default for LateReplyRequests {
 
 impl LateReplyRequests {
     /// Takes a question, unless it has an answer.
-    pub(super) fn put(&self, engine: &Engine, origin: CommandOrigin, ticket: &Ticket) -> Result<(), Outcome> {
+    pub(super) fn put(&self, engine: &Engine, origin: CommandOrigin, ticket: &BatchTicket) -> Result<(), Outcome> {
         // While the engine is held nothing is applied: no reply can come between the look and the entry.
         match engine.waiting(origin.0, origin.1) {
             Waiting::Answered(reply) => Err(Outcome::Done(reply)),
@@ -58,7 +58,7 @@ impl LateReplyRequests {
     }
 
     /// The question for somebody who was served.
-    pub(super) fn take(&self, origin: CommandOrigin) -> Option<Ticket> {
+    pub(super) fn take(&self, origin: CommandOrigin) -> Option<BatchTicket> {
         self.asked.lock().remove(&origin)
     }
 
@@ -77,7 +77,7 @@ impl LateReplyRequests {
     }
 
     /// Takes out the questions for clients that do not wait any more.
-    fn take_lost(&self, engine: &Engine) -> Vec<Ticket> {
+    fn take_lost(&self, engine: &Engine) -> Vec<BatchTicket> {
         let mut asked = self.asked.lock();
         let lost = asked
             .extract_if(.., |(session, sequence), _| engine.waiting(*session, *sequence) == Waiting::Unknown);
@@ -133,7 +133,7 @@ pub(super) async fn supervise(shard: Weak<Shard>) {
 
 /// What ends the waiting of clients whom nobody could tell.
 fn end_of(abandoned: &[CommandOrigin]) -> Batch {
-    let head = wire::Head { command: EngineCommand::EndWaiters, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command: EngineCommand::EndWaiters, protocol: Protocol::Resp2, db_index: 0 };
     let origins: Vec<u8> = abandoned
         .iter()
         .flat_map(|(session, sequence)| [*session, *sequence])
@@ -150,7 +150,7 @@ fn end_of(abandoned: &[CommandOrigin]) -> Batch {
         commands: commands.into(),
         lane: 0,
         slot_version: 0,
-        ticket: Ticket { sink: Arc::new(DiscardSink), number: 0 },
+        ticket: BatchTicket { sink: Arc::new(DiscardSink), number: 0 },
     }
 }
 
@@ -158,6 +158,6 @@ fn end_of(abandoned: &[CommandOrigin]) -> Batch {
 #[derive(Debug)]
 struct DiscardSink;
 
-impl Sink for DiscardSink {
+impl OutcomeSink for DiscardSink {
     fn complete(self: Arc<Self>, _: u64, _: Outcome) {}
 }

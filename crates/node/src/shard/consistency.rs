@@ -10,7 +10,7 @@ use std::{
 };
 
 use meridian_command::{EngineCommand, wire};
-use meridian_engine::{Copying, Digest, Engine, Verdict, entry::SectionHead};
+use meridian_engine::{ExportHandle, Digest, Engine, Verdict, entry::SectionHead};
 use meridian_raft::ProposeError;
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::{DatabaseId, Format};
@@ -39,7 +39,7 @@ pub(super) struct ReplicaConsistency {
 #[derive(Debug)]
 struct ExpectedCheck {
     detail: SlotRuns,
-    begun: oneshot::Sender<(Copying, Digest)>,
+    begun: oneshot::Sender<(ExportHandle, Digest)>,
 }
 
 impl ReplicaConsistency {
@@ -86,7 +86,7 @@ pub(crate) enum DigestError {
 pub(crate) struct PendingDigest {
     state: Arc<ShardState>,
     id: u64,
-    begun: oneshot::Receiver<(Copying, Digest)>,
+    begun: oneshot::Receiver<(ExportHandle, Digest)>,
 }
 
 impl PendingDigest {

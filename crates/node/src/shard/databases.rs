@@ -100,7 +100,7 @@ impl Shard {
         for (database, calls) in missing {
             let mut commands = Vec::new();
             for InternalCommand(command, args) in &calls {
-                let head = wire::Head { command: *command, protocol: Protocol::Resp2, numbered: 0 };
+                let head = wire::Head { command: *command, protocol: Protocol::Resp2, db_index: 0 };
                 wire::encode(&mut commands, head, args.iter().map(String::as_bytes));
             }
             let count = u32::try_from(calls.len()).expect("a few");
@@ -222,7 +222,7 @@ mod tests {
         let mut apply = |engine: &mut Engine, calls: &[InternalCommand]| {
             let mut commands = Vec::new();
             for InternalCommand(command, args) in calls {
-                let head = wire::Head { command: *command, protocol: Protocol::Resp2, numbered: 0 };
+                let head = wire::Head { command: *command, protocol: Protocol::Resp2, db_index: 0 };
                 wire::encode(&mut commands, head, args.iter().map(String::as_bytes));
             }
             let mut builder =

@@ -133,14 +133,14 @@ impl Evictions {
     pub(super) fn begin(&self, builder: &mut Builder) -> usize {
         let mut by_database: BTreeMap<DatabaseId, BTreeMap<u8, Vec<&[u8]>>> = BTreeMap::new();
         for victim in &self.victims {
-            let numbered = by_database.entry(victim.database).or_default();
-            numbered.entry(victim.numbered).or_default().push(&victim.key);
+            let db_index = by_database.entry(victim.database).or_default();
+            db_index.entry(victim.db_index).or_default().push(&victim.key);
         }
         let mut sections = by_database.len();
         for (database, by_number) in by_database {
             let mut commands = Vec::new();
-            for (numbered, keys) in &by_number {
-                record(&mut commands, EngineCommand::Evict, *numbered, keys);
+            for (db_index, keys) in &by_number {
+                record(&mut commands, EngineCommand::Evict, *db_index, keys);
             }
             section(builder, database, by_number.len(), &commands);
         }
@@ -182,8 +182,8 @@ fn share(excess: usize, own: usize, total: usize) -> usize {
     usize::try_from(share).unwrap_or(usize::MAX)
 }
 
-fn record(commands: &mut Vec<u8>, command: EngineCommand, numbered: u8, keys: &[&[u8]]) {
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered };
+fn record(commands: &mut Vec<u8>, command: EngineCommand, db_index: u8, keys: &[&[u8]]) {
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index };
     wire::encode(commands, head, keys.iter().copied());
 }
 
@@ -309,7 +309,7 @@ mod tests {
     fn an_entry_names_no_more_keys_than_it_has_room_for() {
         let victim = |length: usize| Victim {
             database: DatabaseId::DEFAULT,
-            numbered: 0,
+            db_index: 0,
             key: vec![b'k'; length].into(),
             bytes: 1,
         };

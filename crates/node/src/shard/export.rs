@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use meridian_engine::{Copied, Copying};
+use meridian_engine::{ExportChunk, ExportHandle};
 use meridian_topology::{DatabaseId, Slot};
 
 use super::{Shard, proposer::WriteHoldGuard};
@@ -29,9 +29,9 @@ pub(crate) enum ExportError {
 #[derive(Debug)]
 pub(crate) struct Export {
     shard: Arc<Shard>,
-    copying: Copying,
+    copying: ExportHandle,
     /// The part whose items are being taken.
-    part: Option<Copied>,
+    part: Option<ExportChunk>,
     slots: BTreeSet<Slot>,
     /// That in which this node leads. A leader that was succeeded may take over another state, in which there is no such copy.
     term: u64,
@@ -109,8 +109,8 @@ impl Drop for Export {
 #[derive(Debug)]
 pub(crate) struct ReplicaExport {
     shard: Arc<Shard>,
-    copying: Copying,
-    part: Option<Copied>,
+    copying: ExportHandle,
+    part: Option<ExportChunk>,
     slots: BTreeSet<Slot>,
 }
 
@@ -143,8 +143,8 @@ impl Drop for ReplicaExport {
 
 fn next_items(
     shard: &Shard,
-    copying: &Copying,
-    part: &mut Option<Copied>,
+    copying: &ExportHandle,
+    part: &mut Option<ExportChunk>,
     slots: &BTreeSet<Slot>,
 ) -> Result<Option<(Vec<u8>, u64)>, ExportError> {
     loop {

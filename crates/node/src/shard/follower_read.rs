@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::wire::deferred;
 use meridian_engine::{Moment, ReadError};
-use meridian_router::local::{NearAnswer, Shown, Wanted};
+use meridian_router::local::{FollowerReadReply, ReadPoint, ReadBound};
 use meridian_topology::DatabaseId;
 
 use super::{Shard, state::ReadAttempt};
@@ -29,7 +29,7 @@ impl Shard {
     }
 
     /// How old the state is that is applied up to an index, if it is new enough.
-    fn fresh(&self, wanted: Wanted) -> Option<Duration> {
+    fn fresh(&self, wanted: ReadBound) -> Option<Duration> {
         // In this order: what is read later contains no less.
         let age = self.group().age(self.state.index())?;
         let is_fresh = wanted.max_age.is_none_or(|most| age <= most);
@@ -39,14 +39,14 @@ impl Shard {
 
     /// As of when a read looks. Only a leader can write down that a key has expired: without one, a reader that takes any age is
     /// shown the key as gone.
-    fn moment(&self, wanted: Wanted, age: Duration) -> Moment {
+    fn moment(&self, wanted: ReadBound, age: Duration) -> Moment {
         let now_ms = self.state.clock().now_ms();
         let takes_any = wanted.max_age.is_none() && wanted.index == 0;
         if takes_any && age > LEADER_CONTACT_TIMEOUT { Moment::Ahead(now_ms) } else { Moment::Now(now_ms) }
     }
 
     /// Whether the replica knows that its shard has the database. Once it does, that only ends with a refusal of the read.
-    fn serves_since(&self, database: DatabaseId, wanted: Wanted) -> bool {
+    fn serves_since(&self, database: DatabaseId, wanted: ReadBound) -> bool {
         // The first version is that of databases which have never moved: nothing has to be looked up.
         wanted.slot_version <= 1
             || self.state.with_engine(|engine| engine.serves_since(database, wanted.slot_version))
@@ -55,28 +55,28 @@ impl Shard {
     pub(super) fn answer_follower_read(
         &self,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> NearAnswer {
-        let Some(age) = self.fresh(wanted) else { return NearAnswer::Behind };
+    ) -> FollowerReadReply {
+        let Some(age) = self.fresh(wanted) else { return FollowerReadReply::Behind };
         if self.state.index() < wanted.index {
-            return NearAnswer::Later;
+            return FollowerReadReply::Later;
         }
         if !self.serves_since(database, wanted) {
-            return NearAnswer::Behind;
+            return FollowerReadReply::Behind;
         }
         let start = replies.len();
         match self.state.read(database, wanted.slot_version, self.moment(wanted, age), commands, replies) {
             ReadAttempt::Answered(Ok(looked)) => {
                 notifications::publish(&self.hub, &looked.effects);
-                NearAnswer::Done(Shown { index: self.state.index(), age })
+                FollowerReadReply::Done(ReadPoint { index: self.state.index(), age })
             }
-            ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => NearAnswer::Later,
+            ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => FollowerReadReply::Later,
             // A key falls due, which only the leader can write down. Or these are no reads, which it says.
             ReadAttempt::Answered(Err(_)) | ReadAttempt::Busy | ReadAttempt::Learns => {
                 replies.truncate(start);
-                NearAnswer::Behind
+                FollowerReadReply::Behind
             }
         }
     }
@@ -84,16 +84,16 @@ impl Shard {
     pub(super) fn await_follower_read(
         self: Arc<Self>,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: Bytes,
-    ) -> BoxFuture<'static, Option<(Bytes, Shown)>> {
+    ) -> BoxFuture<'static, Option<(Bytes, ReadPoint)>> {
         async move {
             tokio::time::timeout(CATCH_UP_TIMEOUT, self.state.reached(wanted.index)).await.ok()?;
             let mut replies = Vec::new();
             match self.answer_follower_read(database, wanted, &commands, &mut replies) {
-                NearAnswer::Done(shown) => Some((replies.into(), shown)),
-                NearAnswer::Behind => None,
-                NearAnswer::Later => self.answer_blocking(database, wanted, commands).await,
+                FollowerReadReply::Done(shown) => Some((replies.into(), shown)),
+                FollowerReadReply::Behind => None,
+                FollowerReadReply::Later => self.answer_blocking(database, wanted, commands).await,
             }
         }
         .boxed()
@@ -103,9 +103,9 @@ impl Shard {
     async fn answer_blocking(
         &self,
         database: DatabaseId,
-        wanted: Wanted,
+        wanted: ReadBound,
         commands: Bytes,
-    ) -> Option<(Bytes, Shown)> {
+    ) -> Option<(Bytes, ReadPoint)> {
         let permit = self.state.fairness().permit(database).await?;
         let age = self.fresh(wanted).filter(|_| self.serves_since(database, wanted))?;
         let turn = self.state.read_aside()?;
@@ -121,6 +121,6 @@ impl Shard {
         });
         let (replies, looked) = read.await.ok()??;
         notifications::publish(&self.hub, &looked.effects);
-        Some((replies.into(), Shown { index, age }))
+        Some((replies.into(), ReadPoint { index, age }))
     }
 }

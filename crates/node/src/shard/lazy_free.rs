@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use meridian_engine::Garbage;
+use meridian_engine::LazyFree;
 use meridian_rt::blocking;
 
 /// Counts them since the replica started.
@@ -26,7 +26,7 @@ impl Drop for LazyFreeBatch {
 
 impl LazyFreeCounters {
     /// Frees `garbage` where nobody waits for it.
-    pub(super) fn free(self: &Arc<LazyFreeCounters>, garbage: Garbage) {
+    pub(super) fn free(self: &Arc<LazyFreeCounters>, garbage: LazyFree) {
         if garbage.is_empty() {
             return;
         }

@@ -97,7 +97,7 @@ impl LongRead {
             Some(Err(ReadError::Malformed | ReadError::NotARead)) => Outcome::Malformed,
             Some(Ok(_)) | None => Outcome::NotLeader(None),
             Some(Err(ReadError::Long)) => all_deferred(batch.count),
-            Some(Err(ReadError::NeedsTick | ReadError::Elsewhere)) => {
+            Some(Err(ReadError::NeedsTick | ReadError::Moved)) => {
                 needs_tick.store(true, Ordering::Relaxed);
                 Outcome::NotLeader(None)
             }

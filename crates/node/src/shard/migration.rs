@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Arrival, Lent, MoveAnswer, MoveOrder, MoveStep, NoSuchMove, SectionResult, entry::SectionHead,
+    ImportState, MigrationChunk, MoveAnswer, MoveOrder, MigrationStep, NoSuchMove, SectionResult, entry::SectionHead,
 };
 use meridian_raft::ProposeError;
 use meridian_router::limits::PART_BYTES;
-use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotRange, Whereabouts};
+use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotRange, SlotOwner};
 
 use super::Shard;
 
@@ -49,7 +49,7 @@ impl Shard {
             return Err(MigrationError::Unsure);
         }
         let mut commands = Vec::new();
-        let head = wire::Head { command: EngineCommand::MoveSlots, protocol: Protocol::Resp2, numbered: 0 };
+        let head = wire::Head { command: EngineCommand::MoveSlots, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut commands, head, std::iter::once(&order.encode()[..]));
         if commands.len() > PART_BYTES {
             return Err(MigrationError::Wrong(
@@ -83,12 +83,12 @@ impl Shard {
     }
 
     /// How far a move of slots of the database is, as far as this replica knows.
-    pub fn move_step(&self, database: DatabaseId) -> Option<MoveStep> {
+    pub fn move_step(&self, database: DatabaseId) -> Option<MigrationStep> {
         self.state.with_engine(|engine| engine.move_step(database))
     }
 
     /// What has become of a move to this shard.
-    pub(crate) fn arrival(&self, database: DatabaseId, version: u64) -> Arrival {
+    pub(crate) fn arrival(&self, database: DatabaseId, version: u64) -> ImportState {
         self.state.with_engine(|engine| engine.arrival(database, version))
     }
 
@@ -99,7 +99,7 @@ impl Shard {
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<Lent, NoSuchMove> {
+    ) -> Result<MigrationChunk, NoSuchMove> {
         self.state.with_engine(|engine| engine.lent(database, version, position, budget))
     }
 
@@ -114,7 +114,7 @@ impl Shard {
 
     /// Hands on for good, and frees, what other shards serve by now, as the map says. Whether nothing is left to do.
     pub(crate) async fn drop_moved(&self, map: &ClusterMap) -> bool {
-        let closed: Vec<(DatabaseId, Whereabouts, bool)> = self.state.with_engine(|engine| {
+        let closed: Vec<(DatabaseId, SlotOwner, bool)> = self.state.with_engine(|engine| {
             let closed = engine.closed().filter(|(id, to, runs)| self.has_moved(map, *id, *to, runs));
             closed.map(|(id, to, _)| (id, to, self.has_slots(map, id))).collect()
         });
@@ -149,7 +149,7 @@ impl Shard {
     }
 
     /// Whether the map says that slots which were closed here are served elsewhere, or gone altogether.
-    fn has_moved(&self, map: &ClusterMap, id: DatabaseId, to: Whereabouts, runs: &[SlotRange]) -> bool {
+    fn has_moved(&self, map: &ClusterMap, id: DatabaseId, to: SlotOwner, runs: &[SlotRange]) -> bool {
         match map.databases.get(&id) {
             Some(database) => {
                 let here = database.slots.runs_of(self.id);

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use meridian_engine::{Effect, KeyAt, events};
-use meridian_router::pubsub::{Hub, Message, Space};
+use meridian_router::pubsub::{Hub, Message, ChannelSpace};
 
 /// Publishes the messages of scripts among the effects, and the events.
 pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
@@ -16,7 +16,7 @@ pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
             Effect::Event { name, key, wanted, .. } => publish_event(hub, *wanted, name, key),
             Effect::Published { database, shard, channel, payload } => hub.announce(&Message {
                 database: *database,
-                space: if *shard { Space::ShardChannels } else { Space::Channels },
+                space: if *shard { ChannelSpace::ShardChannels } else { ChannelSpace::Channels },
                 channel: Bytes::copy_from_slice(channel),
                 payload: Bytes::copy_from_slice(payload),
             }),
@@ -27,11 +27,11 @@ pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
 
 fn publish_event(hub: &Hub, wanted: i64, name: &str, key: &KeyAt) {
     let to = |kind: &str, about: &[u8], payload: &[u8]| {
-        let mut channel = format!("__{kind}@{}__:", key.numbered).into_bytes();
+        let mut channel = format!("__{kind}@{}__:", key.db_index).into_bytes();
         channel.extend_from_slice(about);
         hub.announce(&Message {
             database: key.database,
-            space: Space::Channels,
+            space: ChannelSpace::Channels,
             channel: Bytes::from(channel),
             payload: Bytes::copy_from_slice(payload),
         });

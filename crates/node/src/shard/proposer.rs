@@ -28,12 +28,12 @@ use meridian_engine::{
 use meridian_raft::{Group, ProposeError, Reply};
 use meridian_router::{
     limits::{ENTRY_BYTES, ENTRY_ROOM, PART_BYTES},
-    local::{Batch, Outcome, Sink, Ticket},
+    local::{Batch, Outcome, OutcomeSink, BatchTicket},
     pubsub::Hub,
 };
 use meridian_rt::{
     clock, random,
-    spans::{self, Write},
+    spans::{self, SampledWrite},
 };
 use meridian_storage::Times;
 use meridian_topology::{DatabaseId, Format, NodeId, ShardId, WrittenFormat};
@@ -118,8 +118,8 @@ struct QueuedBatches {
     bytes: usize,
     /// Since when the first of them waits.
     since: Option<clock::Instant>,
-    /// Those that are traced, and since when they wait.
-    traced: Vec<(Write, clock::Instant)>,
+    /// The sampled writes among the batches, each with its open `queue` span.
+    traced: Vec<(SampledWrite, tracing::Span)>,
     /// How many of them read with scripts.
     scripts: usize,
     /// The first of them had to wait for an entry of its own, and for nothing else.
@@ -246,7 +246,7 @@ impl Proposer {
     }
 
     /// Hands out an outcome once an entry is applied whose time is not before now.
-    pub(super) fn answer_after_next(&self, ticket: Ticket, outcome: Outcome) {
+    pub(super) fn answer_after_next(&self, ticket: BatchTicket, outcome: Outcome) {
         let held = Arc::new(DeferredOutcome(Mutex::new(Some((ticket, outcome)))));
         let nothing = Batch {
             database: DatabaseId::DEFAULT,
@@ -257,7 +257,7 @@ impl Proposer {
             commands: Bytes::new(),
             lane: 0,
             slot_version: 0,
-            ticket: Ticket { sink: Arc::clone(&held) as Arc<dyn Sink>, number: 0 },
+            ticket: BatchTicket { sink: Arc::clone(&held) as Arc<dyn OutcomeSink>, number: 0 },
         };
         if self.push(nothing).is_err() {
             held.complete(0, Outcome::Busy);
@@ -296,9 +296,9 @@ impl Drop for WriteHoldGuard {
 
 /// An outcome that waits for an entry.
 #[derive(Debug)]
-struct DeferredOutcome(Mutex<Option<(Ticket, Outcome)>>);
+struct DeferredOutcome(Mutex<Option<(BatchTicket, Outcome)>>);
 
-impl Sink for DeferredOutcome {
+impl OutcomeSink for DeferredOutcome {
     fn complete(self: Arc<Self>, _: u64, entry: Outcome) {
         let Some((ticket, outcome)) = self.0.lock().take() else { return };
         let outcome = if matches!(entry, Outcome::Done(_)) { outcome } else { entry };
@@ -486,8 +486,8 @@ impl ProposalQueue {
             return Err(batch);
         }
         waiting.since.get_or_insert_with(clock::Instant::now);
-        let traced = Write::at(batch.session, batch.first_sequence);
-        waiting.traced.extend(traced.map(|write| (write, clock::Instant::now())));
+        let traced = SampledWrite::at(batch.session, batch.first_sequence);
+        waiting.traced.extend(traced.map(|write| (write, write.open_phase("queue"))));
         waiting.bytes += batch.commands.len();
         waiting.commands += batch.count as usize;
         waiting.scripts += usize::from(is_script_read(&batch));
@@ -554,14 +554,15 @@ impl ProposalQueue {
         Some(taken)
     }
 
-    /// Which of these batches are traced, and since when they have waited.
-    fn take_traced(&self, batches: &[Batch]) -> Vec<(Write, clock::Instant)> {
-        if !spans::are_collected() {
+    /// Closes the `queue` spans of the sampled writes among these batches, and returns those writes.
+    fn take_traced(&self, batches: &[Batch]) -> Vec<SampledWrite> {
+        if !spans::are_enabled() {
             return Vec::new();
         }
-        let writes = batches.iter().filter_map(|batch| Write::at(batch.session, batch.first_sequence));
-        let writes: Vec<Write> = writes.collect();
-        self.waiting.lock().traced.extract_if(.., |(write, _)| writes.contains(write)).collect()
+        let writes = batches.iter().filter_map(|batch| SampledWrite::at(batch.session, batch.first_sequence));
+        let writes: Vec<SampledWrite> = writes.collect();
+        self.waiting.lock().traced.retain(|(write, _)| !writes.contains(write));
+        writes
     }
 
     /// Who is to be told that nothing is proposed any more, if nobody was yet.
@@ -656,7 +657,7 @@ fn propose_with(
     let (queue, state) = (Arc::clone(queue), Arc::clone(state));
     let proposed_at = clock::Instant::now();
     let traced = queue.take_traced(&batches);
-    let tickets: Vec<Ticket> = batches.into_iter().map(|batch| batch.ticket).collect();
+    let tickets: Vec<BatchTicket> = batches.into_iter().map(|batch| batch.ticket).collect();
     group.propose(
         builder.finish(),
         Box::new(move |result| {
@@ -673,7 +674,11 @@ fn propose_with(
                 let majority = took.saturating_sub(applied);
                 queue.times.majority.add(majority);
                 queue.times.apply.add(applied);
-                trace(&traced, proposed_at, majority, applied);
+                for write in traced {
+                    let ago = proposed_at.elapsed();
+                    write.record_phase("majority", ago, majority);
+                    write.record_phase("apply", ago.saturating_sub(majority), applied);
+                }
             }
         }),
     );
@@ -686,25 +691,11 @@ fn announce(hub: &Hub, reply: Reply) -> AppliedEntry {
     *applied
 }
 
-/// Tells what became of traced writes of an entry.
-fn trace(
-    traced: &[(Write, clock::Instant)],
-    proposed_at: clock::Instant,
-    majority: Duration,
-    applied: Duration,
-) {
-    for (write, since) in traced {
-        write.part("queue", *since, proposed_at.saturating_duration_since(*since), Vec::new());
-        write.part("majority", proposed_at, majority, Vec::new());
-        write.part("apply", proposed_at + majority, applied, Vec::new());
-    }
-}
-
 /// Tells every batch what became of its section; those of the leader itself stand before them. How long the entry took to be
 /// applied, if it was.
 fn answer(
     hub: &Hub,
-    tickets: Vec<Ticket>,
+    tickets: Vec<BatchTicket>,
     own_sections: usize,
     result: Result<Reply, ProposeError>,
 ) -> Option<Duration> {
@@ -735,7 +726,7 @@ fn outcome_of(section: SectionResult) -> Outcome {
         SectionResult::Gap { .. } => Outcome::Gap,
         SectionResult::SessionExpired => Outcome::SessionExpired,
         SectionResult::Overtaken => Outcome::Overtaken,
-        SectionResult::Elsewhere(place) => Outcome::Elsewhere(place),
+        SectionResult::Moved(place) => Outcome::Moved(place),
     }
 }
 

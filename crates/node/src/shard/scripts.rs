@@ -221,7 +221,7 @@ mod tests {
     use meridian_command::{EngineCommand, Protocol, wire};
     use meridian_engine::entry::{Builder, Header, SectionHead};
     use meridian_raft::StateMachine;
-    use meridian_router::local::{Sink, Ticket};
+    use meridian_router::local::{OutcomeSink, BatchTicket};
     use meridian_topology::ShardId;
 
     use super::*;
@@ -230,13 +230,13 @@ mod tests {
     #[derive(Debug)]
     struct Nobody;
 
-    impl Sink for Nobody {
+    impl OutcomeSink for Nobody {
         fn complete(self: Arc<Self>, _: u64, _: Outcome) {}
     }
 
     fn batch(session: u64, lane: u32, command: EngineCommand, args: &[&[u8]]) -> Batch {
         let mut commands = Vec::new();
-        let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+        let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut commands, head, args.iter().copied());
         Batch {
             database: DatabaseId::DEFAULT,
@@ -247,7 +247,7 @@ mod tests {
             commands: commands.into(),
             lane,
             slot_version: 0,
-            ticket: Ticket { sink: Arc::new(Nobody), number: 0 },
+            ticket: BatchTicket { sink: Arc::new(Nobody), number: 0 },
         }
     }
 

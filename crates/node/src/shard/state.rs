@@ -13,11 +13,11 @@ use std::{
 use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
-    Allowance, Copied, CopyLost, Copying, Effect, Effort, Engine, Evictor, LateReply, Looked, MemoryLimit,
+    Allowance, ExportChunk, ExportLost, ExportHandle, Effect, ExpectedCost, Engine, Evictor, LateReply, ReadOutcome, MemoryLimit,
     Moment, Observer, ReadError, ReadMode, Restorer, SectionResult, Stats, Victim, entry,
 };
 use meridian_raft::{Reply, SnapshotSource, StateMachine};
-use meridian_router::local::{Outcome, Ticket};
+use meridian_router::local::{Outcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, Slot};
 use tokio::sync::Notify;
@@ -85,7 +85,7 @@ enum Evictable {
 /// What came of an attempt to read.
 pub(super) enum ReadAttempt {
     /// What came of it.
-    Answered(Result<Looked, ReadError>),
+    Answered(Result<ReadOutcome, ReadError>),
     /// An entry is being applied that takes long.
     Busy,
     /// It takes long itself.
@@ -110,9 +110,9 @@ impl ReplicatedState {
         mode: ReadMode,
         commands: &[u8],
         replies: &mut Vec<u8>,
-    ) -> Result<Looked, ReadError> {
+    ) -> Result<ReadOutcome, ReadError> {
         if self.engine.sends_away(database, slot_version, commands) {
-            return Err(ReadError::Elsewhere);
+            return Err(ReadError::Moved);
         }
         self.engine.read_with_effects(database, moment, mode, commands, replies)
     }
@@ -170,7 +170,7 @@ impl ShardState {
         replies: &mut Vec<u8>,
     ) -> ReadAttempt {
         let Some(state) = self.engine.read_soon() else { return ReadAttempt::Busy };
-        if state.engine.effort(database, commands) > Effort::Short && blocking::has_threads() {
+        if state.engine.effort(database, commands) > ExpectedCost::Short && blocking::has_threads() {
             // Found out by the read itself, it would be too late: writes of the client may have followed it by then.
             return if state.engine.has_new_script(database, commands) {
                 ReadAttempt::Learns
@@ -198,13 +198,13 @@ impl ShardState {
     pub(super) fn await_reply_soon(
         &self,
         origin: CommandOrigin,
-        ticket: &Ticket,
+        ticket: &BatchTicket,
     ) -> Option<Result<(), Outcome>> {
         Some(self.questions.put(&self.engine.read_soon()?.engine, origin, ticket))
     }
 
     /// The same, however long it takes.
-    pub(super) fn await_reply(&self, origin: CommandOrigin, ticket: &Ticket) -> Result<(), Outcome> {
+    pub(super) fn await_reply(&self, origin: CommandOrigin, ticket: &BatchTicket) -> Result<(), Outcome> {
         self.questions.put(&self.engine.read().engine, origin, ticket)
     }
 
@@ -269,12 +269,12 @@ impl ShardState {
         database: DatabaseId,
         slot_version: u64,
         slots: &BTreeSet<Slot>,
-    ) -> Option<Copying> {
+    ) -> Option<ExportHandle> {
         self.engine.write().engine.begin_copy(database, slot_version, slots, random::next_u64())
     }
 
     /// See [`Engine::copied`].
-    pub(super) fn copied(&self, copying: &Copying) -> Result<Option<Copied>, CopyLost> {
+    pub(super) fn copied(&self, copying: &ExportHandle) -> Result<Option<ExportChunk>, ExportLost> {
         self.engine.write().engine.copied(copying, SNAPSHOT_CHUNK_BYTES)
     }
 
@@ -284,7 +284,7 @@ impl ShardState {
     }
 
     /// See [`Engine::begin_export`].
-    pub(super) fn begin_export(&self, database: DatabaseId) -> Option<Copying> {
+    pub(super) fn begin_export(&self, database: DatabaseId) -> Option<ExportHandle> {
         self.engine.write().engine.begin_export(database, random::next_u64())
     }
 
@@ -429,8 +429,8 @@ impl StateMachine for ShardState {
             // Whoever is added from here on sees what this entry did when it reads.
             engine.collect_effects(self.trackers.any());
             let applied = match engine.effort_of_entry(payload) {
-                Effort::Short => engine.apply(index, payload),
-                Effort::Script | Effort::Long => self.engine.take_long(|| engine.apply(index, payload)),
+                ExpectedCost::Short => engine.apply(index, payload),
+                ExpectedCost::Script | ExpectedCost::Long => self.engine.take_long(|| engine.apply(index, payload)),
             };
             let applied = match applied {
                 Ok(applied) => applied,

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use meridian_engine::{Effect, KeyAt};
-use meridian_router::local::{Replica, Touched, Tracker};
+use meridian_router::local::{Replica, TouchedKeys, Tracker};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -78,9 +78,9 @@ impl Trackers {
 }
 
 /// What the commands of an entry did to keys, without those that did nothing.
-fn touched(effects: &[Effect]) -> Vec<Touched> {
+fn touched(effects: &[Effect]) -> Vec<TouchedKeys> {
     let mut all = Vec::new();
-    let mut one = Touched::default();
+    let mut one = TouchedKeys::default();
     let bytes = |key: &KeyAt| Bytes::copy_from_slice(&key.key);
     for effect in effects {
         if let Effect::Read(key) | Effect::Changed(key) | Effect::Removed(key) | Effect::Expired(key) = effect
@@ -91,7 +91,7 @@ fn touched(effects: &[Effect]) -> Vec<Touched> {
         }
         match effect {
             Effect::By { session, sequence } => {
-                let next = Touched { session: *session, sequence: *sequence, ..Touched::default() };
+                let next = TouchedKeys { session: *session, sequence: *sequence, ..TouchedKeys::default() };
                 push(&mut all, std::mem::replace(&mut one, next));
             }
             Effect::Read(key) => one.read.push(bytes(key)),
@@ -107,14 +107,14 @@ fn touched(effects: &[Effect]) -> Vec<Touched> {
 }
 
 /// Keys of different databases are told apart: without a command between them those of several may have expired.
-fn note_database(all: &mut Vec<Touched>, one: &mut Touched, database: DatabaseId) {
+fn note_database(all: &mut Vec<TouchedKeys>, one: &mut TouchedKeys, database: DatabaseId) {
     if one.database != database {
-        let next = Touched { session: one.session, sequence: one.sequence, database, ..Touched::default() };
+        let next = TouchedKeys { session: one.session, sequence: one.sequence, database, ..TouchedKeys::default() };
         push(all, std::mem::replace(one, next));
     }
 }
 
-fn push(all: &mut Vec<Touched>, mut one: Touched) {
+fn push(all: &mut Vec<TouchedKeys>, mut one: TouchedKeys) {
     one.read.dedup();
     one.changed.dedup();
     if !one.changed.is_empty() || !one.read.is_empty() || one.flushed {
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     fn key(name: &str) -> KeyAt {
-        KeyAt { database: DatabaseId::DEFAULT, numbered: 0, key: name.as_bytes().into() }
+        KeyAt { database: DatabaseId::DEFAULT, db_index: 0, key: name.as_bytes().into() }
     }
 
     #[test]
@@ -168,13 +168,13 @@ mod tests {
             Effect::Changed(key("a")),
             Effect::Read(key("b")),
             Effect::By { session: 9, sequence: 5 },
-            Effect::Flushed { database: DatabaseId::DEFAULT, numbered: 0 },
+            Effect::Flushed { database: DatabaseId::DEFAULT, db_index: 0 },
         ];
         let bytes = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
         let expected = [
-            Touched { changed: bytes("old"), ..Touched::default() },
-            Touched { session: 7, sequence: 2, changed: bytes("a"), read: bytes("b"), ..Touched::default() },
-            Touched { session: 9, sequence: 5, flushed: true, ..Touched::default() },
+            TouchedKeys { changed: bytes("old"), ..TouchedKeys::default() },
+            TouchedKeys { session: 7, sequence: 2, changed: bytes("a"), read: bytes("b"), ..TouchedKeys::default() },
+            TouchedKeys { session: 9, sequence: 5, flushed: true, ..TouchedKeys::default() },
         ];
         assert_eq!(touched(&effects), expected);
     }

@@ -6,7 +6,7 @@ mod harness;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use meridian_node::{Follower, InitError, Node, StartError};
+use meridian_node::{MapWatcher, InitError, Node, StartError};
 use meridian_rt::{disk::RealDisk, net::Dialer};
 use meridian_topology::{NodeId, ShardId};
 
@@ -161,7 +161,7 @@ async fn another_clusters_address_is_noticed() {
     let (options, listener) = nodes.options(0, &others.addresses).await;
     let confused = Node::start(options, listener).await.unwrap();
     let member = confused.member().await;
-    let met = tokio::time::timeout(harness::PATIENCE, member.met_stranger()).await.unwrap();
+    let met = tokio::time::timeout(harness::WAIT_TIMEOUT, member.incompatibility()).await.unwrap();
     assert!(met.contains(&others.addresses[0]), "{met}");
     confused.halt().await;
     others.stop().await;
@@ -174,7 +174,7 @@ async fn a_process_without_a_node_follows_the_map_and_remembers_it() {
     let directory = tempfile::tempdir().unwrap();
     let follow = async |seeds| {
         let disk = Arc::new(RealDisk);
-        Follower::start(disk, directory.path(), seeds, Dialer::direct()).await.unwrap()
+        MapWatcher::start(disk, directory.path(), seeds, Dialer::direct()).await.unwrap()
     };
     let follower = follow(nodes.addresses.clone()).await;
     follower.ready().await;

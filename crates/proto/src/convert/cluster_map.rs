@@ -77,7 +77,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
 #[cfg(test)]
 mod tests {
     use meridian_topology::{
-        AdminRole, Administrator, Administrators, AllowList, Database, Limits, Move, NodeInfo, NodeState,
+        AdminRole, Administrator, Administrators, AllowList, Database, Limits, SlotMigration, NodeInfo, NodeState,
         Placement, ReadLevel, Region, ReplicaRole, ShardInfo, SlotMap, Survive, Token, User, Zone, all_slots,
     };
 
@@ -139,7 +139,7 @@ mod tests {
             commands_per_day: 6,
         };
         let (from, to, runs) = (ShardId(1), ShardId(2), vec![all_slots()]);
-        let moving = Some(Move { version: 4, from, to, runs, given_up: true });
+        let moving = Some(SlotMigration { version: 4, from, to, runs, given_up: true });
         let moves = Database {
             moving,
             version: 3,

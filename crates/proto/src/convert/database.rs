@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_topology::{
-    AllowList, Database, DatabaseId, Limits, Move, Placement, ReadLevel, ShardId, Slot, SlotMap, SlotRange,
+    AllowList, Database, DatabaseId, Limits, SlotMigration, Placement, ReadLevel, ShardId, Slot, SlotMap, SlotRange,
     User, UserChange,
 };
 
@@ -21,7 +21,7 @@ impl meta::Database {
             users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
             limits: (database.limits != Limits::default()).then(|| database.limits.clone().into()),
             dropped: database.dropped,
-            r#move: database.moving.as_ref().map(meta::Move::from),
+            r#move: database.moving.as_ref().map(meta::SlotMigration::from),
             next: database.next.map_or(0, |shard| shard.0),
             // Whoever knows of no moves reads a map without any.
             version: if database.version == FIRST_VERSION { 0 } else { database.version },
@@ -86,9 +86,9 @@ pub fn range_of(run: meta::SlotRun) -> Option<SlotRange> {
     Some(SlotRange { first: slot(run.first)?, last: slot(run.last)? })
 }
 
-impl From<&Move> for meta::Move {
-    fn from(under_way: &Move) -> Self {
-        meta::Move {
+impl From<&SlotMigration> for meta::SlotMigration {
+    fn from(under_way: &SlotMigration) -> Self {
+        meta::SlotMigration {
             version: under_way.version,
             runs: runs_of(&under_way.runs, under_way.from),
             to: under_way.to.0,
@@ -97,13 +97,13 @@ impl From<&Move> for meta::Move {
     }
 }
 
-impl TryFrom<meta::Move> for Move {
+impl TryFrom<meta::SlotMigration> for SlotMigration {
     type Error = Error;
 
-    fn try_from(under_way: meta::Move) -> Result<Self, Error> {
+    fn try_from(under_way: meta::SlotMigration) -> Result<Self, Error> {
         let from = under_way.runs.first().ok_or(Error::at("Move.runs"))?.shard;
         let runs: Option<Vec<SlotRange>> = under_way.runs.into_iter().map(range_of).collect();
-        Ok(Move {
+        Ok(SlotMigration {
             version: under_way.version,
             from: ShardId(from),
             to: ShardId(under_way.to),
@@ -214,7 +214,7 @@ impl TryFrom<meta::Database> for Database {
             revision: database.revision,
             refusal: Some(database.refusal).filter(|why| !why.is_empty()),
             reopened: versions_by_shard(&database.reopened),
-            moving: database.r#move.map(Move::try_from).transpose()?,
+            moving: database.r#move.map(SlotMigration::try_from).transpose()?,
             next: (database.next != 0).then_some(ShardId(database.next)),
             placement: database.placement.map(Placement::from).unwrap_or_default(),
             spread: database.spread,

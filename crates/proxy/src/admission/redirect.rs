@@ -111,7 +111,7 @@ fn send_to_leader(
     slot: Slot,
 ) -> Result<(), ReplyError> {
     let link = table.link(table.owner(db.id, slot).ok_or(ReplyError::NO_MAP)?);
-    let Some(leader) = db.process.router.leads_elsewhere(link) else { return Ok(()) };
+    let Some(leader) = db.process.router.remote_leader(link) else { return Ok(()) };
     let client = session.client();
     let may_follow = match command {
         Command::Engine(command) => {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::ReplyError;
 use meridian_resp::{Value, decode, write_command};
-use meridian_router::pubsub::{Answer, Follower};
+use meridian_router::pubsub::{QueryOutcome, HubClient};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
@@ -23,7 +23,7 @@ pub(crate) const OF_DATABASE: &[u8] = b"OF-DATABASE";
 /// The way to clients of other processes.
 #[derive(Debug)]
 pub(crate) struct RemoteClients {
-    follower: Arc<Follower>,
+    follower: Arc<HubClient>,
     registry: ClientRegistry,
     /// Whose users ask: they find their own clients only.
     database: DatabaseId,
@@ -33,7 +33,7 @@ pub(crate) struct RemoteClients {
 
 impl RemoteClients {
     pub(crate) fn new(
-        follower: Arc<Follower>,
+        follower: Arc<HubClient>,
         registry: ClientRegistry,
         database: DatabaseId,
     ) -> RemoteClients {
@@ -51,9 +51,9 @@ impl RemoteClients {
     }
 
     /// Asks the process of a client that is not connected here.
-    pub(crate) fn ask(&self, id: u64, question: &[&[u8]]) -> BoxFuture<'static, Answer> {
+    pub(crate) fn ask(&self, id: u64, question: &[&[u8]]) -> BoxFuture<'static, QueryOutcome> {
         if self.registry.has_given_out(id) {
-            return futures_util::future::ready(Answer::NoSuchClient).boxed();
+            return futures_util::future::ready(QueryOutcome::NoSuchClient).boxed();
         }
         let mut bytes = Vec::new();
         let number = self.database.0.to_string();
@@ -75,9 +75,9 @@ impl RemoteClients {
         question: &[&[u8]],
     ) -> impl Future<Output = Result<Option<Bytes>, ReplyError>> + Send + use<> {
         self.ask(id, question).map(move |answer| match answer {
-            Answer::Given(answer) => Ok(Some(answer)),
-            Answer::NoSuchClient | Answer::NoSuchProcess => Ok(None),
-            Answer::Unknown => Err(ReplyError::from_text(format!(
+            QueryOutcome::Given(answer) => Ok(Some(answer)),
+            QueryOutcome::NoSuchClient | QueryOutcome::NoSuchProcess => Ok(None),
+            QueryOutcome::Unknown => Err(ReplyError::from_text(format!(
                 "TIMEOUT The process that client {id} is connected to does not answer, the command may or may not have \
                  reached it"
             ))),

@@ -15,7 +15,7 @@ use meridian_command::{
     settings::{self, SETTINGS, Setting},
     wire,
 };
-use meridian_router::{ForAll, Link, ShardCall};
+use meridian_router::{AllShardsCall, Link, ShardCall};
 
 use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
 use crate::{
@@ -292,7 +292,7 @@ async fn set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> R
 async fn try_set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> Result<(), ReplyError> {
     // Shards without data of the first database have the settings too.
     let everywhere = db.is_first();
-    let call = ForAll { database: db.id, everywhere, client: 0, count, commands };
+    let call = AllShardsCall { database: db.id, everywhere, client: 0, count, commands };
     for replies in Arc::clone(&db.process.router).call_all(call).await? {
         for reply in wire::Replies::new(&replies) {
             if let Some(error) = reply.strip_prefix(b"-") {

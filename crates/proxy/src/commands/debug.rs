@@ -95,7 +95,7 @@ async fn describe(router: &Router, db_index: u8, key: &[u8]) -> Result<String, R
         ShardCall::new(DatabaseId::DEFAULT).planned_at(table.version_on(DatabaseId::DEFAULT, link.shard()));
     for command in [EngineCommand::ObjectEncoding, EngineCommand::Dump, EngineCommand::ObjectIdletime] {
         call.push(
-            wire::Head { command, protocol: Protocol::Resp2, numbered: db_index },
+            wire::Head { command, protocol: Protocol::Resp2, db_index },
             std::iter::once(key),
         );
     }

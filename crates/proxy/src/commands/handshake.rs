@@ -13,7 +13,7 @@ use crate::{
         users::{DEFAULT_USER, Login, LoginError},
     },
     cluster::nodes::ClusterNodes,
-    session::NUMBERED_DATABASES,
+    session::DB_COUNT,
     transaction::unwatch,
 };
 
@@ -54,7 +54,7 @@ pub(super) fn select(
     if number != 0 && context.session.listener().is_cluster() {
         return Err(ReplyError::new("ERR SELECT is not allowed in cluster mode"));
     }
-    let db_index = u8::try_from(number).ok().filter(|db_index| *db_index < NUMBERED_DATABASES);
+    let db_index = u8::try_from(number).ok().filter(|db_index| *db_index < DB_COUNT);
     context.session.select(db_index.ok_or(ReplyError::DB_OUT_OF_RANGE)?);
     reply.ok();
     Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use meridian_command::{Args, ReplyError, ReplyWriter, Steps};
-use meridian_router::pubsub::{Message, Space};
+use meridian_router::pubsub::{Message, ChannelSpace};
 
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
@@ -27,14 +27,14 @@ fn own<'c>(context: &'c mut HandlerContext<'_>) -> &'c mut ClientSubscriptions {
 }
 
 /// What the first word of a confirmation is.
-fn word(space: Space, subscribes: bool) -> &'static [u8] {
+fn word(space: ChannelSpace, subscribes: bool) -> &'static [u8] {
     match (space, subscribes) {
-        (Space::Channels, true) => b"subscribe",
-        (Space::Channels, false) => b"unsubscribe",
-        (Space::Patterns, true) => b"psubscribe",
-        (Space::Patterns, false) => b"punsubscribe",
-        (Space::ShardChannels, true) => b"ssubscribe",
-        (Space::ShardChannels, false) => b"sunsubscribe",
+        (ChannelSpace::Channels, true) => b"subscribe",
+        (ChannelSpace::Channels, false) => b"unsubscribe",
+        (ChannelSpace::Patterns, true) => b"psubscribe",
+        (ChannelSpace::Patterns, false) => b"punsubscribe",
+        (ChannelSpace::ShardChannels, true) => b"ssubscribe",
+        (ChannelSpace::ShardChannels, false) => b"sunsubscribe",
     }
 }
 
@@ -51,16 +51,16 @@ fn confirm(reply: &mut ReplyWriter<'_>, word: &[u8], name: Option<&[u8]>, count:
 /// For shard channels in a transaction: Redis allows only the others there, as it always has.
 pub(super) fn subscribe(
     context: &mut HandlerContext<'_>,
-    space: Space,
+    space: ChannelSpace,
     args: &Args<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
-    if space == Space::ShardChannels && context.session.executes() {
+    if space == ChannelSpace::ShardChannels && context.session.executes() {
         return Err(ReplyError::new("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
     let protocol = context.session.protocol();
     let (db, listener) = (context.db, context.session.listener());
     let cluster_listener =
-        (space == Space::ShardChannels && listener.is_cluster()).then(|| listener.name.clone());
+        (space == ChannelSpace::ShardChannels && listener.is_cluster()).then(|| listener.name.clone());
     let own = own(context);
     own.reserve(args)?;
     let (mut bytes, mut new) = (Vec::new(), Vec::new());
@@ -89,7 +89,7 @@ pub(super) fn subscribe(
 }
 
 /// Unsubscribes from the names given, or from all.
-pub(super) fn unsubscribe(context: &mut HandlerContext<'_>, space: Space, args: &Args<'_>) -> HandlerOutcome {
+pub(super) fn unsubscribe(context: &mut HandlerContext<'_>, space: ChannelSpace, args: &Args<'_>) -> HandlerOutcome {
     let protocol = context.session.protocol();
     let own = own(context);
     let mut bytes = Vec::new();
@@ -111,7 +111,7 @@ pub(super) fn unsubscribe(context: &mut HandlerContext<'_>, space: Space, args: 
 /// Ends the subscriptions to shard channels whose slot another node has taken over. Returns what the client is to be sent.
 pub(crate) fn unsubscribe_moved(session: &mut Session, db: &DatabaseState) -> Vec<u8> {
     let (protocol, listener) = (session.protocol(), session.listener().name.clone());
-    let (space, mut bytes) = (Space::ShardChannels, Vec::new());
+    let (space, mut bytes) = (ChannelSpace::ShardChannels, Vec::new());
     let Some(own) = session.subscriptions_by_leader() else { return bytes };
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
     for name in own.moved(|name| other_leader(db, &listener, name)) {
@@ -123,7 +123,7 @@ pub(crate) fn unsubscribe_moved(session: &mut Session, db: &DatabaseState) -> Ve
 
 pub(super) fn publish(
     context: &HandlerContext<'_>,
-    space: Space,
+    space: ChannelSpace,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerOutcome {
@@ -148,7 +148,7 @@ pub(super) fn publish(
 }
 
 /// The names that have subscribers: in the whole cluster, but for clients that know the cluster and ask every node.
-fn names(context: &HandlerContext<'_>, space: Space) -> BoxFuture<'static, Vec<Bytes>> {
+fn names(context: &HandlerContext<'_>, space: ChannelSpace) -> BoxFuture<'static, Vec<Bytes>> {
     let pubsub = Arc::clone(&context.db.pubsub);
     if context.session.listener().is_cluster() {
         return Box::pin(std::future::ready(pubsub.table.all_names(space)));
@@ -159,7 +159,7 @@ fn names(context: &HandlerContext<'_>, space: Space) -> BoxFuture<'static, Vec<B
 /// The names that have subscribers.
 pub(super) fn channels(
     context: &HandlerContext<'_>,
-    space: Space,
+    space: ChannelSpace,
     args: &Args<'_>,
     reply: &ReplyWriter<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
@@ -167,7 +167,7 @@ pub(super) fn channels(
         [] => b"*".to_vec(),
         [pattern] => pattern.to_vec(),
         _ => {
-            let name = if space == Space::ShardChannels { b"SHARDCHANNELS".as_slice() } else { b"CHANNELS" };
+            let name = if space == ChannelSpace::ShardChannels { b"SHARDCHANNELS".as_slice() } else { b"CHANNELS" };
             return Err(ReplyError::subcommand_syntax(name, "PUBSUB"));
         }
     };
@@ -190,14 +190,14 @@ pub(super) fn channels(
 
 /// How many patterns have subscribers.
 pub(super) fn pattern_count(context: &HandlerContext<'_>) -> HandlerOutcome {
-    let names = names(context, Space::Patterns);
+    let names = names(context, ChannelSpace::Patterns);
     HandlerOutcome::Async(Box::pin(async move { format!(":{}\r\n", names.await.len()).into_bytes() }))
 }
 
 /// How many subscribers channels have.
 pub(super) fn subscriber_counts(
     context: &HandlerContext<'_>,
-    space: Space,
+    space: ChannelSpace,
     args: &Args<'_>,
     reply: &ReplyWriter<'_>,
 ) -> HandlerOutcome {

@@ -9,7 +9,7 @@ use futures_util::{
     future::{BoxFuture, ready},
 };
 use meridian_command::number::parse_i64;
-use meridian_router::pubsub::Answers;
+use meridian_router::pubsub::QueryHandler;
 use meridian_topology::DatabaseId;
 
 use super::{
@@ -23,7 +23,7 @@ use crate::{
 
 const YES: Bytes = Bytes::from_static(b"1");
 
-impl Answers for DatabaseState {
+impl QueryHandler for DatabaseState {
     fn answer(&self, question: Bytes) -> BoxFuture<'static, Bytes> {
         let words = words_of(&question);
         let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();

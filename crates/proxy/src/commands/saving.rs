@@ -154,7 +154,7 @@ async fn send(
     mark: &str,
     output: &Output,
     db: &DatabaseState,
-) -> Result<(), meridian_router::CopyError> {
+) -> Result<(), meridian_router::DatabaseExportError> {
     if wish.functions_only {
         snapshot.leave_keys_out();
     }

@@ -110,7 +110,7 @@ pub(super) fn slot_stats(
         let head = wire::Head {
             command: EngineCommand::ClusterCountkeysinslot,
             protocol: Protocol::Resp2,
-            numbered: db_index,
+            db_index,
         };
         let counted = count(&db, head, query.slots.clone(), only).await;
         let mut bytes = Vec::new();

@@ -3,7 +3,7 @@
 use meridian_command::number::{parse_i64, parse_memory};
 
 use super::{ListenInfo, OutputLimit, OutputLimits, Settings, no_effect::NO_EFFECT, stored::StoredSetting};
-use crate::session::NUMBERED_DATABASES;
+use crate::session::DB_COUNT;
 
 /// One setting.
 pub(super) struct Setting {
@@ -106,7 +106,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "databases",
         summary: "Numbered databases, for `SELECT`.",
-        kind: SettingKind::Constant(|| NUMBERED_DATABASES.to_string()),
+        kind: SettingKind::Constant(|| DB_COUNT.to_string()),
     },
     Setting {
         name: "dir",

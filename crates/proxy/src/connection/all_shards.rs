@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use meridian_command::wire::{Head, Replies};
 use meridian_router::{
-    ForAll, Router,
-    merge::{Answer, merge},
+    AllShardsCall, Router,
+    merge::{QueryOutcome, merge},
 };
 
 /// Calls one command on all shards; its reply.
-pub(super) async fn call(router: Arc<Router>, head: Head, call: ForAll) -> Vec<u8> {
+pub(super) async fn call(router: Arc<Router>, head: Head, call: AllShardsCall) -> Vec<u8> {
     let mut reply = Vec::new();
     match router.call_all(call).await {
         Ok(replies) => {
             let only = |replies| Replies::new(replies).next().unwrap_or_default();
-            let answers: Vec<Answer<'_>> = replies.iter().map(|replies| Ok(only(replies))).collect();
+            let answers: Vec<QueryOutcome<'_>> = replies.iter().map(|replies| Ok(only(replies))).collect();
             merge(head.command.spec().merge, true, head.protocol, &answers, &[], &mut reply);
         }
         Err(error) => error.write(&mut reply),

@@ -11,7 +11,7 @@ use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand, ReplyWrit
 use meridian_router::{
     Link, Part, Table, Waiter,
     limits::PART_BYTES,
-    plan::{ByKey, Plan, Split},
+    plan::{ByKey, Plan, SplitCommand},
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, Format, ReadLevel};
@@ -249,7 +249,7 @@ impl BatchBuilder {
         // What says of itself that it does not write is executed like what must not.
         let reads = command == EngineCommand::Eval && call.get(name).is_some_and(|text| says_it_reads(text));
         let executed = if reads { EngineCommand::EvalRo } else { command };
-        let head = wire::Head { command: executed, protocol: context.protocol, numbered: context.db_index };
+        let head = wire::Head { command: executed, protocol: context.protocol, db_index: context.db_index };
         if context.remembers {
             self.remember(keys_read(command, call), is_script(command));
         }
@@ -277,7 +277,7 @@ impl BatchBuilder {
                 merged(command, context, parts, ByKey::new())
             }
             Plan::Split(split) => {
-                let Split { shares, by_key } = *split;
+                let SplitCommand { shares, by_key } = *split;
                 if let Some(once) = self.once.as_mut().filter(|_| self.table.format() >= Format::CONSISTENCY)
                 {
                     once.whole = Some(wire::fingerprint(head, &call[name..]));
@@ -316,7 +316,7 @@ impl BatchBuilder {
             self.remember(reads, scripts);
         }
         let command = EngineCommand::ExecuteAll;
-        let head = wire::Head { command, protocol: context.protocol, numbered: context.db_index };
+        let head = wire::Head { command, protocol: context.protocol, db_index: context.db_index };
         let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
         self.once.clone_from(&prepared.once);
         self.only_reads = prepared.only_reads;

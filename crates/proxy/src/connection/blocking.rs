@@ -13,7 +13,7 @@ use meridian_command::{
     acl::Denial,
     wire::{self, Head},
 };
-use meridian_router::{Awaited, Late, Link, ShardCall};
+use meridian_router::{BlockedReplyFuture, BlockedReply, Link, ShardCall};
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
@@ -82,7 +82,7 @@ impl WaitOutcome {
 
 /// Why a client waits no more.
 enum WaitEnd {
-    Late(Late),
+    Late(BlockedReply),
     TimedOut,
     Unblocked(UnblockRequest),
     /// Its user may not have what it waits for any more.
@@ -104,7 +104,7 @@ impl BlockingCall {
         let mut record = Vec::new();
         wire::encode(&mut record, head, words[name..].iter().copied());
         let positions = head.command.spec().key_positions(words).unwrap_or_default();
-        let keys = positions.into_iter().map(|position| (head.numbered, words[position].to_vec())).collect();
+        let keys = positions.into_iter().map(|position| (head.db_index, words[position].to_vec())).collect();
         let reads = keys_read(head.command, words);
         let words = words.iter().map(|word| word.to_vec()).collect();
         BlockingCall { link, slot_version, head, record, words, name, keys, reads }
@@ -210,10 +210,10 @@ impl Connection {
             waited.time += parked_at.elapsed();
             drop(held);
             let (reason, own) = match end {
-                WaitEnd::Late(Late::Reply(reply)) => {
+                WaitEnd::Late(BlockedReply::Reply(reply)) => {
                     return Some(wire::Replies::new(&reply).next().unwrap_or_default().to_vec());
                 }
-                WaitEnd::Late(Late::Lost) => {
+                WaitEnd::Late(BlockedReply::Lost) => {
                     record = parked.record;
                     continue;
                 }
@@ -286,7 +286,7 @@ impl Connection {
         &mut self,
         reader: &mut impl Requests,
         blocking: &BlockingCall,
-        awaited: &mut Awaited,
+        awaited: &mut BlockedReplyFuture,
         deadline: Option<Instant>,
     ) -> WaitEnd {
         let client: Arc<Client> = Arc::clone(self.session.client());
@@ -329,7 +329,7 @@ async fn sleep_until(deadline: Option<Instant>) {
 }
 
 fn cancel_record(parked: &ParkedWaiter, reason: &[u8]) -> Vec<u8> {
-    let head = Head { command: EngineCommand::CancelWaiter, protocol: Protocol::Resp2, numbered: 0 };
+    let head = Head { command: EngineCommand::CancelWaiter, protocol: Protocol::Resp2, db_index: 0 };
     let mut record = Vec::new();
     let args = [&parked.session.to_le_bytes()[..], &parked.sequence.to_le_bytes(), reason];
     wire::encode(&mut record, head, args.into_iter());

@@ -67,7 +67,7 @@ impl Calls {
     ///
     /// # Errors
     /// If the key has no or too many bytes.
-    pub fn put_under(&mut self, key: &[u8], places: impl IntoIterator<Item = u32>) -> Result<(), ReplyError> {
+    pub fn set_idempotency_key(&mut self, key: &[u8], places: impl IntoIterator<Item = u32>) -> Result<(), ReplyError> {
         let keys = places.into_iter().map(|place| idempotency::key(key, place)).collect::<Result<_, _>>();
         self.keys = keys?;
         Ok(())
@@ -137,7 +137,7 @@ impl Caller {
     /// # Errors
     /// If there are as many clients as there may be.
     pub fn new(db: &Arc<DatabaseState>, peer: SocketAddr, local: SocketAddr) -> Result<Caller, ReplyError> {
-        if db.turns_away(0) {
+        if db.exceeds_maxclients(0) {
             return Err(ReplyError::MAX_CLIENTS);
         }
         db.stats.totals.connections.fetch_add(1, Ordering::Relaxed);
@@ -158,7 +158,7 @@ impl Caller {
     }
 
     /// Whether its user may administrate the cluster: one of the first database that may change users.
-    pub fn administrates(&self) -> bool {
+    pub fn is_administrator(&self) -> bool {
         let call: [&[u8]; 3] = [b"ACL", b"SETUSER", b"user"];
         let account = self.connection.session.account();
         let may =

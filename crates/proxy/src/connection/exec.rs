@@ -281,7 +281,7 @@ impl Connection {
         let head = wire::Head {
             command: EngineCommand::ExecuteAll,
             protocol: self.session.protocol(),
-            numbered: self.session.db_index(),
+            db_index: self.session.db_index(),
         };
         let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
         wire::encode(&mut record, head, args.into_iter());

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_router::local::{NearAnswer, Shown};
+use meridian_router::local::{FollowerReadReply, ReadPoint};
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 
@@ -37,7 +37,7 @@ impl Connection {
         let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
         match level {
             ReadLevel::Linearizable => level,
-            _ if needs_newest() || !db.process.router.reads_near() => ReadLevel::Linearizable,
+            _ if needs_newest() || !db.process.router.allows_follower_reads() => ReadLevel::Linearizable,
             _ => level,
         }
     }
@@ -60,7 +60,7 @@ impl BatchBuilder {
         let mut parts: Vec<Option<PartResult>> = Vec::new();
         let (mut later, mut age) = (Vec::new(), Duration::ZERO);
         let counted = &db.stats.near;
-        let mut note = |part: FollowerReadPart<'_>, shown: Shown| {
+        let mut note = |part: FollowerReadPart<'_>, shown: ReadPoint| {
             counted.note_age(shown.age, part.count);
             let link = self.table().link(part.link);
             age = age.max(shown.age);
@@ -79,18 +79,18 @@ impl BatchBuilder {
             let version = self.table().version_on(part.database, link.shard());
             let Some(wanted) = part.demand.of(link.shard(), version, seen) else { continue };
             let mut replies = Vec::with_capacity(part.commands.len() * 2 + 64);
-            match db.process.router.read_near(link, part.database, wanted, part.commands, &mut replies) {
-                NearAnswer::Done(shown) => {
+            match db.process.router.follower_read(link, part.database, wanted, part.commands, &mut replies) {
+                FollowerReadReply::Done(shown) => {
                     note(part, shown);
                     parts[at] = Some(Ok(replies.into()));
                 }
-                NearAnswer::Later => later.push((at, part, wanted)),
-                NearAnswer::Behind => {}
+                FollowerReadReply::Later => later.push((at, part, wanted)),
+                FollowerReadReply::Behind => {}
             }
         }
         let later = later.into_iter().map(|(at, part, wanted)| async move {
             let (link, commands) = (self.table().link(part.link), Bytes::copy_from_slice(part.commands));
-            let answer = db.process.router.read_nearest(link, part.database, wanted, part.count, commands);
+            let answer = db.process.router.read_nearest_replica(link, part.database, wanted, part.count, commands);
             (at, part, answer.await)
         });
         for (at, part, answer) in join_all(later).await {

@@ -8,7 +8,7 @@ use meridian_command::{
     wire::{self, Head},
 };
 use meridian_router::{
-    ForAll, Table,
+    AllShardsCall, Table,
     plan::{Plan, plan},
 };
 use meridian_topology::ReadLevel;
@@ -67,14 +67,14 @@ fn on_all_shards(
 ) -> Step {
     let ShardCommand { command, words, name, once } = call;
     table.owners(context.database).for_each(|link| session.note_write(table.link(link).shard()));
-    let head = Head { command, protocol: context.protocol, numbered: context.db_index };
+    let head = Head { command, protocol: context.protocol, db_index: context.db_index };
     let mut record = Vec::new();
     wire::encode(&mut record, head, words[name..].iter().copied());
     if let Some(once) = once {
         once.put(&mut record, 0);
     }
     let (client, commands) = (session.id(), Bytes::from(record));
-    let call = ForAll { database: context.database, everywhere: false, client, count: 1, commands };
+    let call = AllShardsCall { database: context.database, everywhere: false, client, count: 1, commands };
     let reply = Box::pin(all_shards::call(Arc::clone(&db.process.router), head, call));
     let (command, words) = (Command::Engine(command), owned(words));
     Step::Pending { command, reply, push: false, words, reads: Vec::new() }
@@ -91,7 +91,7 @@ fn script(
     slots: &str,
 ) -> Step {
     let ShardCommand { command, words, name, once } = call;
-    let head = Head { command, protocol: context.protocol, numbered: context.db_index };
+    let head = Head { command, protocol: context.protocol, db_index: context.db_index };
     let mut record = Vec::new();
     let granted = session.account().granted(command.spec().route, slots, context.monitored);
     let args: Vec<&[u8]> = std::iter::once(&*granted).chain(words[name..].iter().copied()).collect();
@@ -180,7 +180,7 @@ fn execute(
     let table = part.as_ref().unwrap_or_else(|| builder.table());
     match planned {
         Ok(Plan::Random) => {
-            let head = Head { command, protocol: context.protocol, numbered: context.db_index };
+            let head = Head { command, protocol: context.protocol, db_index: context.db_index };
             let router = Arc::clone(&db.process.router);
             let reply = Box::pin(random_key::draw(router, Arc::clone(table), context.database, head));
             let (command, words) = (Command::Engine(command), owned(words));
@@ -196,7 +196,7 @@ fn execute(
         }
         Ok(Plan::All) if command.spec().is_write() => on_all_shards(session, db, table, context, call),
         Ok(Plan::One(link)) if command.spec().may_block(words) => {
-            let head = Head { command, protocol: context.protocol, numbered: context.db_index };
+            let head = Head { command, protocol: context.protocol, db_index: context.db_index };
             let link = Arc::clone(table.link(link));
             let version = table.version_on(context.database, link.shard());
             let mut blocking = BlockingCall::new(link, version, head, words, name);

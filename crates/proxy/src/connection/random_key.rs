@@ -29,7 +29,7 @@ async fn try_draw(
     head: wire::Head,
 ) -> Result<Vec<u8>, ReplyError> {
     let count =
-        wire::Head { command: EngineCommand::Dbsize, protocol: Protocol::Resp2, numbered: head.numbered };
+        wire::Head { command: EngineCommand::Dbsize, protocol: Protocol::Resp2, db_index: head.db_index };
     let links: Vec<usize> = table.owners(database).collect();
     let counts = links.iter().map(|link| call(router, table, *link, database, count));
     let mut weights = Vec::with_capacity(links.len());

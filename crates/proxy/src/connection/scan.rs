@@ -37,7 +37,7 @@ pub(super) fn begin(
         table: Arc::clone(table),
         client: context.client,
         database: context.database,
-        head: wire::Head { command, protocol: context.protocol, numbered: context.db_index },
+        head: wire::Head { command, protocol: context.protocol, db_index: context.db_index },
         call: words.iter().map(|word| word.to_vec()).collect(),
     };
     let (command, words) = (Command::Engine(command), owned(words));

@@ -54,7 +54,7 @@ impl AccessSamples {
             if self.taken.fetch_add(1, Ordering::Relaxed) >= SAMPLE_KEYS {
                 return;
             }
-            let head = Head { command: EngineCommand::Touch, protocol: Protocol::Resp2, numbered: db_index };
+            let head = Head { command: EngineCommand::Touch, protocol: Protocol::Resp2, db_index };
             encode(&mut sample.commands, head, [key].into_iter());
             sample.count += 1;
         }

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use meridian_command::{Access, EngineCommand, Group, Route};
-use meridian_router::local::Wanted;
+use meridian_router::local::ReadBound;
 use meridian_topology::{ReadLevel, ShardId};
 use parking_lot::Mutex;
 
@@ -96,9 +96,9 @@ impl ReadRequirement {
     }
 
     /// How new a replica of the shard has to be. `None`: the leader has to answer.
-    pub(crate) fn of(&self, shard: ShardId, slot_version: u64, seen: &SharedPositions) -> Option<Wanted> {
+    pub(crate) fn of(&self, shard: ShardId, slot_version: u64, seen: &SharedPositions) -> Option<ReadBound> {
         let index = if self.session { seen.lock().of(shard)? } else { 0 };
-        self.allows_follower().then_some(Wanted { index, max_age: self.max_age, slot_version })
+        self.allows_follower().then_some(ReadBound { index, max_age: self.max_age, slot_version })
     }
 }
 
@@ -113,12 +113,12 @@ mod tests {
         let mut demand = ReadRequirement::default();
         let wanted = |demand: &ReadRequirement| demand.of(shard, 1, &seen);
         demand.add(ReadLevel::Eventual);
-        assert_eq!(wanted(&demand), Some(Wanted { slot_version: 1, ..Wanted::default() }));
+        assert_eq!(wanted(&demand), Some(ReadBound { slot_version: 1, ..ReadBound::default() }));
         demand.add(ReadLevel::Bounded { age_ms: 500 });
         demand.add(ReadLevel::Bounded { age_ms: 900 });
         demand.add(ReadLevel::Session);
         let max_age = Some(Duration::from_millis(500));
-        assert_eq!(wanted(&demand), Some(Wanted { index: 7, max_age, slot_version: 1 }));
+        assert_eq!(wanted(&demand), Some(ReadBound { index: 7, max_age, slot_version: 1 }));
         demand.add(ReadLevel::Linearizable);
         assert_eq!(wanted(&demand), None);
     }

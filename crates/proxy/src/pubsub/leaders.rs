@@ -21,7 +21,7 @@ pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
         while tokio::time::timeout(LEADER_POLL_INTERVAL, changed.closed()).await.is_err() {
             let version = router.version();
             let leaders: Vec<_> =
-                router.data_links().iter().map(|link| router.leads_elsewhere(link)).collect();
+                router.data_links().iter().map(|link| router.remote_leader(link)).collect();
             let now = Some((version, leaders));
             if now != before {
                 before = now;
@@ -35,6 +35,6 @@ pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
 /// The other node that leads the slot of a channel, if there is one and clients reach it at a listener of this name.
 pub(crate) fn other_leader(db: &DatabaseState, listener: &str, channel: &[u8]) -> Option<NodeId> {
     let table = db.process.router.table();
-    let leader = db.process.router.leads_elsewhere(table.link(table.owner(db.id, slot_of(channel))?))?;
+    let leader = db.process.router.remote_leader(table.link(table.owner(db.id, slot_of(channel))?))?;
     db.process.router.map().nodes.get(&leader)?.listeners.contains_key(listener).then_some(leader)
 }

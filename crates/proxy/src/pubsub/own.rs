@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use meridian_command::{Args, ReplyError};
-use meridian_router::pubsub::Space;
+use meridian_router::pubsub::ChannelSpace;
 use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
@@ -24,7 +24,7 @@ use crate::{
 pub(crate) struct ClientSubscriptions {
     pubsub: Arc<PubSub>,
     subscriber: Arc<Subscriber>,
-    /// In the order of [`Space`].
+    /// In the order of [`ChannelSpace`].
     names: [BTreeSet<Bytes>; 3],
     /// At a cluster listener: for each shard channel, the other node that led its slot when it was subscribed to.
     leaders: BTreeMap<Bytes, Option<NodeId>>,
@@ -36,11 +36,11 @@ fn weight(name: &[u8]) -> usize {
     2 * name.len() + 512
 }
 
-fn place(space: Space) -> usize {
+fn place(space: ChannelSpace) -> usize {
     match space {
-        Space::Channels => 0,
-        Space::Patterns => 1,
-        Space::ShardChannels => 2,
+        ChannelSpace::Channels => 0,
+        ChannelSpace::Patterns => 1,
+        ChannelSpace::ShardChannels => 2,
     }
 }
 
@@ -68,7 +68,7 @@ impl ClientSubscriptions {
     }
 
     /// Notes a name; whether it is new. Messages come once it is in the table.
-    pub(crate) fn add(&mut self, space: Space, name: &Bytes) -> bool {
+    pub(crate) fn add(&mut self, space: ChannelSpace, name: &Bytes) -> bool {
         let new = self.names[place(space)].insert(name.clone());
         if new {
             self.pubsub.follower.want(self.pubsub.database, space, name, true);
@@ -99,9 +99,9 @@ impl ClientSubscriptions {
     }
 
     /// Ends a subscription, if there is one.
-    pub(crate) fn remove(&mut self, space: Space, name: &Bytes) {
+    pub(crate) fn remove(&mut self, space: ChannelSpace, name: &Bytes) {
         if self.names[place(space)].remove(name) {
-            if space == Space::ShardChannels {
+            if space == ChannelSpace::ShardChannels {
                 self.leaders.remove(name);
             }
             self.lease.set(self.lease.bytes() - weight(name));
@@ -112,15 +112,15 @@ impl ClientSubscriptions {
     }
 
     /// All names of a space.
-    pub(crate) fn names(&self, space: Space) -> Vec<Bytes> {
+    pub(crate) fn names(&self, space: ChannelSpace) -> Vec<Bytes> {
         self.names[place(space)].iter().cloned().collect()
     }
 
     /// The number that a confirmation of that space carries: shard channels are counted by themselves.
-    pub(crate) fn shown_count(&self, space: Space) -> usize {
+    pub(crate) fn shown_count(&self, space: ChannelSpace) -> usize {
         match space {
-            Space::ShardChannels => self.names[2].len(),
-            Space::Channels | Space::Patterns => self.names[0].len() + self.names[1].len(),
+            ChannelSpace::ShardChannels => self.names[2].len(),
+            ChannelSpace::Channels | ChannelSpace::Patterns => self.names[0].len() + self.names[1].len(),
         }
     }
 
@@ -131,7 +131,7 @@ impl ClientSubscriptions {
 
     /// Ends all.
     pub(crate) fn clear(&mut self) {
-        for space in Space::ALL {
+        for space in ChannelSpace::ALL {
             for name in self.names(space) {
                 self.remove(space, &name);
             }

@@ -212,7 +212,7 @@ impl DatabaseState {
 
     /// Whether a new connection is one too many; it is counted as refused then. `connections` are those that a listener has
     /// by its own count: with other protocols than RESP there may be connections that are no clients yet.
-    pub fn turns_away(&self, connections: usize) -> bool {
+    pub fn exceeds_maxclients(&self, connections: usize) -> bool {
         let is_full = self.clients.len().max(connections) as u64 >= self.process.config.load().max_clients;
         if is_full {
             self.stats.totals.rejected_connections.fetch_add(1, Ordering::Relaxed);
@@ -223,9 +223,9 @@ impl DatabaseState {
 
 // COMPAT
 impl DatabaseState {
-    /// See [`ProcessState::send_clients_away`].
-    pub fn send_clients_away(&self) {
-        self.process.send_clients_away();
+    /// See [`ProcessState::begin_redirecting_clients`].
+    pub fn begin_redirecting_clients(&self) {
+        self.process.begin_redirecting_clients();
     }
 
     /// See [`ProcessState::audit`].

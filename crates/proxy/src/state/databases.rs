@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use meridian_router::{Caches, DatabaseUsage, ManageError, Meter, Router, local::Touched};
+use meridian_router::{ClientCaches, DatabaseUsage, ManageError, UsageMeter, Router, local::TouchedKeys};
 use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ListedDatabase, ShardId};
 use parking_lot::{Mutex, RwLock};
 
@@ -122,7 +122,7 @@ impl UsageMeter {
     }
 }
 
-impl Meter for UsageMeter {
+impl UsageMeter for UsageMeter {
     fn usage(&self) -> DatabaseUsage {
         let UsageTotals { commands, input_bytes, output_bytes } = self.stats.load();
         DatabaseUsage { database: self.database.0, commands, input_bytes, output_bytes }
@@ -143,7 +143,7 @@ pub(crate) struct InvalidationFanout {
 impl InvalidationFanout {
     pub(crate) fn new(router: Arc<Router>) -> Arc<InvalidationFanout> {
         let all = Arc::new(InvalidationFanout { router, trackings: Mutex::default() });
-        let caches: Arc<dyn Caches> = Arc::<InvalidationFanout>::clone(&all);
+        let caches: Arc<dyn ClientCaches> = Arc::<InvalidationFanout>::clone(&all);
         all.router.attach(Arc::downgrade(&caches));
         all
     }
@@ -163,8 +163,8 @@ impl InvalidationFanout {
     }
 }
 
-impl Caches for InvalidationFanout {
-    fn touched(&self, shard: ShardId, clients: &[u64], touched: &[Touched]) {
+impl ClientCaches for InvalidationFanout {
+    fn touched(&self, shard: ShardId, clients: &[u64], touched: &[TouchedKeys]) {
         let all = self.all();
         if let [(database, tracking)] = &all[..]
             && touched.iter().all(|one| one.database == *database)
@@ -173,7 +173,7 @@ impl Caches for InvalidationFanout {
         }
         for (database, tracking) in all {
             let own = clients.iter().zip(touched).filter(|(_, one)| one.database == database);
-            let (clients, touched): (Vec<u64>, Vec<Touched>) =
+            let (clients, touched): (Vec<u64>, Vec<TouchedKeys>) =
                 own.map(|(client, one)| (*client, one.clone())).unzip();
             if !touched.is_empty() {
                 tracking.touched(shard, &clients, &touched);

@@ -86,11 +86,11 @@ impl ProcessState {
     }
 
     /// Tells clients of cluster listeners from now on to use other nodes. For a node that has handed its leaders over, and stops.
-    pub fn send_clients_away(&self) {
+    pub fn begin_redirecting_clients(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Whether [`ProcessState::send_clients_away`] was called.
+    /// Whether [`ProcessState::begin_redirecting_clients`] was called.
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_leaving.load(Ordering::Relaxed)
     }

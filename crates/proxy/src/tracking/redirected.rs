@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_router::pubsub::Answer;
+use meridian_router::pubsub::QueryOutcome;
 use meridian_rt::{Backoff, clock::Instant};
 
 use super::{TrackedClient, Tracking, flight::Invalidation, message};
@@ -121,14 +121,14 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<TrackedClient>) {
             continue;
         };
         match tracking.remote_clients.ask(target, &question(&invalid, &target.to_string())).await {
-            Answer::Given(_) => {
+            QueryOutcome::Given(_) => {
                 if silence.since.is_some() {
                     client.set(ClientFlags::BROKEN_REDIRECT, false);
                 }
                 silence = RedirectRetry::new(redirect);
             }
-            Answer::NoSuchClient => tracking.report_broken_redirect(&tracked, redirect),
-            Answer::NoSuchProcess | Answer::Unknown => {
+            QueryOutcome::NoSuchClient => tracking.report_broken_redirect(&tracked, redirect),
+            QueryOutcome::NoSuchProcess | QueryOutcome::Unknown => {
                 tracked.outbox().add(&Invalidation::All);
                 let since = *silence.since.get_or_insert_with(Instant::now);
                 let is_told = client.flags().contains(ClientFlags::BROKEN_REDIRECT);

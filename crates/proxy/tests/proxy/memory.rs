@@ -20,7 +20,7 @@ use meridian_proxy::{
 };
 use meridian_router::{
     Router, RouterOptions, UsersChanged,
-    local::{Batch, Outcome, ReadAnswer, Replica, Replicas, Touched, Tracker},
+    local::{Batch, Outcome, LocalReadReply, Replica, Replicas, TouchedKeys, Tracker},
     pubsub::Hub,
 };
 use meridian_topology::{
@@ -110,21 +110,21 @@ impl Memory {
 }
 
 /// Tells who tracks what somebody did.
-fn tell(trackers: &Trackers, touched: &Touched) {
+fn tell(trackers: &Trackers, touched: &TouchedKeys) {
     let all = trackers.lock().expect("nobody panics").clone();
     all.iter().for_each(|tracker| tracker.touched(std::slice::from_ref(touched)));
 }
 
 /// The keys that a SET of the batch changes.
-fn changed(batch: &Batch) -> Vec<Touched> {
+fn changed(batch: &Batch) -> Vec<TouchedKeys> {
     let records = records(&batch.commands);
     let sets = (batch.first_sequence..).zip(&records);
     let sets = sets.filter(|(_, record)| record.head.command == EngineCommand::Set);
-    let told = sets.map(|(sequence, record)| Touched {
+    let told = sets.map(|(sequence, record)| TouchedKeys {
         session: batch.session,
         sequence,
         changed: vec![Bytes::copy_from_slice(&record.args()[0])],
-        ..Touched::default()
+        ..TouchedKeys::default()
     });
     told.collect()
 }
@@ -165,7 +165,7 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
         let (head, args) = (record.head, record.args());
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, head.protocol);
-        let key = args.get(0).map(|key| (head.numbered, key.to_vec())).unwrap_or_default();
+        let key = args.get(0).map(|key| (head.db_index, key.to_vec())).unwrap_or_default();
         match head.command {
             EngineCommand::Get => reply.bulk_or_null(keys.get(&key).map(Vec::as_slice)),
             EngineCommand::Set => {
@@ -174,25 +174,25 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
             }
             EngineCommand::Mset => {
                 for pair in args.as_slice().chunks_exact(2) {
-                    keys.insert((head.numbered, pair[0].to_vec()), pair[1].to_vec());
+                    keys.insert((head.db_index, pair[0].to_vec()), pair[1].to_vec());
                 }
                 reply.ok();
             }
             EngineCommand::Del => {
-                let gone = args.iter().filter(|key| keys.remove(&(head.numbered, key.to_vec())).is_some());
+                let gone = args.iter().filter(|key| keys.remove(&(head.db_index, key.to_vec())).is_some());
                 reply.integer(gone.count() as i64);
             }
             EngineCommand::Dbsize => {
-                reply.integer(keys.keys().filter(|(numbered, _)| *numbered == head.numbered).count() as i64);
+                reply.integer(keys.keys().filter(|(db_index, _)| *db_index == head.db_index).count() as i64);
             }
             EngineCommand::Flushdb => {
-                keys.retain(|(numbered, _), _| *numbered != head.numbered);
+                keys.retain(|(db_index, _), _| *db_index != head.db_index);
                 reply.ok();
             }
             // Only of 0 and 1.
             EngineCommand::Swapdb => {
                 let all = std::mem::take(keys).into_iter();
-                keys.extend(all.map(|((numbered, key), value)| ((1 - numbered, key), value)));
+                keys.extend(all.map(|((db_index, key), value)| ((1 - db_index, key), value)));
                 reply.ok();
             }
             EngineCommand::WatchKeys => reply.integer(1),
@@ -217,12 +217,12 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
 }
 
 impl Replica for Memory {
-    fn read(&self, _: DatabaseId, _: u64, commands: &[u8], replies: &mut Vec<u8>) -> ReadAnswer {
+    fn read(&self, _: DatabaseId, _: u64, commands: &[u8], replies: &mut Vec<u8>) -> LocalReadReply {
         if records(commands).iter().any(is_gate) || self.health() == Health::Leaderless {
-            return ReadAnswer::Queue;
+            return LocalReadReply::Queue;
         }
         execute(&self.keys, commands, replies);
-        ReadAnswer::Done
+        LocalReadReply::Done
     }
 
     fn enqueue(&self, batch: Batch) -> Result<(), Outcome> {
@@ -345,7 +345,7 @@ impl ClusterView for View {
 
     fn contents(&self, _: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents> {
         let stats = KeyspaceStats {
-            numbered: 3,
+            db_index: 3,
             keys: 5,
             expires: 2,
             avg_ttl_ms: 1500,
@@ -364,7 +364,7 @@ impl ClusterView for View {
             script_calls: [("GET".to_owned(), [7, 1])].into(),
         };
         Box::pin(
-            async move { KeyspaceContents { numbered: vec![stats], counted, ..KeyspaceContents::default() } },
+            async move { KeyspaceContents { db_index: vec![stats], counted, ..KeyspaceContents::default() } },
         )
     }
 
@@ -453,12 +453,12 @@ impl Running {
     /// Somebody elsewhere has changed a key.
     pub(crate) fn touch(&self, key: &'static str) {
         let changed = vec![Bytes::from_static(key.as_bytes())];
-        tell(&self.trackers, &Touched { changed, ..Touched::default() });
+        tell(&self.trackers, &TouchedKeys { changed, ..TouchedKeys::default() });
     }
 
     /// A shard has flushed.
     pub(crate) fn flush(&self) {
-        tell(&self.trackers, &Touched { flushed: true, ..Touched::default() });
+        tell(&self.trackers, &TouchedKeys { flushed: true, ..TouchedKeys::default() });
     }
 
     /// The leader tells no more.

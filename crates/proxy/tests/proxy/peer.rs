@@ -6,7 +6,7 @@ use meridian_resp::{Value, decode, reply_length, write_command};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Nothing a test waits for takes longer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Peer<S> {
     stream: S,
@@ -30,7 +30,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
                 return Some(self.buffer.drain(..length).collect());
             }
             let read = self.stream.read_buf(&mut self.buffer);
-            let read = tokio::time::timeout(PATIENCE, read).await.expect("a reply in time");
+            let read = tokio::time::timeout(WAIT_TIMEOUT, read).await.expect("a reply in time");
             if !matches!(read, Ok(length) if length > 0) {
                 assert!(self.buffer.is_empty(), "closed inside a reply: {:?}", self.buffer);
                 return None;
@@ -69,7 +69,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
         drop(self.stream.shutdown().await);
         let mut bytes = std::mem::take(&mut self.buffer);
         let read = self.stream.read_to_end(&mut bytes);
-        drop(tokio::time::timeout(PATIENCE, read).await.expect("closed in time"));
+        drop(tokio::time::timeout(WAIT_TIMEOUT, read).await.expect("closed in time"));
         bytes
     }
 }

@@ -24,7 +24,7 @@ use crate::ledger::{Ledger, State};
 /// What a node's directory holds.
 const PARTS: [&str; 2] = ["log", "snapshots"];
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The addresses that one node knows: tests change them, and cut a node off by taking them away.
 pub(crate) struct Book {
@@ -339,7 +339,7 @@ pub(crate) async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T
         if let Some(found) = condition() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

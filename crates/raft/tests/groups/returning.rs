@@ -9,7 +9,7 @@ use meridian_topology::{NodeId, ShardId};
 use prost::Message;
 
 use crate::{
-    harness::{Cluster, PATIENCE, propose, until},
+    harness::{Cluster, WAIT_TIMEOUT, propose, until},
     ledger::{FATAL, entry},
 };
 
@@ -165,7 +165,7 @@ async fn an_entry_that_cannot_be_applied_ends_the_replicas_until_it_is_skipped()
     assert_eq!(propose(&leader, entry(2, FATAL)).await.err(), Some(ProposeError::Unknown));
     assert!(!leader.can_read(), "half an entry is not to be read");
     for node in 1..=3 {
-        let why = tokio::time::timeout(PATIENCE, cluster.group(node, 1).stopped()).await.unwrap().unwrap();
+        let why = tokio::time::timeout(WAIT_TIMEOUT, cluster.group(node, 1).stopped()).await.unwrap().unwrap();
         assert!(why.contains(&format!("entry {index} cannot be applied: no ledger can apply this")), "{why}");
         assert_eq!(cluster.group(node, 1).status().role, Role::Stopped);
     }

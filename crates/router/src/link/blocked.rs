@@ -15,7 +15,7 @@ use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
 use super::{Link, LinkState, LinkTarget, Part, WaitFor, Waiter};
-use crate::local::{Outcome, Sink, Ticket};
+use crate::local::{Outcome, OutcomeSink, BatchTicket};
 
 /// Marks the tickets of questions.
 pub(super) const TICKET: u64 = 1 << 62;
@@ -35,7 +35,7 @@ type CommandOrigin = (u64, u64);
 
 /// What became of a command that had to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Late {
+pub enum BlockedReply {
     /// The reply.
     Reply(Bytes),
     /// The shard has lost sight of it without serving it: it may be sent again.
@@ -47,7 +47,7 @@ pub enum Late {
 struct PendingPoll {
     ticket: u64,
     client: u64,
-    sender: oneshot::Sender<Late>,
+    sender: oneshot::Sender<BlockedReply>,
 }
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl BlockedPolls {
         ticket
     }
 
-    fn remove(&mut self, origin: CommandOrigin) -> Option<oneshot::Sender<Late>> {
+    fn remove(&mut self, origin: CommandOrigin) -> Option<oneshot::Sender<BlockedReply>> {
         let asked = self.asked.remove(&origin)?;
         self.tickets.remove(&asked.ticket);
         Some(asked.sender)
@@ -126,7 +126,7 @@ impl BlockedPolls {
 
 /// The record of a command that tells which replies have arrived.
 fn record(done: &[u8]) -> Vec<u8> {
-    let head = wire::Head { command: EngineCommand::RenewWaiters, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command: EngineCommand::RenewWaiters, protocol: Protocol::Resp2, db_index: 0 };
     let mut record = Vec::new();
     wire::encode(&mut record, head, [&b""[..], done].into_iter());
     record
@@ -139,19 +139,19 @@ pub(super) fn nothing(count: u32) -> Bytes {
 
 /// A question for a late reply. Dropped before it is answered, it tells the shard that nobody waits any more.
 #[derive(Debug)]
-pub struct Awaited {
+pub struct BlockedReplyFuture {
     link: Arc<Link>,
     origin: CommandOrigin,
-    answer: oneshot::Receiver<Late>,
+    answer: oneshot::Receiver<BlockedReply>,
     over: bool,
 }
 
-impl Awaited {
+impl BlockedReplyFuture {
     /// Waits for the reply. Once it is here the shard may forget it.
-    pub async fn reply(&mut self) -> Late {
-        let late = (&mut self.answer).await.unwrap_or(Late::Lost);
+    pub async fn reply(&mut self) -> BlockedReply {
+        let late = (&mut self.answer).await.unwrap_or(BlockedReply::Lost);
         self.over = true;
-        if matches!(late, Late::Reply(_)) {
+        if matches!(late, BlockedReply::Reply(_)) {
             self.link.state.lock().waiting.done.push(self.origin);
         }
         late
@@ -164,7 +164,7 @@ impl Awaited {
     }
 }
 
-impl Drop for Awaited {
+impl Drop for BlockedReplyFuture {
     fn drop(&mut self) {
         if self.over {
             return;
@@ -181,7 +181,7 @@ impl Drop for Awaited {
 
 impl Link {
     /// Asks for the late reply to a command whose client waits.
-    pub fn await_reply(self: &Arc<Self>, client: u64, session: u64, sequence: u64) -> Awaited {
+    pub fn await_reply(self: &Arc<Self>, client: u64, session: u64, sequence: u64) -> BlockedReplyFuture {
         let origin = (session, sequence);
         let (sender, answer) = oneshot::channel();
         {
@@ -193,7 +193,7 @@ impl Link {
             state.waiting.asked.insert(origin, PendingPoll { ticket: 0, client, sender });
             self.ask(&mut state, origin);
         }
-        Awaited { link: Arc::clone(self), origin, answer, over: false }
+        BlockedReplyFuture { link: Arc::clone(self), origin, answer, over: false }
     }
 
     /// Asks a new leader everything that has no answer.
@@ -227,7 +227,7 @@ impl Link {
             }
             LinkTarget::Local(replica) => {
                 let Some(sink) = self.this.upgrade() else { return };
-                let ticket_of_sink = Ticket { sink: sink as Arc<dyn Sink>, number: ticket };
+                let ticket_of_sink = BatchTicket { sink: sink as Arc<dyn OutcomeSink>, number: ticket };
                 if let Err(outcome) = replica.await_reply(session, first_sequence, ticket_of_sink) {
                     self.settle_waiting(state, ticket, outcome);
                 }
@@ -239,11 +239,11 @@ impl Link {
     pub(super) fn settle_waiting(&self, state: &mut LinkState, ticket: u64, outcome: Outcome) {
         let Some(origin) = state.waiting.tickets.get(&ticket).copied() else { return };
         let late = match outcome {
-            Outcome::Done(reply) => Late::Reply(reply),
-            Outcome::WaiterUnknown | Outcome::Malformed | Outcome::Overtaken => Late::Lost,
+            Outcome::Done(reply) => BlockedReply::Reply(reply),
+            Outcome::WaiterUnknown | Outcome::Malformed | Outcome::Overtaken => BlockedReply::Lost,
             Outcome::NotLeader(hint) => return self.search(state, hint),
             // Nothing is asked of a database.
-            Outcome::Elsewhere(_)
+            Outcome::Moved(_)
             | Outcome::Unknown
             | Outcome::Gap
             | Outcome::Busy

@@ -1,6 +1,6 @@
 //! Parts that the shard sends away because slots of their database have moved.
 
-use meridian_topology::{ShardId, Whereabouts};
+use meridian_topology::{ShardId, SlotOwner};
 
 use super::{Link, LinkState, Part};
 
@@ -19,9 +19,9 @@ impl Link {
 
     /// The shard has not executed an item, and never will: it goes where its slots are. The items of one client do so in the
     /// order in which they were sent, so it waits for those before it that may still be answered here.
-    pub(super) fn send_away(&self, state: &mut LinkState, index: usize, place: Whereabouts) {
+    pub(super) fn send_away(&self, state: &mut LinkState, index: usize, place: SlotOwner) {
         let shard = if place.shard == ShardId::META { self.shard } else { place.shard };
-        state.items[index].moved_to = Some(Whereabouts { shard, ..place });
+        state.items[index].moved_to = Some(SlotOwner { shard, ..place });
         state.moved += 1;
         state.stir(state.items[index].client);
     }

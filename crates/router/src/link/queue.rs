@@ -29,7 +29,7 @@ impl LinkState {
             is_slice,
             parked: None,
             moved_to: None,
-            since: (part.logged && spans::are_collected()).then(Instant::now),
+            span: if part.logged { spans::open_root(part.database.0, part.count) } else { Span::none() },
         });
     }
 

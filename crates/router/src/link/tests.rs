@@ -3,14 +3,14 @@ use std::{mem, sync::Arc, time::Duration};
 use bytes::Bytes;
 use meridian_command::ReplyError;
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, NodeId, ShardId, Whereabouts};
+use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Caches, LeaderReport, Link, LinkTarget, Part, SESSION_IDLE_TIMEOUT, WaitFor, Waiter};
+use super::{ClientCaches, LeaderReport, Link, LinkTarget, Part, SESSION_IDLE_TIMEOUT, WaitFor, Waiter};
 use crate::{
     limits::PART_BYTES,
-    local::{Batch, Outcome, ReadAnswer, Replica},
+    local::{Batch, Outcome, LocalReadReply, Replica},
     router::LeaderFinder,
 };
 
@@ -19,7 +19,7 @@ use crate::{
 struct Fake {
     queued: Mutex<Vec<Batch>>,
     refuses: Mutex<Option<Outcome>>,
-    reads: Mutex<Option<ReadAnswer>>,
+    reads: Mutex<Option<LocalReadReply>>,
     index: Mutex<u64>,
 }
 
@@ -34,9 +34,9 @@ impl Fake {
 }
 
 impl Replica for Fake {
-    fn read(&self, _: DatabaseId, _: u64, commands: &[u8], replies: &mut Vec<u8>) -> ReadAnswer {
-        let answer = self.reads.lock().unwrap_or(ReadAnswer::Done);
-        if answer == ReadAnswer::Done {
+    fn read(&self, _: DatabaseId, _: u64, commands: &[u8], replies: &mut Vec<u8>) -> LocalReadReply {
+        let answer = self.reads.lock().unwrap_or(LocalReadReply::Done);
+        if answer == LocalReadReply::Done {
             replies.extend_from_slice(commands);
         }
         answer
@@ -64,7 +64,7 @@ impl Replica for Fake {
 }
 
 #[derive(Debug, Default)]
-struct Searches(Mutex<Vec<Option<NodeId>>>, Mutex<Vec<(usize, Whereabouts)>>);
+struct Searches(Mutex<Vec<Option<NodeId>>>, Mutex<Vec<(usize, SlotOwner)>>);
 
 impl LeaderFinder for Searches {
     fn find(&self, _: Arc<Link>, hint: Option<NodeId>) {
@@ -75,11 +75,11 @@ impl LeaderFinder for Searches {
         Instant::now() + Duration::from_secs(5)
     }
 
-    fn caches(&self) -> Option<Arc<dyn Caches>> {
+    fn caches(&self) -> Option<Arc<dyn ClientCaches>> {
         None
     }
 
-    fn redirect(&self, part: Part, _: Arc<Link>, place: Whereabouts) {
+    fn redirect(&self, part: Part, _: Arc<Link>, place: SlotOwner) {
         self.1.lock().push((part.waiter.part, place));
     }
 }
@@ -286,9 +286,9 @@ async fn what_was_sent_before_the_session_was_forgotten_is_not_sent_again() {
 async fn a_read_does_not_overtake_one_that_waits_in_the_queue() {
     let world = world();
     world.lead();
-    *world.fake.reads.lock() = Some(ReadAnswer::Queue);
+    *world.fake.reads.lock() = Some(LocalReadReply::Queue);
     world.submit(0, false, 1);
-    *world.fake.reads.lock() = Some(ReadAnswer::Done);
+    *world.fake.reads.lock() = Some(LocalReadReply::Done);
     world.submit(1, false, 1);
     assert_eq!(world.client.answers(), []);
     let queued = world.fake.take();
@@ -399,7 +399,7 @@ async fn a_write_that_found_a_full_queue_and_then_a_full_disk_is_not_applied() {
 async fn a_write_waits_for_the_reads_of_its_client_and_for_no_others() {
     let world = world();
     world.lead();
-    *world.fake.reads.lock() = Some(ReadAnswer::Queue);
+    *world.fake.reads.lock() = Some(LocalReadReply::Queue);
     world.submit(0, false, 1);
     world.submit(1, true, 1);
     world.submit_for(8, 2, true, 3);
@@ -418,7 +418,7 @@ async fn deferred_commands_keep_their_order_and_are_executed_once() {
             (state >> 33) % bound
         };
         let (world, mut shard) = (world(), Deferring::default());
-        *world.fake.reads.lock() = Some(ReadAnswer::Queue);
+        *world.fake.reads.lock() = Some(LocalReadReply::Queue);
         world.lead();
         // A write adds one to its client's counter. All commands answer with the counter.
         let (mut expected, mut counters) = (vec![Vec::new(); 12], [0_u8; 2]);
@@ -581,8 +581,8 @@ async fn parts_whose_database_has_moved_keep_their_order() {
         world.submit_for(client, part, true, 1);
     }
     let mut batches = world.fake.take();
-    let place = Whereabouts { shard: ShardId(2), version: 5 };
-    let away = |batch: Batch| batch.ticket.sink.complete(batch.ticket.number, Outcome::Elsewhere(place));
+    let place = SlotOwner { shard: ShardId(2), version: 5 };
+    let away = |batch: Batch| batch.ticket.sink.complete(batch.ticket.number, Outcome::Moved(place));
     let last = batches.split_off(1);
     last.into_iter().for_each(away);
     assert_eq!(*world.searches.1.lock(), [(2, place)], "the first of the other client has no answer yet");

@@ -11,16 +11,16 @@ use meridian_topology::ShardId;
 use tokio::sync::watch;
 
 use super::{LeaderReport, Link, LinkState, LinkTarget, blocked};
-use crate::local::{Outcome, Touched, Tracker};
+use crate::local::{Outcome, TouchedKeys, Tracker};
 
 /// Marks the tickets of this module, besides [`blocked::TICKET`].
 pub(super) const TICKET: u64 = 1 << 61;
 
 /// The clients of this process that cache keys. Called with locks of links held: must not call the router.
-pub trait Caches: Send + Sync + fmt::Debug {
+pub trait ClientCaches: Send + Sync + fmt::Debug {
     /// What the commands of an entry did, before they are answered. `clients` are those of this process whose commands
     /// they were, 0 for others.
-    fn touched(&self, shard: ShardId, clients: &[u64], touched: &[Touched]);
+    fn touched(&self, shard: ShardId, clients: &[u64], touched: &[TouchedKeys]);
 
     /// Any key of the shard may have changed.
     fn lost(&self, shard: ShardId);
@@ -64,7 +64,7 @@ impl fmt::Debug for LocalInvalidations {
 }
 
 impl Tracker for LocalInvalidations {
-    fn touched(&self, touched: &[Touched]) {
+    fn touched(&self, touched: &[TouchedKeys]) {
         if let Some(link) = self.link.upgrade() {
             link.touched(touched);
         }
@@ -177,7 +177,7 @@ impl Link {
     }
 
     /// Hears what the commands of an entry did.
-    pub(crate) fn touched(&self, touched: &[Touched]) {
+    pub(crate) fn touched(&self, touched: &[TouchedKeys]) {
         let clients: Vec<u64> = {
             let state = self.state.lock();
             if !state.tracking.wanted {

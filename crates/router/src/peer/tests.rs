@@ -102,7 +102,7 @@ impl PeerEvents for Events {
         self.answers.send((ticket, length)).unwrap();
     }
 
-    fn touched(&self, _: ShardId, _: Vec<Touched>) {}
+    fn touched(&self, _: ShardId, _: Vec<TouchedKeys>) {}
 
     fn lost(&self, _: NodeId) {
         panic!("the stream broke");

@@ -1,7 +1,7 @@
 //! What this process' subscribers want and which names it answers to, told to the hubs of all nodes.
 //!
 //! A stream to a node is opened when there is the first name, and opened again when it breaks. A message on a
-//! channel reaches a subscriber for certain if it is published after [`Follower::known`] has returned, at a node that
+//! channel reaches a subscriber for certain if it is published after [`HubClient::known`] has returned, at a node that
 //! can be reached.
 
 use std::{
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::Streaming;
 
-use super::{Answers, Deliver, Hub, Message, Publishing, RECEIPT_TIMEOUT, Space};
+use super::{QueryHandler, Deliver, Hub, Message, InFlightPublish, RECEIPT_TIMEOUT, Space};
 use crate::{Router, limits::MESSAGE_BYTES};
 
 /// How long a subscriber waits at most until the nodes know what it wants.
@@ -35,11 +35,11 @@ const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// See the module.
 #[derive(Debug)]
-pub struct Follower {
+pub struct HubClient {
     pub(super) router: Arc<Router>,
     here: Arc<dyn Deliver>,
     /// Who answers for the clients of this process.
-    answers: OnceLock<Weak<dyn Answers>>,
+    answers: OnceLock<Weak<dyn QueryHandler>>,
     pub(super) hub: Option<Arc<Hub>>,
     wanted: Mutex<LocalInterests>,
 }
@@ -49,32 +49,32 @@ struct LocalInterests {
     version: u64,
     /// How many subscribers want a name.
     names: BTreeMap<(DatabaseId, WireSpace, Bytes), usize>,
-    streams: BTreeMap<NodeId, Stream>,
+    streams: BTreeMap<NodeId, HubConnection>,
     follows_map: bool,
 }
 
 /// The stream to one node.
 #[derive(Debug)]
-struct Stream {
+struct HubConnection {
     /// None while there is no stream.
     sender: Option<mpsc::UnboundedSender<Interests>>,
     /// The newest version that the node has in force; `None` while it cannot be reached.
     known: watch::Sender<Option<u64>>,
 }
 
-impl Follower {
+impl HubClient {
     /// Follows the nodes for the subscribers `here`. Where this process is a node its own hub needs no stream.
-    pub fn new(router: Arc<Router>, here: Arc<dyn Deliver>) -> Arc<Follower> {
+    pub fn new(router: Arc<Router>, here: Arc<dyn Deliver>) -> Arc<HubClient> {
         let hub = router.hub();
         if let Some(hub) = &hub {
             hub.attach(&here);
         }
-        Arc::new(Follower { router, here, answers: OnceLock::new(), hub, wanted: Mutex::default() })
+        Arc::new(HubClient { router, here, answers: OnceLock::new(), hub, wanted: Mutex::default() })
     }
 
-    /// Lets this process answer questions about its clients, under the names given to [`Follower::answer_to`]. Counts
+    /// Lets this process answer questions about its clients, under the names given to [`HubClient::answer_to`]. Counts
     /// once.
-    pub fn attach(&self, answers: Weak<dyn Answers>) {
+    pub fn attach(&self, answers: Weak<dyn QueryHandler>) {
         if let Some(hub) = &self.hub {
             hub.attach_answers(Weak::clone(&answers));
         }
@@ -83,7 +83,7 @@ impl Follower {
     }
 
     /// This process answers to a name from now on.
-    pub fn answer_to(self: &Arc<Follower>, name: &Bytes) {
+    pub fn answer_to(self: &Arc<HubClient>, name: &Bytes) {
         if let Some(hub) = &self.hub {
             hub.answer_to(name);
         }
@@ -91,11 +91,11 @@ impl Follower {
     }
 
     /// One subscriber more (or one less) of a database wants a name.
-    pub fn want(self: &Arc<Follower>, database: DatabaseId, space: Space, name: &Bytes, more: bool) {
+    pub fn want(self: &Arc<HubClient>, database: DatabaseId, space: Space, name: &Bytes, more: bool) {
         self.want_in(database, space.to_wire(), name, more);
     }
 
-    fn want_in(self: &Arc<Follower>, database: DatabaseId, space: WireSpace, name: &Bytes, more: bool) {
+    fn want_in(self: &Arc<HubClient>, database: DatabaseId, space: WireSpace, name: &Bytes, more: bool) {
         let mut wanted = self.wanted.lock();
         let count = wanted.names.entry((database, space, name.clone())).or_default();
         *count = if more { *count + 1 } else { count.saturating_sub(1) };
@@ -138,18 +138,18 @@ impl Follower {
     }
 
     /// Hands a message to all that want it; `publisher` is a client of this process.
-    pub fn publish(self: &Arc<Follower>, message: Message, publisher: u64) -> Counting {
+    pub fn publish(self: &Arc<HubClient>, message: Message, publisher: u64) -> SubscriberCount {
         match &self.hub {
-            Some(hub) => Counting::Here(hub.publish(&message, publisher)),
-            None => Counting::There(Arc::clone(self), wire(&message, false)),
+            Some(hub) => SubscriberCount::Here(hub.publish(&message, publisher)),
+            None => SubscriberCount::There(Arc::clone(self), wire(&message, false)),
         }
     }
 
     /// Counts the subscribers of a channel.
-    pub fn census(self: &Arc<Follower>, database: DatabaseId, space: Space, channel: Bytes) -> Counting {
+    pub fn census(self: &Arc<HubClient>, database: DatabaseId, space: Space, channel: Bytes) -> SubscriberCount {
         match &self.hub {
-            Some(hub) => Counting::Here(hub.census(database, space, &channel)),
-            None => Counting::There(
+            Some(hub) => SubscriberCount::Here(hub.census(database, space, &channel)),
+            None => SubscriberCount::There(
                 Arc::clone(self),
                 wire(&Message { database, space, channel, payload: Bytes::new() }, true),
             ),
@@ -196,14 +196,14 @@ impl Follower {
         0
     }
 
-    fn open_streams(self: &Arc<Follower>, wanted: &mut LocalInterests) {
+    fn open_streams(self: &Arc<HubClient>, wanted: &mut LocalInterests) {
         let nodes = self.nodes();
         wanted.streams.retain(|node, _| nodes.contains(node));
         for node in nodes {
             if self.router.node() == Some(node) || wanted.streams.contains_key(&node) {
                 continue;
             }
-            let stream = Stream { sender: None, known: watch::Sender::new(Some(0)) };
+            let stream = HubConnection { sender: None, known: watch::Sender::new(Some(0)) };
             wanted.streams.insert(node, stream);
             tokio::spawn(keep_open(Arc::downgrade(self), node));
         }
@@ -286,27 +286,27 @@ fn send_receipts(sender: &mpsc::UnboundedSender<Interests>, receipts: Vec<Receip
 
 /// How many subscribers got a message or are there.
 #[derive(Debug)]
-pub enum Counting {
+pub enum SubscriberCount {
     /// Taken by the hub of this process.
-    Here(Publishing),
+    Here(InFlightPublish),
     /// To be taken by the hub of another.
-    There(Arc<Follower>, WireMessage),
+    There(Arc<HubClient>, WireMessage),
 }
 
-impl Counting {
+impl SubscriberCount {
     /// The number, if it is known at once.
     pub fn now(&self) -> Option<u64> {
         match self {
-            Counting::Here(publishing) => publishing.known(),
-            Counting::There(..) => None,
+            SubscriberCount::Here(publishing) => publishing.known(),
+            SubscriberCount::There(..) => None,
         }
     }
 
     /// The number.
     pub async fn count(self) -> u64 {
         match self {
-            Counting::Here(publishing) => publishing.count().await,
-            Counting::There(hub_client, message) => hub_client.publish_there(message).await,
+            SubscriberCount::Here(publishing) => publishing.count().await,
+            SubscriberCount::There(hub_client, message) => hub_client.publish_there(message).await,
         }
     }
 }
@@ -327,7 +327,7 @@ fn interest(database: DatabaseId, space: WireSpace, name: &Bytes, wanted: bool) 
 }
 
 async fn follow_map(
-    hub_client: Weak<Follower>,
+    hub_client: Weak<HubClient>,
     mut map: watch::Receiver<Arc<meridian_topology::ClusterMap>>,
 ) {
     while map.changed().await.is_ok() {
@@ -336,7 +336,7 @@ async fn follow_map(
     }
 }
 
-async fn keep_open(hub_client: Weak<Follower>, node: NodeId) {
+async fn keep_open(hub_client: Weak<HubClient>, node: NodeId) {
     let mut backoff = Backoff::new(RECONNECT_BACKOFF_FIRST, RECONNECT_BACKOFF_MAX);
     loop {
         let Some(held) = hub_client.upgrade() else { return };
@@ -365,7 +365,7 @@ async fn keep_open(hub_client: Weak<Follower>, node: NodeId) {
 }
 
 async fn receive(
-    hub_client: &Weak<Follower>,
+    hub_client: &Weak<HubClient>,
     node: NodeId,
     sender: &mpsc::UnboundedSender<Interests>,
     mut messages: Streaming<Messages>,
@@ -388,7 +388,7 @@ async fn receive(
 /// What goes up a stream.
 fn gathered(
     receiver: mpsc::UnboundedReceiver<Interests>,
-) -> impl futures_util::Stream<Item = Interests> + Send {
+) -> impl futures_util::HubConnection<Item = Interests> + Send {
     futures_util::stream::unfold(receiver, |mut receiver| async move {
         let next = receiver.recv().await?;
         Some((next, receiver))

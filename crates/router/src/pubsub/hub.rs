@@ -17,7 +17,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Answers, Asking, Deliver, Message, RECEIPT_TIMEOUT, Space};
+use super::{QueryHandler, InFlightQuery, Deliver, Message, RECEIPT_TIMEOUT, Space};
 
 /// A follower for which so many bytes wait is cut off: it is too slow, and must not grow this process.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -30,7 +30,7 @@ pub struct Hub {
     /// The subscribers of this very process.
     here: OnceLock<Weak<dyn Deliver>>,
     /// Who answers for the clients of this very process.
-    answers: OnceLock<Weak<dyn Answers>>,
+    answers: OnceLock<Weak<dyn QueryHandler>>,
     clients: Mutex<HubClients>,
     /// How many names followers have subscribed to, to publish without the lock where there is none.
     subscribed: AtomicUsize,
@@ -67,7 +67,7 @@ struct ClientOutlet {
 
 /// A question to a follower: how many subscribers it has handed a message to, or how many there are.
 #[derive(Debug)]
-struct Question {
+struct CountQuery {
     to: Arc<ClientOutlet>,
     answer: oneshot::Receiver<Receipt>,
 }
@@ -110,17 +110,17 @@ impl Hub {
     }
 
     /// Hands a message to all that want it.
-    pub fn publish(&self, message: &Message, publisher: u64) -> Publishing {
+    pub fn publish(&self, message: &Message, publisher: u64) -> InFlightPublish {
         let mut receipts = Vec::new();
         if self.subscribed.load(Ordering::Acquire) > 0 {
             self.send(&mut self.clients.lock(), message, Some(&mut receipts));
         }
         let here = self.here().map_or(0, |here| here.deliver(message, publisher));
-        Publishing { here, receipts }
+        InFlightPublish { here, receipts }
     }
 
     /// How many subscribers a channel has everywhere.
-    pub fn census(&self, database: DatabaseId, space: Space, channel: &Bytes) -> Publishing {
+    pub fn census(&self, database: DatabaseId, space: Space, channel: &Bytes) -> InFlightPublish {
         let mut receipts = Vec::new();
         let clients = self.clients.lock();
         let names = clients.wanted.get(&database);
@@ -131,7 +131,7 @@ impl Hub {
         }
         drop(clients);
         let here = self.here().map_or(0, |here| here.census(database, space, channel));
-        Publishing { here, receipts }
+        InFlightPublish { here, receipts }
     }
 
     /// All names that users of a database want, each once.
@@ -146,7 +146,7 @@ impl Hub {
     }
 
     /// Lets this process answer for its clients. Counts once.
-    pub(super) fn attach_answers(&self, answers: Weak<dyn Answers>) {
+    pub(super) fn attach_answers(&self, answers: Weak<dyn QueryHandler>) {
         drop(self.answers.set(answers));
     }
 
@@ -161,8 +161,8 @@ impl Hub {
     }
 
     /// Asks the processes that answer to a name. Questions reach a process in the order in which they are asked.
-    pub fn ask(&self, process: &Bytes, question: &Bytes) -> Asking {
-        let mut asking = Asking::default();
+    pub fn ask(&self, process: &Bytes, question: &Bytes) -> InFlightQuery {
+        let mut asking = InFlightQuery::default();
         let mut slow = Vec::new();
         let mut clients = self.clients.lock();
         for id in clients.processes.get(process).into_iter().flatten() {
@@ -196,15 +196,15 @@ impl Hub {
     }
 
     /// Sends a message and returns where its receipt arrives; `None` if the follower is gone or too slow.
-    fn send_counted(&self, outlet: &Arc<ClientOutlet>, message: WireMessage) -> Option<Question> {
+    fn send_counted(&self, outlet: &Arc<ClientOutlet>, message: WireMessage) -> Option<CountQuery> {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, receiver) = oneshot::channel();
         outlet.receipts.lock().insert(ticket, sender);
-        let question = Question { to: Arc::clone(outlet), answer: receiver };
+        let question = CountQuery { to: Arc::clone(outlet), answer: receiver };
         outlet.send(WireMessage { ticket, ..message }).then_some(question)
     }
 
-    fn send(&self, clients: &mut HubClients, message: &Message, mut receipts: Option<&mut Vec<Question>>) {
+    fn send(&self, clients: &mut HubClients, message: &Message, mut receipts: Option<&mut Vec<CountQuery>>) {
         let mut slow = Vec::new();
         for id in clients.wanting(message) {
             let Some(outlet) = clients.all.get(&id) else { continue };
@@ -237,7 +237,7 @@ impl Hub {
     }
 
     /// Lets a process follow. Its messages come out of what this returns.
-    pub fn follow(self: &Arc<Hub>) -> Following {
+    pub fn follow(self: &Arc<Hub>) -> HubRegistration {
         let (sender, receiver) = mpsc::unbounded_channel();
         let outlet = Arc::new(ClientOutlet {
             sender,
@@ -250,7 +250,7 @@ impl Hub {
         let id = clients.next;
         clients.all.insert(id, Arc::clone(&outlet));
         drop(clients);
-        Following { hub: Arc::clone(self), id, outlet: Arc::downgrade(&outlet), receiver }
+        HubRegistration { hub: Arc::clone(self), id, outlet: Arc::downgrade(&outlet), receiver }
     }
 
     fn change(&self, id: u64, interests: Interests) {
@@ -387,12 +387,12 @@ fn wire(message: &Message) -> WireMessage {
 
 /// A message on its way.
 #[derive(Debug)]
-pub struct Publishing {
+pub struct InFlightPublish {
     here: u64,
-    receipts: Vec<Question>,
+    receipts: Vec<CountQuery>,
 }
 
-impl Publishing {
+impl InFlightPublish {
     /// How many subscribers got it, if all of them are in this process.
     pub fn known(&self) -> Option<u64> {
         self.receipts.is_empty().then_some(self.here)
@@ -403,7 +403,7 @@ impl Publishing {
     pub async fn count(self) -> u64 {
         let mut count = self.here;
         let deadline = meridian_rt::clock::Instant::now() + RECEIPT_TIMEOUT;
-        for Question { to, answer } in self.receipts {
+        for CountQuery { to, answer } in self.receipts {
             let patient = !to.silent.load(Ordering::Relaxed);
             let until = if patient { deadline } else { meridian_rt::clock::Instant::now() };
             match tokio::time::timeout_at(until, answer).await {
@@ -419,7 +419,7 @@ impl Publishing {
 
 /// A process that follows a hub; dropped, it no longer does.
 #[derive(Debug)]
-pub struct Following {
+pub struct HubRegistration {
     hub: Arc<Hub>,
     id: u64,
     outlet: Weak<ClientOutlet>,
@@ -429,7 +429,7 @@ pub struct Following {
 /// Messages that travel together at most.
 const BATCH_MESSAGES_MAX: usize = 256;
 
-impl Following {
+impl HubRegistration {
     /// Takes what the process says.
     pub fn change(&self, interests: Interests) {
         self.hub.change(self.id, interests);
@@ -455,7 +455,7 @@ impl Following {
     }
 }
 
-impl Drop for Following {
+impl Drop for HubRegistration {
     fn drop(&mut self) {
         let mut clients = self.hub.clients.lock();
         self.hub.remove(&mut clients, self.id);

@@ -15,7 +15,7 @@ use meridian_rt::{clock::Instant, net::Channel};
 use meridian_topology::NodeId;
 use tokio::sync::oneshot;
 
-use super::Follower;
+use super::HubClient;
 use crate::limits::MESSAGE_BYTES;
 
 /// How long a process may take to answer. It may have to end a command that waits, which takes an entry of a log.
@@ -26,7 +26,7 @@ const RELAY_MARGIN: Duration = Duration::from_millis(500);
 const LIST_NAMES_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Who answers questions about the clients of this process.
-pub trait Answers: Send + Sync + Debug {
+pub trait QueryHandler: Send + Sync + Debug {
     /// Answers a question; with nothing if there is no such client. What has to happen in the order of the questions has
     /// happened when this returns. Must not block.
     fn answer(&self, question: Bytes) -> BoxFuture<'static, Bytes>;
@@ -34,7 +34,7 @@ pub trait Answers: Send + Sync + Debug {
 
 /// What came of a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum QueryOutcome {
     /// The client's process says this.
     Given(Bytes),
     /// The process of that name has no such client.
@@ -47,7 +47,7 @@ pub enum Answer {
 
 /// A question on its way to those who answer to a name.
 #[derive(Default)]
-pub struct Asking {
+pub struct InFlightQuery {
     /// This very process is one of them.
     pub(super) is_here: bool,
     pub(super) here: Option<BoxFuture<'static, Bytes>>,
@@ -56,21 +56,21 @@ pub struct Asking {
     pub(super) unanswered: bool,
 }
 
-impl Debug for Asking {
+impl Debug for InFlightQuery {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Asking").field("is_here", &self.is_here).finish_non_exhaustive()
     }
 }
 
-impl Asking {
+impl InFlightQuery {
     fn is_to_nobody(&self) -> bool {
         !self.is_here && self.receipts.is_empty() && !self.unanswered
     }
 
     /// The answer. Several processes may have the same name; at most one of them has the client.
-    pub async fn answer(self) -> Answer {
+    pub async fn answer(self) -> QueryOutcome {
         if self.is_to_nobody() {
-            return Answer::NoSuchProcess;
+            return QueryOutcome::NoSuchProcess;
         }
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let mut unanswered = self.unanswered;
@@ -83,42 +83,42 @@ impl Asking {
         let mut answers: FuturesUnordered<_> = receipts.chain(here).collect();
         while let Ok(Some(answer)) = tokio::time::timeout_at(deadline, answers.next()).await {
             match answer {
-                Some(answer) if !answer.is_empty() => return Answer::Given(answer),
+                Some(answer) if !answer.is_empty() => return QueryOutcome::Given(answer),
                 Some(_) => {}
                 None => unanswered = true,
             }
         }
-        if unanswered || !answers.is_empty() { Answer::Unknown } else { Answer::NoSuchClient }
+        if unanswered || !answers.is_empty() { QueryOutcome::Unknown } else { QueryOutcome::NoSuchClient }
     }
 }
 
-impl From<Answer> for PublishResponse {
-    fn from(answer: Answer) -> PublishResponse {
+impl From<QueryOutcome> for PublishResponse {
+    fn from(answer: QueryOutcome) -> PublishResponse {
         let mut response = PublishResponse { count: 1, answer: Bytes::new(), unanswered: false };
         match answer {
-            Answer::Given(bytes) => response.answer = bytes,
-            Answer::NoSuchClient => {}
-            Answer::NoSuchProcess => response.count = 0,
-            Answer::Unknown => response.unanswered = true,
+            QueryOutcome::Given(bytes) => response.answer = bytes,
+            QueryOutcome::NoSuchClient => {}
+            QueryOutcome::NoSuchProcess => response.count = 0,
+            QueryOutcome::Unknown => response.unanswered = true,
         }
         response
     }
 }
 
-impl From<PublishResponse> for Answer {
-    fn from(response: PublishResponse) -> Answer {
+impl From<PublishResponse> for QueryOutcome {
+    fn from(response: PublishResponse) -> QueryOutcome {
         match response {
-            PublishResponse { unanswered: true, .. } => Answer::Unknown,
-            PublishResponse { count: 0, .. } => Answer::NoSuchProcess,
-            PublishResponse { answer, .. } if answer.is_empty() => Answer::NoSuchClient,
-            PublishResponse { answer, .. } => Answer::Given(answer),
+            PublishResponse { unanswered: true, .. } => QueryOutcome::Unknown,
+            PublishResponse { count: 0, .. } => QueryOutcome::NoSuchProcess,
+            PublishResponse { answer, .. } if answer.is_empty() => QueryOutcome::NoSuchClient,
+            PublishResponse { answer, .. } => QueryOutcome::Given(answer),
         }
     }
 }
 
-impl Follower {
+impl HubClient {
     /// Asks the process that answers to a name. Questions to one process keep their order where this process is a node.
-    pub fn ask(self: &Arc<Follower>, process: &Bytes, question: Bytes) -> BoxFuture<'static, Answer> {
+    pub fn ask(self: &Arc<HubClient>, process: &Bytes, question: Bytes) -> BoxFuture<'static, QueryOutcome> {
         let asking = self.hub.as_ref().map(|hub| hub.ask(process, &question));
         if let Some(asking) = asking.filter(|asking| !asking.is_to_nobody()) {
             return Box::pin(asking.answer());
@@ -128,7 +128,7 @@ impl Follower {
     }
 
     /// Asks through the hub of a node that knows the name.
-    async fn ask_elsewhere(&self, process: Bytes, question: Bytes) -> Answer {
+    async fn ask_elsewhere(&self, process: Bytes, question: Bytes) -> QueryOutcome {
         let others = self.nodes().into_iter().filter(|node| Some(*node) != self.router.node());
         let mut searches: FuturesUnordered<_> = others.map(|node| self.channel_to(node, &process)).collect();
         let mut is_answered = self.hub.is_some();
@@ -148,10 +148,10 @@ impl Follower {
             let asked = client.publish(PublishRequest { message: Some(message) });
             return match tokio::time::timeout(QUERY_TIMEOUT + RELAY_MARGIN, asked).await {
                 Ok(Ok(response)) => response.into_inner().into(),
-                Ok(Err(_)) | Err(_) => Answer::Unknown,
+                Ok(Err(_)) | Err(_) => QueryOutcome::Unknown,
             };
         }
-        if is_answered { Answer::NoSuchProcess } else { Answer::Unknown }
+        if is_answered { QueryOutcome::NoSuchProcess } else { QueryOutcome::Unknown }
     }
 
     /// The way to a node, if it knows the name; an error if it does not answer.
@@ -185,7 +185,7 @@ mod tests {
     #[derive(Debug)]
     struct Here;
 
-    impl Answers for Here {
+    impl QueryHandler for Here {
         fn answer(&self, question: Bytes) -> BoxFuture<'static, Bytes> {
             let is_known = question == "known here";
             Box::pin(async move { if is_known { question } else { Bytes::new() } })
@@ -196,7 +196,7 @@ mod tests {
     async fn who_answers_to_a_name_is_asked_and_nobody_else() {
         let hub = Arc::new(Hub::new());
         let (name, question) = (Bytes::from_static(b"a"), Bytes::from_static(b"known there"));
-        assert_eq!(hub.ask(&name, &question).answer().await, Answer::NoSuchProcess);
+        assert_eq!(hub.ask(&name, &question).answer().await, QueryOutcome::NoSuchProcess);
 
         let (mut asked, other) = (hub.follow(), hub.follow());
         asked.change(process("a"));
@@ -207,36 +207,36 @@ mod tests {
         let answer = Bytes::from_static(b"yes");
         let receipt = Receipt { ticket: got.messages[0].ticket, count: 0, answer: answer.clone() };
         asked.change(Interests { changes: Vec::new(), version: 0, receipts: vec![receipt] });
-        assert_eq!(asking.answer().await, Answer::Given(answer));
+        assert_eq!(asking.answer().await, QueryOutcome::Given(answer));
 
-        assert_eq!(hub.ask(&name, &question).answer().await, Answer::Unknown, "it does not answer in time");
+        assert_eq!(hub.ask(&name, &question).answer().await, QueryOutcome::Unknown, "it does not answer in time");
         let asking = hub.ask(&name, &question);
         drop(asked);
-        assert_eq!(asking.answer().await, Answer::Unknown, "it goes away");
-        assert_eq!(hub.ask(&name, &question).answer().await, Answer::NoSuchProcess);
+        assert_eq!(asking.answer().await, QueryOutcome::Unknown, "it goes away");
+        assert_eq!(hub.ask(&name, &question).answer().await, QueryOutcome::NoSuchProcess);
     }
 
     #[tokio::test]
     async fn the_hubs_own_process_is_asked_too() {
         let hub = Arc::new(Hub::new());
-        let (name, here): (_, Arc<dyn Answers>) = (Bytes::from_static(b"a"), Arc::new(Here));
+        let (name, here): (_, Arc<dyn QueryHandler>) = (Bytes::from_static(b"a"), Arc::new(Here));
         hub.attach_answers(Arc::downgrade(&here));
         hub.answer_to(&name);
         let known = Bytes::from_static(b"known here");
-        assert_eq!(hub.ask(&name, &known).answer().await, Answer::Given(known));
-        assert_eq!(hub.ask(&name, &Bytes::from_static(b"x")).answer().await, Answer::NoSuchClient);
+        assert_eq!(hub.ask(&name, &known).answer().await, QueryOutcome::Given(known));
+        assert_eq!(hub.ask(&name, &Bytes::from_static(b"x")).answer().await, QueryOutcome::NoSuchClient);
         assert_eq!(hub.processes(), [name]);
     }
 
     #[test]
     fn an_answer_stays_the_same_on_its_way() {
         for answer in [
-            Answer::Given(Bytes::from_static(b"x")),
-            Answer::NoSuchClient,
-            Answer::NoSuchProcess,
-            Answer::Unknown,
+            QueryOutcome::Given(Bytes::from_static(b"x")),
+            QueryOutcome::NoSuchClient,
+            QueryOutcome::NoSuchProcess,
+            QueryOutcome::Unknown,
         ] {
-            assert_eq!(Answer::from(PublishResponse::from(answer.clone())), answer);
+            assert_eq!(QueryOutcome::from(PublishResponse::from(answer.clone())), answer);
         }
     }
 }

@@ -78,7 +78,7 @@ impl SlotLookup {
     }
 
     /// Takes the word of a shard. Whether it serves all that it has.
-    fn hear(&mut self, shard: ShardId, report: &SlotReport) -> bool {
+    fn record_report(&mut self, shard: ShardId, report: &SlotReport) -> bool {
         let versions = report.absent.iter().map(|(_, to)| to.version);
         self.reported.insert(shard, versions.max().unwrap_or_default().max(report.changed));
         let coming = report.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
@@ -129,7 +129,7 @@ impl Router {
         let (is_over, is_settled) = {
             let mut all = self.redirects.databases.lock();
             let Some(redirect) = all.get_mut(&database) else { return true };
-            let is_over = report.is_some_and(|report| redirect.known.hear(shard, report));
+            let is_over = report.is_some_and(|report| redirect.known.record_report(shard, report));
             for (_, to) in report.into_iter().flat_map(|report| &report.absent) {
                 // Whether these serve by now what they are said to have, nobody has told yet.
                 if to.shard != ShardId::META

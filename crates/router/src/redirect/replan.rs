@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use crate::{
     Table,
     merge::{self, Answer, merge},
-    plan::{ByKey, Plan, Split, plan},
+    plan::{ByKey, Plan, SplitCommand, plan},
 };
 
 /// Where the commands of a part go now, and how the replies become those that are awaited.
@@ -183,7 +183,7 @@ impl Replanned {
                 merged(pieces.collect(), ByKey::new(), true)
             }
             Plan::Split(split) => {
-                let Split { shares, by_key } = *split;
+                let SplitCommand { shares, by_key } = *split;
                 let (call, _) = inner.call();
                 let whole = || {
                     (table.format() >= Format::CONSISTENCY)

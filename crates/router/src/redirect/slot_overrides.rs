@@ -5,7 +5,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use meridian_topology::{ClusterMap, Database, DatabaseId, Runs, ShardId, Slot, SlotRange, Whereabouts};
+use meridian_topology::{ClusterMap, Database, DatabaseId, SlotRuns, ShardId, Slot, SlotRange, SlotOwner};
 
 /// By database.
 #[derive(Clone, Debug, Default)]
@@ -15,7 +15,7 @@ pub(crate) struct SlotOverrides(BTreeMap<DatabaseId, DatabaseOverrides>);
 #[derive(Clone, Debug, Default)]
 struct DatabaseOverrides {
     /// Slots that are not where some map has them.
-    moved: Runs<Whereabouts>,
+    moved: SlotRuns<SlotOwner>,
     /// Since which version of the slots shards have those that they have.
     changed: BTreeMap<ShardId, u64>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct SlotReport {
     /// Since which version it is so.
     pub(crate) changed: u64,
     /// The slots that it does not serve, with who does; [`ShardId::META`] stands for itself: it will.
-    pub(crate) absent: Vec<(SlotRange, Whereabouts)>,
+    pub(crate) absent: Vec<(SlotRange, SlotOwner)>,
 }
 
 impl SlotReport {
@@ -38,7 +38,7 @@ impl SlotReport {
         let run = |[first, last, shard, version]: &[i64; 4]| {
             let run = SlotRange { first: slot(*first)?, last: slot(*last)? };
             let shard = ShardId(u32::try_from(*shard).ok()?);
-            Some((run, Whereabouts { shard, version: version.cast_unsigned() }))
+            Some((run, SlotOwner { shard, version: version.cast_unsigned() }))
         };
         let absent: Option<_> = runs.iter().map(run).collect();
         Some(SlotReport { changed: changed.cast_unsigned(), absent: absent? })
@@ -54,7 +54,7 @@ impl SlotOverrides {
         *known = report.changed.max(*known);
         for (run, to) in report.absent.iter().filter(|(_, to)| to.shard != ShardId::META) {
             let is_newer =
-                |(known, owner): &(SlotRange, Whereabouts)| owner.version > to.version && known.overlaps(run);
+                |(known, owner): &(SlotRange, SlotOwner)| owner.version > to.version && known.overlaps(run);
             let newer: Vec<_> =
                 layout.moved.iter().map(|(run, owner)| (run, *owner)).filter(is_newer).collect();
             layout.moved.set(&[*run], to);
@@ -93,7 +93,7 @@ impl SlotOverrides {
         let Some(layout) = self.0.get(&id) else { return Cow::Borrowed(database) };
         let mut now = database.clone();
         // Nothing is known yet of a shard that the map does not have: what goes there waits for the map.
-        let is_news = |to: &Whereabouts| to.version > database.version && map.shards.contains_key(&to.shard);
+        let is_news = |to: &SlotOwner| to.version > database.version && map.shards.contains_key(&to.shard);
         for (run, to) in layout.moved.iter().filter(|(_, to)| is_news(to)) {
             now.slots = now.slots.with(&[run], to.shard);
             now.version = now.version.max(to.version);
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn a_word_is_read_and_a_cut_one_is_not() {
         let numbers = [5, 0, 16383, 2, 5];
-        let to = Whereabouts { shard: ShardId(2), version: 5 };
+        let to = SlotOwner { shard: ShardId(2), version: 5 };
         let report = SlotReport { changed: 5, absent: vec![(all_slots(), to)] };
         assert_eq!(SlotReport::read(&numbers), Some(report));
         assert!(
@@ -145,7 +145,7 @@ mod tests {
     fn a_shard_keeps_its_version_while_the_map_lacks_the_shard_that_took_its_slots() {
         let half = SlotMap::spread(&[ShardId(1), ShardId(9)]).ranges()[1].0;
         let (mut overrides, map) = (SlotOverrides::default(), map(1));
-        let to = Whereabouts { shard: ShardId(9), version: 2 };
+        let to = SlotOwner { shard: ShardId(9), version: 2 };
         overrides.record(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(half, to)] });
         assert!(overrides.correct(&map, SHOP, &map.databases[&SHOP]).version_on(ShardId(1)) < 2);
     }
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn the_newest_word_counts_until_the_map_knows_better() {
         let halves = SlotMap::spread(&[ShardId(1), ShardId(2)]);
-        let away = |run, shard, version| (run, Whereabouts { shard: ShardId(shard), version });
+        let away = |run, shard, version| (run, SlotOwner { shard: ShardId(shard), version });
         let second = halves.ranges()[1].0;
         let mut overrides = SlotOverrides::default();
         let report = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn what_went_to_a_shard_that_the_map_lacks_stays() {
         let mut overrides = SlotOverrides::default();
-        let to = Whereabouts { shard: ShardId(9), version: 2 };
+        let to = SlotOwner { shard: ShardId(9), version: 2 };
         overrides.record(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(all_slots(), to)] });
         assert_eq!(overrides.correct(&map(1), SHOP, &map(1).databases[&SHOP]).slots.shards(), [ShardId(1)]);
     }

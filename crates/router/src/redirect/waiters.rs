@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::QueuePosition;
 use crate::{
-    ForAll, Link, Part, Router, WaitFor, Waiter,
+    AllShardsCall, Link, Part, Router, WaitFor, Waiter,
     link::CollectedReplies,
     merge::{Answer, merge},
     redirect::replan::Replanned,
@@ -160,7 +160,7 @@ impl WaitFor for ReplyGatherer {
 pub(super) async fn call_all(router: Arc<Router>, part: Part, head: Head, record: Vec<u8>, waiter: Waiter) {
     // The detour keeps the client's order. Under its name, the call would wait for the detour should it be sent away again.
     let call =
-        ForAll { database: part.database, everywhere: false, client: 0, count: 1, commands: record.into() };
+        AllShardsCall { database: part.database, everywhere: false, client: 0, count: 1, commands: record.into() };
     let result = router.call_all(call).await.map(|answers| {
         let reply =
             |answer: &Bytes| meridian_command::wire::Replies::new(answer).next().unwrap_or_default().to_vec();

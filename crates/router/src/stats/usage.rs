@@ -13,13 +13,13 @@ use meridian_rt::{clock::Instant, random};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
-use crate::{rate_shares::Rates, stats::process_reports::ProcessReports};
+use crate::{rate_shares::RateShares, stats::process_reports::ProcessReports};
 
 /// The use of a token is told for so long: some reports get lost.
 const TOKEN_USE_RETENTION: Duration = Duration::from_secs(15);
 
 /// Counts what the users of one database use in this process.
-pub trait Meter: Send + Sync + Debug {
+pub trait UsageMeter: Send + Sync + Debug {
     /// Since the process started.
     fn usage(&self) -> DatabaseUsage;
 
@@ -29,35 +29,35 @@ pub trait Meter: Send + Sync + Debug {
 
 /// See the module.
 #[derive(Debug)]
-pub struct Served {
+pub struct ServedUsage {
     process: u64,
-    meters: Mutex<BTreeMap<DatabaseId, Arc<dyn Meter>>>,
+    meters: Mutex<BTreeMap<DatabaseId, Arc<dyn UsageMeter>>>,
     /// What other processes have told, by their numbers.
     others: ProcessReports<ServedDatabases>,
     loads: Mutex<BTreeMap<DatabaseId, DatabaseLoad>>,
     ports: Mutex<ClientPorts>,
-    rates: Rates,
+    rates: RateShares,
     /// Tokens that were used here, and until when that is told.
     uses: Mutex<Vec<(TokenUse, Instant)>>,
 }
 
-impl Default for Served {
-    fn default() -> Served {
-        Served {
+impl Default for ServedUsage {
+    fn default() -> ServedUsage {
+        ServedUsage {
             process: random::next_u64(),
             meters: Mutex::default(),
             others: ProcessReports::default(),
             loads: Mutex::default(),
             ports: Mutex::default(),
-            rates: Rates::default(),
+            rates: RateShares::default(),
             uses: Mutex::default(),
         }
     }
 }
 
-impl Served {
+impl ServedUsage {
     /// The shares of rate limits.
-    pub fn rates(&self) -> &Rates {
+    pub fn rates(&self) -> &RateShares {
         &self.rates
     }
 
@@ -82,7 +82,7 @@ impl Served {
     }
 
     /// This process serves a database from now on.
-    pub fn add(&self, database: DatabaseId, meter: Arc<dyn Meter>) {
+    pub fn add(&self, database: DatabaseId, meter: Arc<dyn UsageMeter>) {
         self.meters.lock().insert(database, meter);
     }
 
@@ -112,7 +112,7 @@ impl Served {
     }
 
     /// Takes what another process serves.
-    pub fn hear(&self, report: ServedDatabases) {
+    pub fn record_report(&self, report: ServedDatabases) {
         let Some(process) = report.usage.as_ref().map(|usage| usage.process) else { return };
         self.others.insert(process, report);
     }
@@ -145,7 +145,7 @@ mod tests {
     #[derive(Debug)]
     struct Fixed(u64);
 
-    impl Meter for Fixed {
+    impl UsageMeter for Fixed {
         fn usage(&self) -> DatabaseUsage {
             DatabaseUsage { database: 3, commands: self.0, ..DatabaseUsage::default() }
         }
@@ -157,11 +157,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_process_tells_of_itself_and_of_those_that_have_told_it() {
-        let served = Served::default();
+        let served = ServedUsage::default();
         served.add(DatabaseId(3), Arc::new(Fixed(7)));
-        let other = Served::default();
+        let other = ServedUsage::default();
         other.add(DatabaseId(3), Arc::new(Fixed(9)));
-        served.hear(other.own());
+        served.record_report(other.own());
         let commands = |all: Vec<ServedDatabases>| -> Vec<u64> {
             let usages = all.into_iter().filter_map(|served| served.usage);
             usages.flat_map(|usage| usage.databases).map(|usage| usage.commands).collect()

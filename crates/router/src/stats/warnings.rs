@@ -17,7 +17,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What was refused.
 #[derive(Debug)]
-pub struct CrossSlot {
+pub struct CrossSlotWarnings {
     refused: Mutex<RefusalCounts>,
     others: ProcessReports<RefusedCommands>,
 }
@@ -29,17 +29,17 @@ struct RefusalCounts {
     logged: Option<(Instant, u64)>,
 }
 
-impl Default for CrossSlot {
-    fn default() -> CrossSlot {
+impl Default for CrossSlotWarnings {
+    fn default() -> CrossSlotWarnings {
         let own = RefusedCommands { process: random::next_u64(), ..RefusedCommands::default() };
-        CrossSlot {
+        CrossSlotWarnings {
             refused: Mutex::new(RefusalCounts { own, logged: None }),
             others: ProcessReports::default(),
         }
     }
 }
 
-impl CrossSlot {
+impl CrossSlotWarnings {
     /// Counts a refused command of this process, by its name in the table.
     pub fn note(&self, name: &str) {
         if let Some(refused) = self.refused.lock().note(name, Instant::now()) {
@@ -71,7 +71,7 @@ impl CrossSlot {
     }
 
     /// Takes what another process has refused since it started.
-    pub fn hear(&self, report: RefusedCommands) {
+    pub fn record_report(&self, report: RefusedCommands) {
         self.others.insert(report.process, report);
     }
 
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_log_has_one_line_a_minute_with_all_that_came_since_the_last() {
-        let refused = CrossSlot::default();
+        let refused = CrossSlotWarnings::default();
         let start = Instant::now();
         let note =
             |name: &str, seconds| refused.refused.lock().note(name, start + Duration::from_secs(seconds));
@@ -125,15 +125,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_other_processes_tell_replaces_what_they_told_before() {
-        let refused = CrossSlot::default();
+        let refused = CrossSlotWarnings::default();
         let report = |process, count| RefusedCommands {
             process,
             commands: vec![RefusedCommand { name: "EVAL".into(), count }],
             open: false,
         };
-        refused.hear(report(1, 1));
-        refused.hear(report(2, 1));
-        refused.hear(report(1, 5));
+        refused.record_report(report(1, 1));
+        refused.record_report(report(2, 1));
+        refused.record_report(report(1, 5));
         assert_eq!(refused.all(), [report(1, 5), report(2, 1)]);
     }
 }

@@ -21,9 +21,9 @@ use super::{Disk, File, Lock, Space};
 
 /// The disk of one simulated host; clones are the same disk.
 #[derive(Clone)]
-pub struct SimDisk(Arc<Shared>);
+pub struct SimDisk(Arc<SimDiskState>);
 
-struct Shared {
+struct SimDiskState {
     world: Mutex<World>,
     released: Condvar,
 }
@@ -59,7 +59,7 @@ impl SimDisk {
             crash_after: None,
             refused: None,
         };
-        SimDisk(Arc::new(Shared { world: Mutex::new(world), released: Condvar::new() }))
+        SimDisk(Arc::new(SimDiskState { world: Mutex::new(world), released: Condvar::new() }))
     }
 
     /// The disk as a host uses it, from now to its next crash.
@@ -208,7 +208,7 @@ fn dead() -> io::Error {
 }
 
 struct Mount {
-    shared: Arc<Shared>,
+    shared: Arc<SimDiskState>,
     life: u64,
 }
 

@@ -17,9 +17,9 @@ use tower::BoxError;
 use tower::ServiceExt;
 
 use super::{
-    Bearer, CONNECT_TIMEOUT, CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_OF_HTTP2, KEEPALIVE_TIMEOUT,
-    STREAM_WINDOW, TcpListener, TcpStream, Watched, accept_all,
-    cuts::{Cuts, Hold},
+    Bearer, CONNECT_TIMEOUT, CONNECTION_WINDOW, KEEPALIVE_INTERVAL, HTTP2_KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
+    STREAM_WINDOW, TcpListener, TcpStream, KeepaliveStream, accept_all,
+    partition::{Partitions, PartitionGuard},
     tls::{MaybeTls, PeerTls},
 };
 
@@ -28,7 +28,7 @@ const CHUNKS_UNDER_WAY: usize = 16 << 10;
 /// Largest chunk.
 const CHUNK_BYTES: usize = 64 << 10;
 /// A timer wakes about so much too late: its ticks are a millisecond long, and so are those of what it waits with.
-const TICK: Duration = Duration::from_millis(1);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// Without TLS a connection takes one round trip. With TLS it takes three, and one more where that fails and is not required.
 const TLS_ROUND_TRIPS: u32 = 4;
 
@@ -40,7 +40,7 @@ pub type RoundTrip = Arc<dyn Fn(&str) -> Duration + Send + Sync>;
 pub struct Dialer {
     round_trip: Option<RoundTrip>,
     tls: Option<PeerTls>,
-    cuts: Option<Cuts>,
+    cuts: Option<Partitions>,
     bearer: Bearer,
 }
 
@@ -74,7 +74,7 @@ impl Dialer {
 
     /// The same, with connections that can be cut.
     #[must_use]
-    pub fn with_cuts(self, cuts: Cuts) -> Dialer {
+    pub fn with_cuts(self, cuts: Partitions) -> Dialer {
         Dialer { cuts: Some(cuts), ..self }
     }
 
@@ -85,7 +85,7 @@ impl Dialer {
     }
 
     /// Which connections are cut, if any can be.
-    pub fn cuts(&self) -> Option<&Cuts> {
+    pub fn cuts(&self) -> Option<&Partitions> {
         self.cuts.as_ref()
     }
 
@@ -99,7 +99,7 @@ impl Dialer {
     pub fn incoming(
         &self,
         listener: TcpListener,
-    ) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<Watched>>> + use<> {
+    ) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<KeepaliveStream>>> + use<> {
         accept_all(listener, self.tls.clone(), self.cuts.clone())
     }
 
@@ -124,14 +124,14 @@ impl Dialer {
         Ok(match (far, &self.tls) {
             (None, None) => {
                 let endpoint =
-                    endpoint.keep_alive_timeout(KEEPALIVE_OF_HTTP2).connect_timeout(CONNECT_TIMEOUT);
+                    endpoint.keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL).connect_timeout(CONNECT_TIMEOUT);
                 match cuts {
                     None => connect(endpoint, address),
                     Some(cuts) => connect_breakably(&endpoint, address, cuts),
                 }
             }
             (None, Some(tls)) => {
-                let endpoint = endpoint.keep_alive_timeout(KEEPALIVE_OF_HTTP2);
+                let endpoint = endpoint.keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL);
                 let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT * TLS_ROUND_TRIPS);
                 connect_with_tls(&endpoint, address, tls, cuts)
             }
@@ -157,7 +157,7 @@ fn connector() -> HttpConnector {
 #[cfg(not(feature = "sim"))]
 fn connect(endpoint: Endpoint, _address: &str) -> Channel {
     endpoint.connect_with_connector_lazy(
-        connector().map_response(|stream| TokioIo::new(Watched::new(stream.into_inner(), KEEPALIVE_TIMEOUT))),
+        connector().map_response(|stream| TokioIo::new(KeepaliveStream::new(stream.into_inner(), KEEPALIVE_TIMEOUT))),
     )
 }
 
@@ -168,7 +168,7 @@ fn connect(endpoint: Endpoint, address: &str) -> Channel {
         let address = address.clone();
         async move {
             let stream = TcpStream::connect(address).await?;
-            Ok::<_, io::Error>(TokioIo::new(Watched::new(stream, KEEPALIVE_TIMEOUT)))
+            Ok::<_, io::Error>(TokioIo::new(KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT)))
         }
     }))
 }
@@ -177,23 +177,23 @@ fn connect(endpoint: Endpoint, address: &str) -> Channel {
 ///
 /// # Errors
 /// If it is cut now.
-fn hold(cuts: Option<&Cuts>, address: &str) -> io::Result<Option<Hold>> {
+fn hold(cuts: Option<&Partitions>, address: &str) -> io::Result<Option<PartitionGuard>> {
     cuts.map(|cuts| cuts.hold(Some(address))).transpose()
 }
 
-fn connect_breakably(endpoint: &Endpoint, address: &str, cuts: Cuts) -> Channel {
+fn connect_breakably(endpoint: &Endpoint, address: &str, cuts: Partitions) -> Channel {
     let address: Arc<str> = address.into();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
         let (address, cuts) = (Arc::clone(&address), cuts.clone());
         async move {
             let hold = hold(Some(&cuts), &address)?;
-            let stream = Watched::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
+            let stream = KeepaliveStream::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
             Ok::<_, BoxError>(TokioIo::new(stream.held_by(hold)))
         }
     }))
 }
 
-fn connect_with_tls(endpoint: &Endpoint, address: &str, tls: &PeerTls, cuts: Option<Cuts>) -> Channel {
+fn connect_with_tls(endpoint: &Endpoint, address: &str, tls: &PeerTls, cuts: Option<Partitions>) -> Channel {
     let (address, tls): (Arc<str>, _) = (address.into(), tls.clone());
     endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
         let (address, tls, cuts) = (Arc::clone(&address), tls.clone(), cuts.clone());
@@ -201,7 +201,7 @@ fn connect_with_tls(endpoint: &Endpoint, address: &str, tls: &PeerTls, cuts: Opt
             let held = hold(cuts.as_ref(), &address)?;
             let stream = match tls.connect(&address, dial(&address, uri.clone()).await?, held).await {
                 Err(_) if !tls.is_required() => {
-                    let stream = Watched::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
+                    let stream = KeepaliveStream::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
                     MaybeTls::Plain(stream.held_by(hold(cuts.as_ref(), &address)?))
                 }
                 connected => connected?,
@@ -221,7 +221,7 @@ async fn dial(address: &str, _uri: http::Uri) -> Result<TcpStream, BoxError> {
     Ok(TcpStream::connect(address).await?)
 }
 
-fn connect_far(endpoint: Endpoint, address: &str, round_trip: RoundTrip, cuts: Option<Cuts>) -> Channel {
+fn connect_far(endpoint: Endpoint, address: &str, round_trip: RoundTrip, cuts: Option<Partitions>) -> Channel {
     let address = address.to_owned();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
         let (address, round_trip, cuts) = (address.clone(), Arc::clone(&round_trip), cuts.clone());
@@ -240,7 +240,7 @@ fn connect_far(endpoint: Endpoint, address: &str, round_trip: RoundTrip, cuts: O
 fn stretch(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     one_way: impl Fn() -> Duration + Send + Sync + 'static,
-    hold: Option<Hold>,
+    hold: Option<PartitionGuard>,
 ) -> DuplexStream {
     let (near, far) = tokio::io::duplex(CHUNK_BYTES);
     let (from_peer, to_peer) = tokio::io::split(stream);
@@ -280,7 +280,7 @@ async fn carry(
     };
     let write = async move {
         while let Some((due, bytes)) = receiver.recv().await {
-            tokio::time::sleep_until(due - TICK).await;
+            tokio::time::sleep_until(due - TIMER_RESOLUTION).await;
             if to.write_all(&bytes).await.is_err() {
                 return;
             }
@@ -305,10 +305,10 @@ mod tests {
         let mut bytes = [0; 8];
         server.read_exact(&mut bytes).await.unwrap();
         assert_eq!(&bytes, b"pingpong");
-        assert!(start.elapsed() >= Duration::from_millis(40) - TICK);
+        assert!(start.elapsed() >= Duration::from_millis(40) - TIMER_RESOLUTION);
         server.write_all(b"x").await.unwrap();
         client.read_exact(&mut bytes[..1]).await.unwrap();
-        assert!(start.elapsed() >= Duration::from_millis(80) - TICK * 2);
+        assert!(start.elapsed() >= Duration::from_millis(80) - TIMER_RESOLUTION * 2);
         drop(client);
         assert_eq!(server.read(&mut bytes).await.unwrap(), 0);
     }

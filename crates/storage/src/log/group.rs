@@ -16,7 +16,7 @@ use super::{LogEntry, LogPosition, record::record_bytes};
 
 /// Where an entry's record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum RecordLocation {
     /// Waiting to be written, by the append of this number.
     Queued(u64),
     /// In a segment.
@@ -26,7 +26,7 @@ pub(super) enum Place {
 /// An entry in the index.
 pub(super) struct Slot {
     pub(super) term: u64,
-    pub(super) place: Place,
+    pub(super) place: RecordLocation,
     /// Kept until written, and then as long as the cache has room.
     pub(super) payload: Option<Bytes>,
     pub(super) length: u32,
@@ -91,7 +91,7 @@ impl Memory {
         }
     }
 
-    /// Adds entries whose indexes follow each other; the number is that of [`Place::Queued`].
+    /// Adds entries whose indexes follow each other; the number is that of [`RecordLocation::Queued`].
     pub(super) fn append(&mut self, entries: &[LogEntry]) -> u64 {
         self.appends += 1;
         if self.slots.is_empty() {
@@ -100,7 +100,7 @@ impl Memory {
         for entry in entries {
             let slot = Slot {
                 term: entry.term,
-                place: Place::Queued(self.appends),
+                place: RecordLocation::Queued(self.appends),
                 payload: Some(entry.data.clone()),
                 length: entry.data.len() as u32,
                 kind: entry.kind,
@@ -117,9 +117,9 @@ impl Memory {
         let mut live = 0;
         for entry in entries {
             let bytes = record_bytes(entry.data.len());
-            if let Some(slot) = self.slot_mut(entry.index).filter(|slot| slot.place == Place::Queued(append))
+            if let Some(slot) = self.slot_mut(entry.index).filter(|slot| slot.place == RecordLocation::Queued(append))
             {
-                slot.place = Place::At { generation, offset: offset as u32 };
+                slot.place = RecordLocation::At { generation, offset: offset as u32 };
                 live += bytes;
             }
             offset += bytes;
@@ -128,7 +128,7 @@ impl Memory {
     }
 
     /// Notes that an entry's record was repeated elsewhere; false if the entry is no longer at `from`.
-    pub(super) fn relocate(&mut self, index: u64, from: Place, to: Place) -> bool {
+    pub(super) fn relocate(&mut self, index: u64, from: RecordLocation, to: RecordLocation) -> bool {
         match self.slot_mut(index) {
             Some(slot) if slot.place == from => {
                 slot.place = to;
@@ -142,7 +142,7 @@ impl Memory {
     pub(super) fn forget_payloads(&mut self, range: Range<u64>) {
         for index in range.start.max(self.first)..range.end.min(self.end()) {
             if let Some(slot) = self.slot_mut(index)
-                && matches!(slot.place, Place::At { .. })
+                && matches!(slot.place, RecordLocation::At { .. })
             {
                 slot.payload = None;
             }
@@ -182,7 +182,7 @@ impl Memory {
         for slot in dropped {
             self.bytes -= slot.bytes();
             // What is not written yet is counted by nobody.
-            if let Place::At { generation, .. } = slot.place {
+            if let RecordLocation::At { generation, .. } = slot.place {
                 *freed.entry(generation).or_default() += slot.bytes();
             }
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     LogEntry,
-    group::{Cell, Memory, Place, Slot},
+    group::{Cell, Memory, RecordLocation, Slot},
     record::{self, Kind, RECORD_HEADER, record_bytes},
     segment::Segments,
 };
@@ -17,18 +17,18 @@ const SPAN_BYTES: u64 = 1 << 20;
 const GAP_BYTES: u64 = 16 << 10;
 
 /// An entry whose payload may have to be read.
-pub(super) struct Wanted {
+pub(super) struct PendingRead {
     pub(super) index: u64,
     pub(super) term: u64,
     pub(super) kind: u8,
     pub(super) length: u32,
-    pub(super) place: Place,
+    pub(super) place: RecordLocation,
     pub(super) payload: Option<Bytes>,
 }
 
-impl Wanted {
-    pub(super) fn of(index: u64, slot: &Slot) -> Wanted {
-        Wanted {
+impl PendingRead {
+    pub(super) fn of(index: u64, slot: &Slot) -> PendingRead {
+        PendingRead {
             index,
             term: slot.term,
             kind: slot.kind,
@@ -40,7 +40,7 @@ impl Wanted {
 
     fn position(&self) -> Option<(u32, u64)> {
         match self.place {
-            Place::At { generation, offset } if self.payload.is_none() => {
+            RecordLocation::At { generation, offset } if self.payload.is_none() => {
                 Some((generation, u64::from(offset)))
             }
             _ => None,
@@ -52,7 +52,7 @@ impl Wanted {
     }
 }
 
-fn wanted(memory: &Memory, range: &Range<u64>, max_bytes: usize) -> Vec<Wanted> {
+fn wanted(memory: &Memory, range: &Range<u64>, max_bytes: usize) -> Vec<PendingRead> {
     let mut found = Vec::new();
     let mut bytes = 0_usize;
     for index in range.start.max(memory.first)..range.end.min(memory.end()) {
@@ -61,7 +61,7 @@ fn wanted(memory: &Memory, range: &Range<u64>, max_bytes: usize) -> Vec<Wanted> 
         if bytes > max_bytes && !found.is_empty() {
             break;
         }
-        found.push(Wanted::of(index, slot));
+        found.push(PendingRead::of(index, slot));
     }
     found
 }
@@ -73,7 +73,7 @@ pub(super) fn entries(
     range: &Range<u64>,
     max_bytes: usize,
 ) -> io::Result<Vec<LogEntry>> {
-    let mut before: Option<(u64, Place)> = None;
+    let mut before: Option<(u64, RecordLocation)> = None;
     loop {
         let mut found = wanted(&cell.memory.lock(), range, max_bytes);
         let Err(failed) = load(cell.id, segments, &mut found) else {
@@ -88,7 +88,7 @@ pub(super) fn entries(
     }
 }
 
-fn into_entry(wanted: Wanted) -> LogEntry {
+fn into_entry(wanted: PendingRead) -> LogEntry {
     let data = wanted.payload.expect("queued entries keep their payload, others were loaded");
     LogEntry { index: wanted.index, term: wanted.term, kind: wanted.kind, data }
 }
@@ -96,12 +96,12 @@ fn into_entry(wanted: Wanted) -> LogEntry {
 /// An entry could not be read from where it was said to be.
 pub(super) struct Failed {
     index: u64,
-    place: Place,
+    place: RecordLocation,
     pub(super) error: io::Error,
 }
 
 /// Fills in the payloads that are not there.
-pub(super) fn load(group: u32, segments: &Segments, wanted: &mut [Wanted]) -> Result<(), Failed> {
+pub(super) fn load(group: u32, segments: &Segments, wanted: &mut [PendingRead]) -> Result<(), Failed> {
     let mut rest = wanted;
     loop {
         let Some(start) = rest.iter().position(|wanted| wanted.position().is_some()) else { return Ok(()) };
@@ -114,7 +114,7 @@ pub(super) fn load(group: u32, segments: &Segments, wanted: &mut [Wanted]) -> Re
 }
 
 /// How many of the first wanted lie close enough together to be read at once.
-fn run(wanted: &[Wanted]) -> usize {
+fn run(wanted: &[PendingRead]) -> usize {
     let Some((generation, start)) = wanted[0].position() else { return 1 };
     let mut end = wanted[0].end();
     let mut count = 1;
@@ -132,9 +132,9 @@ fn run(wanted: &[Wanted]) -> usize {
     count
 }
 
-fn load_run(group: u32, segments: &Segments, run: &mut [Wanted]) -> Result<(), Failed> {
+fn load_run(group: u32, segments: &Segments, run: &mut [PendingRead]) -> Result<(), Failed> {
     let Some((generation, start)) = run[0].position() else { return Ok(()) };
-    let fail = |wanted: &Wanted, error| Failed { index: wanted.index, place: wanted.place, error };
+    let fail = |wanted: &PendingRead, error| Failed { index: wanted.index, place: wanted.place, error };
     let Some(segment) = segments.get(generation) else {
         let error = io::Error::other(format!("segment {generation} of the log is gone"));
         return Err(fail(&run[0], error));

@@ -11,7 +11,7 @@ use meridian_rt::disk::{Disk, File};
 
 use super::{
     LogPosition,
-    group::{Groups, Memory, Place, Slot},
+    group::{Groups, Memory, RecordLocation, Slot},
     record::{self, BadHeader, Header, Kind, SEGMENT_HEADER, Stamp},
     scan::{self, End, Record},
     segment::{Named, Segment, Segments, name, segment_path},
@@ -132,7 +132,7 @@ impl Replay {
         }
         let group = self.groups.entry(header.group).or_default();
         match header.kind {
-            Kind::Entry => group.entry(&header, Place::At { generation, offset: offset as u32 }),
+            Kind::Entry => group.entry(&header, RecordLocation::At { generation, offset: offset as u32 }),
             Kind::Vote => group.markers.vote = Some((Bytes::from(payload), generation)),
             Kind::Committed => group.markers.committed = Some((Bytes::from(payload), generation)),
             Kind::Truncate if header.entry_kind == 1 => group.entries.clear(),
@@ -144,7 +144,7 @@ impl Replay {
 }
 
 impl Replayed {
-    fn entry(&mut self, header: &Header, place: Place) {
+    fn entry(&mut self, header: &Header, place: RecordLocation) {
         if self.markers.purged.is_some_and(|(purged, _)| header.index <= purged.index) {
             return;
         }
@@ -184,7 +184,7 @@ impl Replayed {
                 let what = format!("entry {} of group {id} is missing", memory.end());
                 return Err(OpenError::corrupt(directory, 0, what));
             }
-            if let Place::At { generation, .. } = slot.place {
+            if let RecordLocation::At { generation, .. } = slot.place {
                 usage.add(generation, id, slot.bytes());
             }
             memory.bytes += slot.bytes();

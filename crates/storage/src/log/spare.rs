@@ -31,7 +31,7 @@ const STEP_BYTES: usize = 256 << 10;
 /// So many recycled spares are kept.
 const KEPT: usize = 2;
 /// After a spare could not be made, the disk is left alone for so long.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// So much of a disk is left to snapshots, which let the log give space back: one part in so many, but no more than so many
 /// bytes.
 const RESERVE_PARTS: u64 = 4;
@@ -59,7 +59,7 @@ impl Pool {
     }
 }
 
-struct Shared {
+struct SparesState {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     /// Size of the smallest segment, which a new log begins with.
@@ -83,7 +83,7 @@ struct Retired {
 /// The spares of a log; clones are the same.
 #[derive(Clone)]
 pub(super) struct Spares {
-    shared: Arc<Shared>,
+    shared: Arc<SparesState>,
     sender: Arc<Sender<Task>>,
 }
 
@@ -97,7 +97,7 @@ impl Spares {
     ) -> io::Result<Spares> {
         let highest = left.iter().filter_map(|path| path.to_str()?.rsplit('-').next()?.parse().ok()).max();
         let pool = Pool { ready: left, ..Pool::default() };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SparesState {
             disk,
             directory: directory.to_owned(),
             first_bytes: FIRST_BYTES.min(segment_bytes),
@@ -116,7 +116,7 @@ impl Spares {
     }
 
     fn request(&self, pool: &mut Pool) {
-        let waits = pool.failed_at.is_some_and(|at| at.elapsed() < RETRY);
+        let waits = pool.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY);
         if pool.ready.is_empty() && !pool.requested && !waits {
             pool.requested = self.sender.push(Task::Make(pool.wanted)).is_ok();
         }
@@ -178,7 +178,7 @@ impl Spares {
     }
 }
 
-impl Shared {
+impl SparesState {
     /// The size of a segment for which there is room beside the reserve: `wanted`, a quarter of it, and so on; `None` if
     /// there is none even for the smallest.
     fn fitting(&self, wanted: u64) -> Option<u64> {
@@ -197,7 +197,7 @@ impl Shared {
 /// Makes spares, one at a time, in the background.
 struct Preparer {
     /// Gone when the log is, which ends the zeroing of a file half-way.
-    shared: Weak<Shared>,
+    shared: Weak<SparesState>,
     task: Option<Task>,
     /// Segments that are still there, the oldest first. They go in this order: a start takes a gap between segments for a
     /// loss, so none may go while an older one cannot.
@@ -225,7 +225,7 @@ impl Work for Preparer {
 
 impl Preparer {
     /// Goes on until one cannot be recycled; that is tried again with the next that is retired.
-    fn recycle(&mut self, shared: &Shared) {
+    fn recycle(&mut self, shared: &SparesState) {
         while let Some(Retired { path, generation, wanted }) = self.retired.front() {
             if let Err(error) = recycle(shared, path, *wanted) {
                 tracing::warn!(path = %path.display(), generation, %error, "a segment cannot be recycled yet");
@@ -235,7 +235,7 @@ impl Preparer {
         }
     }
 
-    fn make(&self, shared: Arc<Shared>, bytes: u64) {
+    fn make(&self, shared: Arc<SparesState>, bytes: u64) {
         let (path, disk) = (shared.new_path(), shared.disk.clone());
         let fitting = shared.fitting(bytes);
         drop(shared);
@@ -281,7 +281,7 @@ fn zeroed(disk: &dyn Disk, path: &Path, bytes: u64, wanted: &dyn Fn() -> bool) -
 }
 
 /// After an error the segment has its name still, or has lost it and only that has to be made durable.
-fn recycle(shared: &Shared, path: &Path, wanted: u64) -> io::Result<()> {
+fn recycle(shared: &SparesState, path: &Path, wanted: u64) -> io::Result<()> {
     let fits = match shared.disk.open(path, false) {
         Ok(file) => file.len()? >= wanted,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use meridian_command::{REDIS_VERSION, rdb::RdbWriter};
-use meridian_router::{CopyError, DatabaseCopy, Router};
+use meridian_router::{DatabaseExportError, DatabaseExport, Router};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::DatabaseId;
 
 /// An RDB file that is read from the shards piece by piece.
 pub struct RdbStream {
-    copy: DatabaseCopy,
+    copy: DatabaseExport,
     header: Option<Bytes>,
     /// Gone once the trailer was returned.
     writer: Option<RdbWriter>,
@@ -21,8 +21,8 @@ impl RdbStream {
     ///
     /// # Errors
     /// If a shard has no leader for some seconds.
-    pub async fn begin(router: &Router, database: DatabaseId) -> Result<RdbStream, CopyError> {
-        let copy = router.copy_database(database, None).await?;
+    pub async fn begin(router: &Router, database: DatabaseId) -> Result<RdbStream, DatabaseExportError> {
+        let copy = router.export_database(database, None).await?;
         let mut writer = RdbWriter::new(copy.rdb_version);
         let header = writer.begin(wall_ms() / 1000, REDIS_VERSION, &copy.libraries).into();
         Ok(RdbStream { copy, header: Some(header), writer: Some(writer), keys: 0 })
@@ -32,7 +32,7 @@ impl RdbStream {
     ///
     /// # Errors
     /// If a shard's leader is lost, which makes the earlier pieces useless.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, CopyError> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, DatabaseExportError> {
         if let Some(header) = self.header.take() {
             return Ok(Some(header));
         }

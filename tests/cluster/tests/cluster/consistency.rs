@@ -59,7 +59,7 @@ fn with_corrupt_follower(cluster: &mut Cluster) -> Result<(usize, usize)> {
     Ok((leader, follower))
 }
 
-fn read_near(cluster: &Cluster, node: usize, key: &str) -> Result<Value> {
+fn follower_read(cluster: &Cluster, node: usize, key: &str) -> Result<Value> {
     let mut client = cluster.client(node)?;
     client.call(&["CLIENT", "CONSISTENCY", "EVENTUAL"])?;
     Ok(client.call(&["GET", key])?)
@@ -84,8 +84,8 @@ fn a_replica_with_another_outcome_is_found_and_rebuilt_unasked() {
         })?;
         write(&mut cluster.client(follower)?, "b", 300)?;
         wait_equal(cluster)?;
-        ensure!(read_near(cluster, follower, "corrupt-me")?.as_str() == Some("right"));
-        ensure!(read_near(cluster, follower, "corrupt-mE")? == Value::Null);
+        ensure!(follower_read(cluster, follower, "corrupt-me")?.as_str() == Some("right"));
+        ensure!(follower_read(cluster, follower, "corrupt-mE")? == Value::Null);
         // It does not replay the entry again.
         cluster.node(follower).kill();
         cluster.start_node(follower)?;
@@ -124,7 +124,7 @@ fn a_difference_of_unknown_origin_is_fenced_until_an_administrator_chooses() {
             "database default, db 0, key key: not as at the leader",
         )?;
         until(WITHIN, "the fence", || {
-            read_near(cluster, follower, "key").is_ok_and(|value| value.as_str() == Some("corrupt-me"))
+            follower_read(cluster, follower, "key").is_ok_and(|value| value.as_str() == Some("corrupt-me"))
         })?;
         write(&mut cluster.client(follower)?, "d", 100)?;
         expect(
@@ -135,7 +135,7 @@ fn a_difference_of_unknown_origin_is_fenced_until_an_administrator_chooses() {
             "shard 1: equal",
         )?;
         wait_equal(cluster)?;
-        ensure!(read_near(cluster, follower, "key")?.as_str() == Some("corrupt-me"));
+        ensure!(follower_read(cluster, follower, "key")?.as_str() == Some("corrupt-me"));
         read_back(&mut cluster.client(follower)?, "d", 100)
     });
 }

@@ -232,8 +232,8 @@ fn a_monitor_sees_a_transaction_when_it_is_executed() -> Result<()> {
         .iter()
         .filter_map(|line| {
             let (head, call) = line.split_once("] ")?;
-            let numbered = head.split_once('[')?.1.split(' ').next()?;
-            Some(format!("{numbered} {call}"))
+            let db_index = head.split_once('[')?.1.split(' ').next()?;
+            Some(format!("{db_index} {call}"))
         })
         .collect();
     ensure!(

@@ -9,8 +9,8 @@
 mod calls;
 #[path = "determinism/log.rs"]
 mod log;
-#[path = "determinism/moves.rs"]
-mod moves;
+#[path = "determinism/migration.rs"]
+mod migration;
 #[path = "determinism/twins.rs"]
 mod twins;
 
@@ -27,7 +27,7 @@ use meridian_topology::Format;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use log::Log;
-use moves::Mover;
+use migration::Mover;
 
 const SEEDS: u64 = 5;
 const ENTRIES: usize = 2500;

@@ -44,7 +44,7 @@ const CALLS_PER_SEED: usize = 1500;
 /// Every so many calls some keys fall due, and everything is compared.
 const CALLS_PER_WAVE: usize = 150;
 /// The numbered databases that are used.
-const NUMBERED: u8 = 3;
+const DB_INDEX: u8 = 3;
 
 /// How replies of a command are compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,11 +110,11 @@ impl Pair {
         Pair { bare: Bare::new(protocol, wall_ms()), redis: client, selected: 0, seed, trace: Vec::new() }
     }
 
-    fn select(&mut self, numbered: u8) {
-        self.bare.numbered = numbered;
-        if self.selected != numbered {
-            self.redis.call(&[b"SELECT", numbered.to_string().as_bytes()]);
-            self.selected = numbered;
+    fn select(&mut self, db_index: u8) {
+        self.bare.db_index = db_index;
+        if self.selected != db_index {
+            self.redis.call(&[b"SELECT", db_index.to_string().as_bytes()]);
+            self.selected = db_index;
         }
     }
 
@@ -284,8 +284,8 @@ impl Pair {
 
     /// Compares everything that can be seen of every key. Looking also makes Redis forget what has expired.
     fn compare_state(&mut self) {
-        for numbered in 0..NUMBERED {
-            self.select(numbered);
+        for db_index in 0..DB_INDEX {
+            self.select(db_index);
             let mut lines: Vec<Vec<&[u8]>> = Vec::new();
             for key in KEYS.map(str::as_bytes) {
                 let of_key: [&[u8]; 6] = [b"TYPE", b"GET", b"PTTL", b"STRLEN", b"HGETALL", b"SMEMBERS"];
@@ -431,7 +431,7 @@ fn run(redis: &Redis, protocol: Protocol, seed: u64) {
     let mut pair = Pair::new(redis, protocol, seed);
     for step in 1..=CALLS_PER_SEED {
         if random.random_bool(0.1) {
-            pair.select(random.random_range(0..NUMBERED));
+            pair.select(random.random_range(0..DB_INDEX));
         }
         pair.bare.read_outside = random.random_bool(0.5);
         let command = EngineCommand::ALL[random.random_range(0..EngineCommand::ALL.len())];

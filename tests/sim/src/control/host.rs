@@ -49,7 +49,7 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     world.members.lock().insert(host, Arc::clone(&member));
     tokio::select! {
         () = member.to_restart() => Action::Start(host),
-        reason = member.met_stranger() => {
+        reason = member.incompatibility() => {
             world.note(format!("host {host} ends: {reason}"));
             Action::Kill(host)
         }

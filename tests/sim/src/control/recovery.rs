@@ -80,7 +80,7 @@ async fn dismiss(operator: &Operator, lost: &[NodeId]) -> Result<(), String> {
     let known: Vec<NodeId> = lost
         .iter()
         .copied()
-        .filter(|node| map.nodes.contains_key(node) && !map.has_dismissed(*node))
+        .filter(|node| map.nodes.contains_key(node) && !map.is_decommissioned(*node))
         .collect();
     let is_done = known.is_empty() || operator.mark(&known, NodeState::Lost).await;
     is_done.then_some(()).ok_or_else(|| "the lost nodes are not dismissed".to_owned())

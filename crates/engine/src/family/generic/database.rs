@@ -5,7 +5,7 @@ use meridian_topology::Slot;
 
 use crate::{
     family::Outcome,
-    keyspace::{NUMBERED_COUNT, Reader, Writer},
+    keyspace::{DB_COUNT, Reader, Writer},
 };
 
 pub(crate) fn dbsize(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -40,9 +40,9 @@ pub(crate) fn flushdb(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
 
 pub(crate) fn flushall(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     check_mode(args)?;
-    let selected = writer.numbered();
-    for numbered in 0..NUMBERED_COUNT {
-        writer.select(numbered);
+    let selected = writer.db_index();
+    for db_index in 0..DB_COUNT {
+        writer.select(db_index);
         writer.flush();
     }
     writer.select(selected);
@@ -57,10 +57,10 @@ pub(crate) fn swapdb(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     };
     let first = number(&args[0], "ERR invalid first DB index")?;
     let second = number(&args[1], "ERR invalid second DB index")?;
-    let numbered = |number: i32| {
-        u8::try_from(number).ok().filter(|number| *number < NUMBERED_COUNT).ok_or(ReplyError::DB_OUT_OF_RANGE)
+    let db_index = |number: i32| {
+        u8::try_from(number).ok().filter(|number| *number < DB_COUNT).ok_or(ReplyError::DB_OUT_OF_RANGE)
     };
-    writer.swap(numbered(first)?, numbered(second)?);
+    writer.swap(db_index(first)?, db_index(second)?);
     reply.ok();
     Ok(())
 }

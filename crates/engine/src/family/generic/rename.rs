@@ -4,7 +4,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use crate::{
     effect::EventClass,
-    family::{Outcome, numbered_database},
+    family::{Outcome, parse_db_index},
     keyspace::Writer,
 };
 
@@ -38,7 +38,7 @@ fn rename_key(writer: &mut Writer<'_>, args: Args<'_>, replace: bool) -> Result<
 }
 
 pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let source = writer.numbered();
+    let source = writer.db_index();
     let mut target = source;
     let mut replace = false;
     let options = args.from(2);
@@ -49,7 +49,7 @@ pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         } else if option.eq_ignore_ascii_case(b"DB")
             && let Some(number) = rest.next()
         {
-            target = numbered_database(number, ReplyError::DB_OUT_OF_RANGE)?;
+            target = parse_db_index(number, ReplyError::DB_OUT_OF_RANGE)?;
         } else {
             return Err(ReplyError::SYNTAX);
         }
@@ -79,8 +79,8 @@ pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn move_key(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let source = writer.numbered();
-    let target = numbered_database(&args[1], ReplyError::DB_OUT_OF_RANGE)?;
+    let source = writer.db_index();
+    let target = parse_db_index(&args[1], ReplyError::DB_OUT_OF_RANGE)?;
     if source == target {
         return Err(ReplyError::SAME_OBJECT);
     }

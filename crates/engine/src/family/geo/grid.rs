@@ -16,7 +16,7 @@ const LATITUDE_TEXTBOOK: f64 = 90.0;
 
 /// A place in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Place {
+pub(super) struct Coordinates {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
@@ -77,11 +77,11 @@ fn bits_of(score: f64) -> u64 {
 
 impl Cell {
     /// The cell that a place is in.
-    pub(super) fn of(place: Place, step: u32) -> Cell {
+    pub(super) fn of(place: Coordinates, step: u32) -> Cell {
         Cell::within(place, step, LATITUDE_MAX)
     }
 
-    fn within(place: Place, step: u32, latitude_max: f64) -> Cell {
+    fn within(place: Coordinates, step: u32, latitude_max: f64) -> Cell {
         let part = |degrees: f64, max: f64| ((degrees + max) / (max + max) * (1_u64 << step) as f64) as u32;
         Cell { column: part(place.longitude, LONGITUDE_MAX), row: part(place.latitude, latitude_max), step }
     }
@@ -124,11 +124,11 @@ impl Cell {
     }
 }
 
-impl Place {
+impl Coordinates {
     /// The place that a score stands for: the middle of its cell.
-    pub(super) fn of_score(score: f64) -> Place {
+    pub(super) fn of_score(score: f64) -> Coordinates {
         let Edges { west, east, south, north } = Cell::of_score(score).edges();
-        Place {
+        Coordinates {
             longitude: ((west + east) / 2.0).clamp(-LONGITUDE_MAX, LONGITUDE_MAX),
             latitude: ((south + north) / 2.0).clamp(-LATITUDE_MAX, LATITUDE_MAX),
         }
@@ -150,7 +150,7 @@ impl Place {
     }
 
     /// The way over the sphere, in metres.
-    pub(super) fn distance(self, other: Place) -> f64 {
+    pub(super) fn distance(self, other: Coordinates) -> f64 {
         let radians = |degrees: f64| degrees * (std::f64::consts::PI / 180.0);
         let (from, to) = (radians(self.latitude), radians(other.latitude));
         let u = libm::sin((to - from) / 2.0);
@@ -166,11 +166,11 @@ mod tests {
 
     #[test]
     fn scores_are_those_of_redis() {
-        let palermo = Place { longitude: 13.361389, latitude: 38.115556 };
-        let catania = Place { longitude: 15.087269, latitude: 37.502669 };
+        let palermo = Coordinates { longitude: 13.361389, latitude: 38.115556 };
+        let catania = Coordinates { longitude: 15.087269, latitude: 37.502669 };
         assert_eq!(palermo.score(), 3_479_099_956_230_698.0);
         assert_eq!(catania.score(), 3_479_447_370_796_909.0);
-        let (palermo, catania) = (Place::of_score(palermo.score()), Place::of_score(catania.score()));
+        let (palermo, catania) = (Coordinates::of_score(palermo.score()), Coordinates::of_score(catania.score()));
         assert_eq!(&palermo.text(), b"sqc8b49rny0");
         assert_eq!(format!("{:.4}", palermo.distance(catania)), "166274.1516");
     }

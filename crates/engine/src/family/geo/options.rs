@@ -3,7 +3,7 @@
 use meridian_command::{Args, EngineCommand, ReplyError, number::parse_f64};
 
 use super::{
-    grid::Place,
+    grid::Coordinates,
     place,
     shape::{Extent, Shape},
     unit,
@@ -37,12 +37,12 @@ pub(super) struct Options<'a> {
 #[derive(Debug, Default)]
 struct Area {
     from_member: bool,
-    center: Option<Place>,
+    center: Option<Coordinates>,
     extent: Option<(Extent, f64)>,
 }
 
-fn center_of(set: &SortedSet, member: &[u8]) -> Result<Place, ReplyError> {
-    set.score(member).map(Place::of_score).ok_or(ReplyError::GEO_NO_MEMBER)
+fn center_of(set: &SortedSet, member: &[u8]) -> Result<Coordinates, ReplyError> {
+    set.score(member).map(Coordinates::of_score).ok_or(ReplyError::GEO_NO_MEMBER)
 }
 
 fn circle(radius: &[u8], name: &[u8]) -> Result<(Extent, f64), ReplyError> {

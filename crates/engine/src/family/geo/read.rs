@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
-use super::{grid::Place, unit, write_distance, write_place};
+use super::{grid::Coordinates, unit, write_distance, write_place};
 use crate::{family::Outcome, keyspace::Reader, value::SortedSet};
 
 pub(crate) fn geodist(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -12,7 +12,7 @@ pub(crate) fn geodist(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrit
         _ => return Err(ReplyError::SYNTAX),
     };
     let set = reader.collection::<SortedSet>(&args[0])?;
-    let place = |member: &[u8]| set.as_deref().and_then(|set| set.score(member)).map(Place::of_score);
+    let place = |member: &[u8]| set.as_deref().and_then(|set| set.score(member)).map(Coordinates::of_score);
     match (place(&args[1]), place(&args[2])) {
         (Some(one), Some(other)) => write_distance(reply, one.distance(other), unit),
         _ => reply.null(),
@@ -38,13 +38,13 @@ fn each_place(
     reader: &Reader<'_>,
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
-    each: impl Fn(&mut ReplyWriter<'_>, Option<Place>),
+    each: impl Fn(&mut ReplyWriter<'_>, Option<Coordinates>),
 ) -> Outcome {
     let set = reader.collection::<SortedSet>(&args[0])?;
     let members = args.from(1);
     reply.array(members.len());
     for member in members.iter() {
-        each(reply, set.as_deref().and_then(|set| set.score(member)).map(Place::of_score));
+        each(reply, set.as_deref().and_then(|set| set.score(member)).map(Coordinates::of_score));
     }
     Ok(())
 }

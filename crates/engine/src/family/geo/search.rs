@@ -3,7 +3,7 @@
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use super::{
-    grid::Place,
+    grid::Coordinates,
     options::{Options, Sort},
     shape::Shape,
     write_distance, write_place,
@@ -38,7 +38,7 @@ fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result
         }
         set.visit(start..end, false, |member, score| {
             paid = meter.spend(MEASURE + member.len() / 16);
-            if let Some(metres) = shape.distance(Place::of_score(score)) {
+            if let Some(metres) = shape.distance(Coordinates::of_score(score)) {
                 found.push(Found { member: member.to_vec(), score, metres });
             }
             paid.is_ok() && (limit == 0 || found.len() < limit)
@@ -79,7 +79,7 @@ fn answer(found: &[Found], options: &Options<'_>, reply: &mut ReplyWriter<'_>) {
             reply.integer(place.score as i64);
         }
         if options.with_place {
-            write_place(reply, Place::of_score(place.score));
+            write_place(reply, Coordinates::of_score(place.score));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::f64::consts::PI;
 
-use super::grid::{Cell, EARTH_RADIUS, Place, STEP_MAX};
+use super::grid::{Cell, EARTH_RADIUS, Coordinates, STEP_MAX};
 
 /// Half of the equator, in metres, as the projection has it.
 const MERCATOR_MAX: f64 = 20_037_726.37;
@@ -17,7 +17,7 @@ pub(super) enum Extent {
 /// An area around a place.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
-    pub(super) center: Place,
+    pub(super) center: Coordinates,
     pub(super) extent: Extent,
     /// Metres in the unit of the extent.
     pub(super) unit: f64,
@@ -34,15 +34,15 @@ struct Bounds {
 
 impl Shape {
     /// How far a place is from the center, if it is inside.
-    pub(super) fn distance(&self, place: Place) -> Option<f64> {
+    pub(super) fn distance(&self, place: Coordinates) -> Option<f64> {
         match self.extent {
             Extent::Circle { radius } => {
                 let distance = self.center.distance(place);
                 (distance <= radius * self.unit).then_some(distance)
             }
             Extent::Box { width, height } => {
-                let east = place.distance(Place { longitude: self.center.longitude, ..place });
-                let north = place.distance(Place { latitude: self.center.latitude, ..place });
+                let east = place.distance(Coordinates { longitude: self.center.longitude, ..place });
+                let north = place.distance(Coordinates { latitude: self.center.latitude, ..place });
                 let outside = north > height * self.unit / 2.0 || east > width * self.unit / 2.0;
                 (!outside).then(|| self.center.distance(place))
             }
@@ -50,7 +50,7 @@ impl Shape {
     }
 
     fn bounds(&self) -> Bounds {
-        let Place { longitude, latitude } = self.center;
+        let Coordinates { longitude, latitude } = self.center;
         let (width, height) = match self.extent {
             Extent::Circle { radius } => (radius, radius),
             Extent::Box { width, height } => (width / 2.0, height / 2.0),

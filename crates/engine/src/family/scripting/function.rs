@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
-use meridian_script::{Program, Terms, last_run_work, library_head, load_library};
+use meridian_script::{Program, RunOptions, last_run_work, library_head, load_library};
 
 use super::{
     payload,
@@ -24,7 +24,7 @@ const LOAD_BYTES: usize = 64 << 20;
 
 /// The terms and the budget with which libraries are loaded.
 struct Loader<'m> {
-    terms: Terms,
+    terms: RunOptions,
     meter: &'m Meter,
 }
 
@@ -32,7 +32,7 @@ impl<'m> Loader<'m> {
     fn of(writer: &Writer<'m>) -> Loader<'m> {
         let terms = terms(&writer.reader(), writer.format(), 0);
         Loader {
-            terms: Terms { instructions: LOAD_INSTRUCTIONS, memory_bytes: LOAD_BYTES, ..terms },
+            terms: RunOptions { instructions: LOAD_INSTRUCTIONS, memory_bytes: LOAD_BYTES, ..terms },
             meter: writer.meter(),
         }
     }

@@ -17,7 +17,7 @@ use crate::{
     engine::call::{bounded, exceeds_quota},
     entry::{self, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, FORMAT_OF_WORK},
     family::generic::memory,
-    keyspace::{NUMBERED_COUNT, Reader, Writer},
+    keyspace::{DB_COUNT, Reader, Writer},
 };
 
 /// Units of work that the sandbox charges for any call.
@@ -28,7 +28,7 @@ const INTROSPECTION: u64 = 10_000;
 const LONG_KEY: usize = 1024;
 
 /// Where commands of a script are executed.
-pub(super) enum Place<'p, 'k> {
+pub(super) enum ExecutionTarget<'p, 'k> {
     /// In the log.
     Log(&'p mut Writer<'k>),
     /// Outside it.
@@ -37,7 +37,7 @@ pub(super) enum Place<'p, 'k> {
 
 /// The host of one run.
 pub(super) struct ShardHost<'p, 'k> {
-    pub(super) place: Place<'p, 'k>,
+    pub(super) place: ExecutionTarget<'p, 'k>,
     pub(super) slots: Slots,
     /// What its user may do; nothing if that is everything.
     pub(super) grant: Option<Grant>,
@@ -48,7 +48,7 @@ pub(super) struct ShardHost<'p, 'k> {
     /// The last error that a call was answered with. The script may catch it.
     pub(super) error: Option<ReplyError>,
     /// What `SELECT` chose.
-    pub(super) numbered: u8,
+    pub(super) db_index: u8,
     /// What it does depends on what it is told, and must be the same on all replicas.
     pub(super) may_write: bool,
     /// Memory was full when it began, and it has changed nothing yet: what may need more is refused.
@@ -115,7 +115,7 @@ impl Host for ShardHost<'_, '_> {
             _ => 0,
         };
         if self.is_monitored && command.spec().is_monitored() {
-            self.told.add_executed(self.numbered, words);
+            self.told.add_executed(self.db_index, words);
         }
         let args = Args::new(words.get(name..).unwrap_or_default());
         let start = reply.len();
@@ -141,8 +141,8 @@ impl Host for ShardHost<'_, '_> {
             self.error = Some(ReplyError::from_bytes(line.to_vec()));
         }
         match &self.place {
-            Place::Log(writer) => writer.reader().called_by_script(command.spec(), failed),
-            Place::Read(reader) => reader.called_by_script(command.spec(), failed),
+            ExecutionTarget::Log(writer) => writer.reader().called_by_script(command.spec(), failed),
+            ExecutionTarget::Read(reader) => reader.called_by_script(command.spec(), failed),
         }
         // The script pays for every call already, about as much as the arguments of a light command cost.
         Ok(if has_budget { (meter.work() - before).saturating_sub(PAID_BY_SCRIPT) } else { work })
@@ -152,28 +152,28 @@ impl Host for ShardHost<'_, '_> {
 impl<'k> ShardHost<'_, 'k> {
     fn meter(&self) -> &'k Meter {
         match &self.place {
-            Place::Log(writer) => writer.meter(),
-            Place::Read(reader) => reader.meter(),
+            ExecutionTarget::Log(writer) => writer.meter(),
+            ExecutionTarget::Read(reader) => reader.meter(),
         }
     }
 
     /// Charges a call before it runs.
     fn admit(&mut self, command: EngineCommand, args: Args<'_>) -> Result<(), ReplyError> {
-        let (meter, numbered) = (self.meter(), self.numbered);
+        let (meter, db_index) = (self.meter(), self.db_index);
         // Events and invalidations copy the key, and wait for the end of the entry.
         if let Some(key) = args.get(0).filter(|key| key.len() > LONG_KEY) {
             meter.hold(key.len())?;
         }
         match &mut self.place {
-            Place::Log(writer) if exceeds_quota(writer, command, args.as_slice()) => {
+            ExecutionTarget::Log(writer) if exceeds_quota(writer, command, args.as_slice()) => {
                 Err(ReplyError::OUT_OF_MEMORY)
             }
-            Place::Log(writer) => {
-                writer.select(numbered);
+            ExecutionTarget::Log(writer) => {
+                writer.select(db_index);
                 cost::admit(meter, command, args, true, || writer.reader())
             }
-            Place::Read(reader) => {
-                reader.select(numbered);
+            ExecutionTarget::Read(reader) => {
+                reader.select(db_index);
                 cost::admit(meter, command, args, true, || reader.again())
             }
         }
@@ -191,20 +191,20 @@ impl<'k> ShardHost<'_, 'k> {
     /// The format of the entry that runs the script, or the newest.
     fn format(&self) -> u8 {
         match &self.place {
-            Place::Log(writer) => writer.format(),
-            Place::Read(_) => entry::NEWEST,
+            ExecutionTarget::Log(writer) => writer.format(),
+            ExecutionTarget::Read(_) => entry::NEWEST,
         }
     }
 
     fn work(&mut self, command: EngineCommand, words: &[&[u8]]) -> u64 {
         let format = self.format();
         match &mut self.place {
-            Place::Log(writer) => {
-                writer.select(self.numbered);
+            ExecutionTarget::Log(writer) => {
+                writer.select(self.db_index);
                 work(&writer.reader(), command, words, format)
             }
-            Place::Read(reader) => {
-                reader.select(self.numbered);
+            ExecutionTarget::Read(reader) => {
+                reader.select(self.db_index);
                 work(reader, command, words, format)
             }
         }
@@ -222,7 +222,7 @@ impl<'k> ShardHost<'_, 'k> {
         reply.set_format(format);
         // In the log even a script that only reads decides how much budget the commands behind it have.
         let is_replicated =
-            self.may_write || matches!(self.place, Place::Log(_)) && format >= FORMAT_OF_BUDGETS;
+            self.may_write || matches!(self.place, ExecutionTarget::Log(_)) && format >= FORMAT_OF_BUDGETS;
         if is_replicated && is_own(command, format) {
             return Err(ReplyError::script_own(spec.name));
         }
@@ -250,11 +250,11 @@ impl<'k> ShardHost<'_, 'k> {
         }
         if command == EngineCommand::MemoryUsage && format >= FORMAT_OF_WORK {
             return match &mut self.place {
-                Place::Log(writer) => {
-                    writer.select(self.numbered);
+                ExecutionTarget::Log(writer) => {
+                    writer.select(self.db_index);
                     writer.reading(|reader| memory::data_usage(reader, args, reply))
                 }
-                Place::Read(reader) => memory::data_usage(reader, args, reply),
+                ExecutionTarget::Read(reader) => memory::data_usage(reader, args, reply),
             };
         }
         self.call(command, args, reply)
@@ -264,11 +264,11 @@ impl<'k> ShardHost<'_, 'k> {
     fn key_elsewhere<'w>(&self, spec: &CommandSpec, words: &[&'w [u8]]) -> Option<&'w [u8]> {
         let reader;
         let home = match &self.place {
-            Place::Log(writer) => {
+            ExecutionTarget::Log(writer) => {
                 reader = writer.reader();
                 reader.home()
             }
-            Place::Read(reader) => reader.home(),
+            ExecutionTarget::Read(reader) => reader.home(),
         };
         let home = home.filter(|home| home.lacks_some())?;
         let positions = spec.specified_key_positions(words).ok()?;
@@ -278,8 +278,8 @@ impl<'k> ShardHost<'_, 'k> {
     /// Tells of the keys that a command reads: clients that cache keep them as if they had read them themselves.
     fn note_read(&mut self, spec: &CommandSpec, words: &[&[u8]]) {
         let is_told = match &self.place {
-            Place::Log(writer) => writer.tells_reads(),
-            Place::Read(reader) => reader.tells_reads(),
+            ExecutionTarget::Log(writer) => writer.tells_reads(),
+            ExecutionTarget::Read(reader) => reader.tells_reads(),
         };
         if !is_told || spec.access != Access::Read {
             return;
@@ -287,11 +287,11 @@ impl<'k> ShardHost<'_, 'k> {
         let Ok(positions) = spec.specified_key_positions(words) else { return };
         let keys = positions.into_iter().map(|at| words[at]);
         match &mut self.place {
-            Place::Log(writer) => {
-                writer.select(self.numbered);
+            ExecutionTarget::Log(writer) => {
+                writer.select(self.db_index);
                 writer.read_by_script(keys);
             }
-            Place::Read(reader) => reader.read_by_script(keys),
+            ExecutionTarget::Read(reader) => reader.read_by_script(keys),
         }
     }
 
@@ -302,29 +302,29 @@ impl<'k> ShardHost<'_, 'k> {
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), ReplyError> {
         match (&mut self.place, handler(command)) {
-            (Place::Log(writer), Handler::Read(read)) => {
-                writer.select(self.numbered);
+            (ExecutionTarget::Log(writer), Handler::Read(read)) => {
+                writer.select(self.db_index);
                 writer.reading(|reader| read(reader, args, reply))
             }
-            (Place::Log(writer), Handler::Write(write) | Handler::ReadOrBlock(_, write)) => {
-                writer.select(self.numbered);
+            (ExecutionTarget::Log(writer), Handler::Write(write) | Handler::ReadOrBlock(_, write)) => {
+                writer.select(self.db_index);
                 args.iter().for_each(|arg| writer.chain().add_bytes(arg));
                 write(writer, args, reply)
             }
             // Only entries before format 5 come here, for scripts that do not write.
-            (Place::Log(writer), Handler::Local(read)) => {
-                writer.select(self.numbered);
+            (ExecutionTarget::Log(writer), Handler::Local(read)) => {
+                writer.select(self.db_index);
                 writer.reading(|reader| answer_locally(read, reader, args, reply))
             }
-            (Place::Read(reader), Handler::Local(read)) => {
-                reader.select(self.numbered);
+            (ExecutionTarget::Read(reader), Handler::Local(read)) => {
+                reader.select(self.db_index);
                 answer_locally(read, reader, args, reply)
             }
-            (Place::Read(reader), Handler::Read(read) | Handler::ReadOrBlock(read, _)) => {
-                reader.select(self.numbered);
+            (ExecutionTarget::Read(reader), Handler::Read(read) | Handler::ReadOrBlock(read, _)) => {
+                reader.select(self.db_index);
                 read(reader, args, reply)
             }
-            (Place::Read(_), Handler::Write(_)) => Err(ReplyError::SCRIPT_RO_WRITES),
+            (ExecutionTarget::Read(_), Handler::Write(_)) => Err(ReplyError::SCRIPT_RO_WRITES),
         }
     }
 
@@ -366,7 +366,7 @@ impl<'k> ShardHost<'_, 'k> {
         Some(match command {
             _ if is_introspection(command)
                 && format >= FORMAT_OF_CONSISTENCY
-                && matches!(self.place, Place::Log(_)) =>
+                && matches!(self.place, ExecutionTarget::Log(_)) =>
             {
                 Err(ReplyError::script_own(command.spec().name))
             }
@@ -417,8 +417,8 @@ impl<'k> ShardHost<'_, 'k> {
 
     fn now_ms(&self) -> u64 {
         match &self.place {
-            Place::Log(writer) => writer.time_ms(),
-            Place::Read(reader) => reader.now_ms(),
+            ExecutionTarget::Log(writer) => writer.time_ms(),
+            ExecutionTarget::Read(reader) => reader.now_ms(),
         }
     }
 
@@ -430,7 +430,7 @@ impl<'k> ShardHost<'_, 'k> {
         args: Args<'_>,
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), ReplyError> {
-        let Place::Log(writer) = &mut self.place else { return Err(ReplyError::SCRIPT_RO_WRITES) };
+        let ExecutionTarget::Log(writer) = &mut self.place else { return Err(ReplyError::SCRIPT_RO_WRITES) };
         writer.meter().hold(args[0].len() + args[1].len() + cost::ELEMENT_BYTES * 4)?;
         writer.publish(shard, &args[0], &args[1]);
         reply.integer(0);
@@ -439,8 +439,8 @@ impl<'k> ShardHost<'_, 'k> {
 
     fn select(&mut self, number: &[u8]) -> Result<(), ReplyError> {
         let number = parse_i64(number).ok_or(ReplyError::NOT_AN_INTEGER)?;
-        let number = u8::try_from(number).ok().filter(|number| *number < NUMBERED_COUNT);
-        self.numbered = number.ok_or(ReplyError::DB_OUT_OF_RANGE)?;
+        let number = u8::try_from(number).ok().filter(|number| *number < DB_COUNT);
+        self.db_index = number.ok_or(ReplyError::DB_OUT_OF_RANGE)?;
         Ok(())
     }
 }

@@ -7,10 +7,10 @@ use meridian_command::{
     acl::{Grant, ScriptReport},
     number::parse_i64,
 };
-use meridian_script::{Call, Program, ScriptFlags, Terms, call_function, eval as run_script, last_run_work};
+use meridian_script::{Call, Program, ScriptFlags, RunOptions, call_function, eval as run_script, last_run_work};
 
 use super::{
-    host::{Place, ShardHost},
+    host::{ExecutionTarget, ShardHost},
     script::{compile, remember},
     slots::Slots,
 };
@@ -79,12 +79,12 @@ pub(super) fn text_of<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
 }
 
 /// The terms of a run: the settings, as far as the budget of the command allows.
-pub(super) fn terms(reader: &Reader<'_>, format: u8, seed: u64) -> Terms {
+pub(super) fn terms(reader: &Reader<'_>, format: u8, seed: u64) -> RunOptions {
     let (settings, meter) = (reader.settings(), reader.meter());
     let instructions = u64::try_from(settings.script_max_instructions).unwrap_or_default();
     let memory_bytes = usize::try_from(settings.script_max_memory).unwrap_or_default();
     let memory = meter.limits().memory;
-    Terms {
+    RunOptions {
         format,
         seed,
         // The error of the first script names its own limit, although its arguments have cost a little.
@@ -202,22 +202,22 @@ fn in_log(
     Bounds { slots, grant, is_monitored }: Bounds,
     may_write: bool,
     full: bool,
-    run: impl FnOnce(&mut ShardHost<'_, '_>, &Terms) -> Outcome,
+    run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions) -> Outcome,
 ) -> Outcome {
     let terms = terms(&writer.reader(), writer.format(), writer.random().next());
-    let (numbered, meter) = (writer.numbered(), writer.meter());
+    let (db_index, meter) = (writer.db_index(), writer.meter());
     let (outcome, told) = writer.without_blocking(|writer| {
         let told = ScriptReport::default();
-        let place = Place::Log(writer);
+        let place = ExecutionTarget::Log(writer);
         let error = None;
         let mut host =
-            ShardHost { place, slots, grant, is_monitored, told, error, numbered, may_write, full };
+            ShardHost { place, slots, grant, is_monitored, told, error, db_index, may_write, full };
         let outcome = metered(meter, || run(&mut host, &terms));
         host.tell_error(outcome.as_ref().err());
         (outcome, host.told)
     });
     writer.tell(told);
-    writer.select(numbered);
+    writer.select(db_index);
     outcome
 }
 
@@ -301,7 +301,7 @@ fn outside(
     reader: &Reader<'_>,
     Bounds { slots, grant, is_monitored }: Bounds,
     function: Option<FunctionCall>,
-    run: impl FnOnce(&mut ShardHost<'_, '_>, &Terms) -> Outcome,
+    run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions) -> Outcome,
 ) -> Outcome {
     #[expect(clippy::disallowed_methods, reason = "this script runs outside the log")]
     let (running, database) = reader.running(Local::unobservable());
@@ -309,10 +309,10 @@ fn outside(
     let mut terms = terms(reader, NEWEST, reader.random().next());
     terms.kill = Some(Arc::clone(&guard.kill));
     let mut inner = reader.again();
-    let numbered = inner.numbered();
-    let (place, told, error) = (Place::Read(&mut inner), ScriptReport::default(), None);
+    let db_index = inner.db_index();
+    let (place, told, error) = (ExecutionTarget::Read(&mut inner), ScriptReport::default(), None);
     let (may_write, full) = (false, false);
-    let mut host = ShardHost { place, slots, grant, is_monitored, told, error, numbered, may_write, full };
+    let mut host = ShardHost { place, slots, grant, is_monitored, told, error, db_index, may_write, full };
     let outcome = metered(reader.meter(), || run(&mut host, &terms));
     host.tell_error(outcome.as_ref().err());
     if outcome.is_err() && guard.is_killed() {

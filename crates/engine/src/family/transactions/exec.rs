@@ -12,26 +12,26 @@ use crate::{
 
 /// A key that must not have changed since a moment.
 struct Condition<'a> {
-    numbered: u8,
+    db_index: u8,
     moment: u64,
     key: &'a [u8],
 }
 
 /// `conditions records`: executes the records one after the other if every condition holds, and ends their watches.
 ///
-/// A condition is `numbered u8 | moment (LEB128) | length (LEB128) | key`.
+/// A condition is `db_index u8 | moment (LEB128) | length (LEB128) | key`.
 pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let conditions = conditions(&args[0])?;
     let queued = Queued::check(&args[1])?;
     let refused = writer.is_full() && queued.needs_memory;
     let mut holds = true;
     for condition in &conditions {
-        writer.select(condition.numbered);
+        writer.select(condition.db_index);
         // What has expired by now is reclaimed first, so that its going is noted.
         writer.exists(writer.key(condition.key));
         let database = writer.database();
         let watched = &mut writer.key_watch().watched;
-        holds &= watched.holds(database, condition.numbered, condition.key, condition.moment);
+        holds &= watched.holds(database, condition.db_index, condition.key, condition.moment);
     }
     end_watches(writer, &conditions);
     if refused {
@@ -109,7 +109,7 @@ impl Queued {
 fn end_watches(writer: &mut Writer<'_>, conditions: &[Condition<'_>]) {
     for condition in conditions {
         let database = writer.database();
-        writer.key_watch().watched.unwatch(database, condition.numbered, condition.key);
+        writer.key_watch().watched.unwatch(database, condition.db_index, condition.key);
     }
 }
 
@@ -124,8 +124,8 @@ fn conditions(bytes: &[u8]) -> Result<Vec<Condition<'_>>, ReplyError> {
     let mut conditions = Vec::new();
     while !input.is_empty() {
         let mut next = || {
-            let (numbered, moment) = (input.byte()?, input.varint()?);
-            Ok(Condition { numbered, moment, key: input.bytes()? })
+            let (db_index, moment) = (input.byte()?, input.varint()?);
+            Ok(Condition { db_index, moment, key: input.bytes()? })
         };
         let condition = next().map_err(|_: crate::CorruptSnapshot| ReplyError::INTERNAL_MALFORMED)?;
         conditions.push(condition);

@@ -181,7 +181,7 @@ fn fingerprint(call: &Record<'_>, format: u8) -> Result<u128, ReplyError> {
 fn note(hasher: &mut SipHasher13, record: &Record<'_>) {
     let args = record.args();
     hasher.write(&record.head.command.id().to_le_bytes());
-    hasher.write(&[record.head.numbered]);
+    hasher.write(&[record.head.db_index]);
     hasher.write(&(args.len() as u32).to_le_bytes());
     for (place, arg) in args.iter().enumerate() {
         let arg = match record.head.command.spec().route {

@@ -27,7 +27,7 @@ struct Form {
 
 /// A range that was asked for.
 #[derive(Debug)]
-struct Wanted<'a> {
+struct RangeRequest<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
@@ -35,9 +35,9 @@ struct Wanted<'a> {
     limit: Option<(i64, i64)>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> RangeRequest<'a> {
     /// `low high option...`
-    fn read(args: Args<'a>, form: Form) -> Result<Wanted<'a>, ReplyError> {
+    fn read(args: Args<'a>, form: Form) -> Result<RangeRequest<'a>, ReplyError> {
         let (mut by, mut reverse) = (form.by, form.reverse);
         let (mut with_scores, mut limit) = (false, None);
         let mut rest = args.as_slice().get(2..).unwrap_or_default();
@@ -73,7 +73,7 @@ impl<'a> Wanted<'a> {
         let swapped = reverse && by != By::Rank;
         let [low, high, ..] = *args.as_slice() else { return Err(ReplyError::SYNTAX) };
         let (low, high) = if swapped { (high, low) } else { (low, high) };
-        Ok(Wanted { bounds: Bounds::read(by, low, high)?, reverse, with_scores, limit })
+        Ok(RangeRequest { bounds: Bounds::read(by, low, high)?, reverse, with_scores, limit })
     }
 
     fn ranks(&self, set: &SortedSet, format: u8) -> Range<usize> {
@@ -91,7 +91,7 @@ impl<'a> Wanted<'a> {
 }
 
 fn answer(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form: Form) -> Outcome {
-    let wanted = Wanted::read(args.from(1), form)?;
+    let wanted = RangeRequest::read(args.from(1), form)?;
     let Some(set) = reader.collection::<SortedSet>(&args[0])? else {
         reply.array(0);
         return Ok(());
@@ -132,7 +132,7 @@ pub(crate) fn zrevrangebylex(reader: &Reader<'_>, args: Args<'_>, reply: &mut Re
 
 pub(crate) fn zrangestore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let form = Form { stores: true, limits_ranks: reply.is_lenient(), ..Form::default() };
-    let wanted = Wanted::read(args.from(2), form)?;
+    let wanted = RangeRequest::read(args.from(2), form)?;
     let result = writer.reading(|reader| {
         let mut result = SortedSet::default();
         if let Some(set) = reader.collection::<SortedSet>(&args[1])? {

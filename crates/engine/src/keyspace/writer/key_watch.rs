@@ -3,12 +3,12 @@
 use meridian_command::ReplyWriter;
 use meridian_topology::DatabaseId;
 
-use super::{Key, Keyspace, Shared, Writer};
+use super::{Key, Keyspace, StoreContext, Writer};
 use crate::{
     effect::{Effect, KeyAt},
     family::Outcome,
     key_watch::{Block, KeyWatch, Origin},
-    keyspace::Place,
+    keyspace::MemberPosition,
     migration::Change,
 };
 
@@ -63,9 +63,9 @@ impl Writer<'_> {
 
     /// A script has read the keys.
     pub(crate) fn read_by_script<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
-        let (database, numbered) = (DatabaseId(self.database.id), self.numbered);
+        let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
         for key in keys {
-            self.shared.effects.push(|| Effect::Read(KeyAt { database, numbered, key: key.into() }));
+            self.shared.effects.push(|| Effect::Read(KeyAt { database, db_index, key: key.into() }));
         }
     }
 
@@ -77,7 +77,7 @@ impl Writer<'_> {
     /// The type of a key's value, without noting that it was used.
     pub(crate) fn type_of(&mut self, key: Key<'_>) -> Option<&'static str> {
         let position = self.position(key)?;
-        let table = self.database.keyspace(self.numbered)?.table(key.place.slot)?;
+        let table = self.database.keyspace(self.db_index)?.table(key.place.slot)?;
         Some(table.at(position).value().type_name())
     }
 
@@ -87,36 +87,36 @@ impl Writer<'_> {
             return;
         }
         let id = self.database.id;
-        let kept = [one, other].map(|numbered| self.database.numbered[usize::from(numbered)].take());
-        for (at, numbered) in [one, other].into_iter().enumerate() {
+        let kept = [one, other].map(|db_index| self.database.keyspaces[usize::from(db_index)].take());
+        for (at, db_index) in [one, other].into_iter().enumerate() {
             if let Some(keyspace) = &kept[at] {
-                self.shared.forget_expiries(id, numbered, keyspace);
+                self.shared.forget_expiries(id, db_index, keyspace);
             }
         }
         let contents: Vec<&Keyspace> = kept.iter().flatten().map(|keyspace| &**keyspace).collect();
-        for numbered in [one, other] {
-            self.database.home.note(|| Change::Space { numbered });
-            self.database.home.begin_again(numbered);
-            self.shared.touch_contents(id, numbered, &contents);
+        for db_index in [one, other] {
+            self.database.home.note(|| Change::Space { db_index });
+            self.database.home.begin_again(db_index);
+            self.shared.touch_contents(id, db_index, &contents);
         }
         self.shared.walks.swapped(id, one, other);
-        for (keyspace, numbered) in kept.into_iter().zip([other, one]) {
+        for (keyspace, db_index) in kept.into_iter().zip([other, one]) {
             if let Some(keyspace) = &keyspace {
-                self.shared.note_expiries(id, numbered, keyspace);
+                self.shared.note_expiries(id, db_index, keyspace);
             }
-            self.database.numbered[usize::from(numbered)] = keyspace;
+            self.database.keyspaces[usize::from(db_index)] = keyspace;
             // Any key may have another value now.
-            self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), numbered });
+            self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
         }
     }
 }
 
-impl Shared {
+impl StoreContext {
     /// Tells those who watch or wait in a numbered database of the keys that stand in any of `contents`.
-    pub(super) fn touch_contents(&mut self, database: u32, numbered: u8, contents: &[&Keyspace]) {
+    pub(super) fn touch_contents(&mut self, database: u32, db_index: u8, contents: &[&Keyspace]) {
         let placing = &self.placing;
-        self.key_watch.touched_all(database, numbered, |key| {
-            let Place { slot, hash } = placing.of(key);
+        self.key_watch.touched_all(database, db_index, |key| {
+            let MemberPosition { slot, hash } = placing.of(key);
             let holds = |keyspace: &&Keyspace| {
                 keyspace.table(slot).is_some_and(|table| table.locate(hash, key).is_ok())
             };

@@ -3,12 +3,12 @@
 
 use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
 
-use super::{Place, Record, Writer, dues};
+use super::{MemberPosition, Record, Writer, dues};
 use crate::{
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
     idempotency::{IdempotencyKey, IdempotencyRecord},
-    keyspace::{Keyspace, NUMBERED_COUNT, OwnSettings},
-    migration::{Change, Home, Item, Rest, Standing, bytes_left, encode_changes, memory_left},
+    keyspace::{Keyspace, DB_COUNT, OwnSettings},
+    migration::{Change, Home, Item, PartialKey, HostingState, bytes_left, encode_changes, memory_left},
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -20,24 +20,24 @@ impl Writer<'_> {
 
     /// Whether the database has keys here in these slots.
     pub(crate) fn has_keys(&self, runs: &[SlotRange]) -> bool {
-        (0..NUMBERED_COUNT)
-            .filter_map(|numbered| self.database.keyspace(numbered))
+        (0..DB_COUNT)
+            .filter_map(|db_index| self.database.keyspace(db_index))
             .any(|keyspace| keyspace.keys_in(runs) > 0)
     }
 
     /// Frees so many keys, about, of slots that the shard has no more. How many are left.
     pub(crate) fn free_hidden(&mut self, count: usize) -> usize {
-        let Standing::Freeing(runs) = &self.database.home.standing else { return 0 };
+        let HostingState::Freeing(runs) = &self.database.home.standing else { return 0 };
         let runs = runs.clone();
         let mut freed = 0;
-        for numbered in 0..NUMBERED_COUNT {
-            self.select(numbered);
+        for db_index in 0..DB_COUNT {
+            self.select(db_index);
             freed += self.free_runs(&runs, count.saturating_sub(freed));
         }
-        let keyspaces = (0..NUMBERED_COUNT).filter_map(|numbered| self.database.keyspace(numbered));
+        let keyspaces = (0..DB_COUNT).filter_map(|db_index| self.database.keyspace(db_index));
         let left = keyspaces.map(|keyspace| keyspace.keys_in(&runs)).sum();
         if left == 0 {
-            self.database.home.standing = Standing::Here;
+            self.database.home.standing = HostingState::Here;
         }
         left
     }
@@ -45,12 +45,12 @@ impl Writer<'_> {
     /// Frees so many keys, about, of these slots in the numbered database.
     fn free_runs(&mut self, runs: &[SlotRange], count: usize) -> usize {
         let mut places = Vec::new();
-        let tables = self.database.keyspace(self.numbered).into_iter().flat_map(Keyspace::tables);
+        let tables = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::tables);
         for (slot, table) in tables.filter(|(slot, _)| have_slot(runs, *slot)) {
             if places.len() >= count {
                 break;
             }
-            let places_here = table.iter().map(|(hash, _)| Place { slot, hash });
+            let places_here = table.iter().map(|(hash, _)| MemberPosition { slot, hash });
             places.extend(places_here.take(count - places.len()));
         }
         places.dedup();
@@ -69,18 +69,18 @@ impl Writer<'_> {
     pub(crate) fn take_over(&mut self, items: Vec<Item>) {
         for item in items {
             match item {
-                Item::Space { numbered } => {
-                    self.select(numbered);
+                Item::Space { db_index } => {
+                    self.select(db_index);
                     match &self.database.home.standing {
-                        Standing::Importing(coming) if coming.joins => {
+                        HostingState::Importing(coming) if coming.joins => {
                             let runs = coming.runs.clone();
                             self.free_runs(&runs, usize::MAX);
                         }
                         _ => self.empty(),
                     }
                 }
-                Item::Place { numbered, place, records } => {
-                    self.select(numbered);
+                Item::Place { db_index, place, records } => {
+                    self.select(db_index);
                     self.put_place(place, records);
                 }
                 Item::Answer(name, answer) => {
@@ -95,19 +95,19 @@ impl Writer<'_> {
     }
 
     /// Makes these the keys of a place.
-    fn put_place(&mut self, place: Place, records: Vec<Record>) {
-        let (id, numbered) = (self.database.id, self.numbered);
+    fn put_place(&mut self, place: MemberPosition, records: Vec<Record>) {
+        let (id, db_index) = (self.database.id, self.db_index);
         if !self.shared.walks.is_empty() {
-            let table = self.database.keyspace(numbered).and_then(|keyspace| keyspace.table(place.slot));
-            self.shared.walks.before_write(id, numbered, place, table);
+            let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
+            self.shared.walks.before_write(id, db_index, place, table);
         }
         loop {
-            let table = self.database.keyspace(numbered).and_then(|keyspace| keyspace.table(place.slot));
+            let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
             let found = table.and_then(|table| {
                 let record = table.iter_equal(place.hash).next()?;
                 table.locate(place.hash, record.key()).ok()
             });
-            let keyspace = self.database.keyspace_mut(numbered);
+            let keyspace = self.database.keyspace_mut(db_index);
             let taken = found.and_then(|position| keyspace?.take(place.slot, position));
             let Some(record) = taken else { break };
             self.reindex(place, dues(&record), [None; 2]);
@@ -115,31 +115,31 @@ impl Writer<'_> {
         }
         for record in records {
             let dues = dues(&record);
-            let table = self.database.keyspace(numbered).and_then(|keyspace| keyspace.table(place.slot));
+            let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
             let position =
                 table.map_or(Err(Default::default()), |table| table.locate(place.hash, record.key()));
             let Err(position) = position else { continue };
             self.access.put_in(&record, self.time_ms);
-            self.database.keyspace_or_new(numbered).put(place, position, record);
+            self.database.keyspace_or_new(db_index).put(place, position, record);
             self.reindex(place, [None; 2], dues);
         }
     }
 
     /// Frees the keys of the numbered database.
     fn empty(&mut self) {
-        let (id, numbered) = (self.database.id, self.numbered);
-        let Some(keyspace) = self.database.numbered[usize::from(numbered)].take() else { return };
-        self.shared.forget_expiries(id, numbered, &keyspace);
-        if let Some(unneeded) = self.shared.walks.detach(id, numbered, keyspace) {
+        let (id, db_index) = (self.database.id, self.db_index);
+        let Some(keyspace) = self.database.keyspaces[usize::from(db_index)].take() else { return };
+        self.shared.forget_expiries(id, db_index, &keyspace);
+        if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
             self.shared.garbage.add_keyspace(unneeded);
         }
     }
 
     /// Frees all that is here of the database.
     pub(crate) fn forget_database(&mut self) {
-        let (id, selected) = (self.database.id, self.numbered);
-        for numbered in 0..NUMBERED_COUNT {
-            self.select(numbered);
+        let (id, selected) = (self.database.id, self.db_index);
+        for db_index in 0..DB_COUNT {
+            self.select(db_index);
             self.empty();
         }
         self.select(selected);
@@ -155,10 +155,10 @@ impl Writer<'_> {
     /// database.
     pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
         match &self.database.home.standing {
-            Standing::Migrating(lend) if self.format() < FORMAT_OF_CONTENTS => {
+            HostingState::Migrating(lend) if self.format() < FORMAT_OF_CONTENTS => {
                 memory_left(self.database, lend, have)
             }
-            Standing::Migrating(lend) => bytes_left(self.database, &self.shared.answers, lend, have, enough),
+            HostingState::Migrating(lend) => bytes_left(self.database, &self.shared.answers, lend, have, enough),
             _ => 0,
         }
     }
@@ -167,7 +167,7 @@ impl Writer<'_> {
     /// no watch of one holds.
     pub(crate) fn rest(&mut self, have: u64) -> Vec<u8> {
         let id = self.database.id;
-        let Standing::Closed(lend) = &self.database.home.standing else { return Vec::new() };
+        let HostingState::Closed(lend) = &self.database.home.standing else { return Vec::new() };
         let goes = |key: &[u8]| have_slot(&lend.runs, slot_of(key));
         self.shared.key_watch.end_some(self.shared.format, id, goes);
         let (mut settings, mut scripts) = (Vec::new(), Vec::new());
@@ -179,14 +179,14 @@ impl Writer<'_> {
         self.shared.scripts.encode_of(id, &mut scripts);
         let items = encode_changes(self.database, &self.shared.answers, lend, have);
         let moment = self.shared.key_watch.watched.moment();
-        Rest { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
+        PartialKey { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
     }
 
     /// Takes over what [`Writer::rest`] wrote. Where other slots of the database are, its settings and functions are already, as
     /// all shards have the same.
     pub(crate) fn take_rest(
         &mut self,
-        rest: &Rest<'_>,
+        rest: &PartialKey<'_>,
         items: Vec<Item>,
         joins: bool,
     ) -> Result<(), CorruptSnapshot> {

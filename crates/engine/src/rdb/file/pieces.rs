@@ -15,7 +15,7 @@ const PIECE_ELEMENTS: usize = 8192;
 
 /// A key of which pieces are left.
 #[derive(Debug)]
-pub(super) struct Rest {
+pub(super) struct PartialKey {
     key: Vec<u8>,
     expires_at: Option<u64>,
     source: Source,
@@ -60,10 +60,10 @@ impl<R: Read> RdbFile<R> {
                 }
             }
         };
-        self.next_piece(Rest { key, expires_at, source }, true)
+        self.next_piece(PartialKey { key, expires_at, source }, true)
     }
 
-    pub(super) fn next_piece(&mut self, mut rest: Rest, is_first: bool) -> Result<RdbItem, RdbError> {
+    pub(super) fn next_piece(&mut self, mut rest: PartialKey, is_first: bool) -> Result<RdbItem, RdbError> {
         let (payload, is_last) = match &mut rest.source {
             Source::Payloads(payloads) => (payloads.pop_front().unwrap_or_default(), payloads.is_empty()),
             Source::File { head, left } => {

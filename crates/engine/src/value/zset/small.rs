@@ -23,7 +23,7 @@ pub(super) struct Small {
 
 /// What one walk finds out about a member and a score.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct MemberPosition {
     /// Where the member stands, if it is there.
     pub(super) old: Option<Range<usize>>,
     /// Where it belongs with that score.
@@ -135,7 +135,7 @@ impl Small {
     }
 
     /// Looks for a member, and for where it belongs with a score.
-    pub(super) fn place(&self, member: &[u8], score: f64) -> Place {
+    pub(super) fn place(&self, member: &[u8], score: f64) -> MemberPosition {
         let mut members = self.iter();
         let (mut old, mut at, mut others, mut start) = (None, None, 0, 0);
         while let Some((other, other_score)) = members.next() {
@@ -150,11 +150,11 @@ impl Small {
             others += 1;
             start = members.at;
         }
-        Place { old, at: at.unwrap_or(self.bytes.len()), others }
+        MemberPosition { old, at: at.unwrap_or(self.bytes.len()), others }
     }
 
     /// Puts a member where [`Small::place`] says that it belongs with that score.
-    pub(super) fn put(&mut self, Place { old, at, .. }: Place, member: &[u8], score: f64) {
+    pub(super) fn put(&mut self, MemberPosition { old, at, .. }: MemberPosition, member: &[u8], score: f64) {
         let mut new = entry(member, score);
         let range = match old {
             None => at..at,

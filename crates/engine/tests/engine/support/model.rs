@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) database: u32,
-    pub(crate) numbered: u8,
+    pub(crate) db_index: u8,
     pub(crate) elapsed_ms: u64,
     pub(crate) words: Vec<String>,
 }
 
 impl Step {
     fn at(&self, key: &str) -> (u32, u8, String) {
-        (self.database, self.numbered, key.to_owned())
+        (self.database, self.db_index, key.to_owned())
     }
 }
 
@@ -87,7 +87,7 @@ impl Model {
                 }
             }),
             ["COPY", key, other, ..] => {
-                if step.numbered == 1 && key == other {
+                if step.db_index == 1 && key == other {
                     return Some(SAME.to_owned());
                 }
                 let value = self.keys.get(&step.at(key)).cloned();
@@ -95,7 +95,7 @@ impl Model {
                 Some(flag(value.map(|value| self.keys.insert(target, value)).is_some()))
             }
             ["MOVE", key, _] => {
-                if step.numbered == 1 {
+                if step.db_index == 1 {
                     return Some(SAME.to_owned());
                 }
                 let target = (step.database, 1, (*key).to_owned());
@@ -106,8 +106,8 @@ impl Model {
                 Some(flag(value.map(|value| self.keys.insert(target, value)).is_some()))
             }
             ["FLUSHDB"] => {
-                self.keys.retain(|(database, numbered, _), _| {
-                    (*database, *numbered) != (step.database, step.numbered)
+                self.keys.retain(|(database, db_index, _), _| {
+                    (*database, *db_index) != (step.database, step.db_index)
                 });
                 Some("+OK\r\n".to_owned())
             }

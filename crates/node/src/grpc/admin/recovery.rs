@@ -47,7 +47,7 @@ pub(super) async fn go_on_alone(
     }
     let map = member.current_map.map();
     // Meta comes first: until then nobody can say in the map who is lost.
-    if shard != ShardId::META && !lost.iter().all(|node| map.has_dismissed(*node)) {
+    if shard != ShardId::META && !lost.iter().all(|node| map.is_decommissioned(*node)) {
         return refuse("the map does not say yet who is lost".to_owned());
     }
     let last = member.log.group(shard.0).state().last;

@@ -7,7 +7,7 @@ use futures_util::{Stream, stream};
 use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus};
 use meridian_router::{
     limits::PIECE_BYTES,
-    local::{NearAnswer, Replica, Shown, Wanted},
+    local::{FollowerReadReply, Replica, ReadPoint, ReadBound},
 };
 use meridian_topology::{DatabaseId, ShardId};
 use tonic::Status;
@@ -27,7 +27,7 @@ pub(super) async fn read(
         (_, None) => behind,
         (_, Some(shard)) => {
             let max_age = request.max_age_ms.map(Duration::from_millis);
-            let wanted = Wanted { index: request.min_index, max_age, slot_version: request.slot_version };
+            let wanted = ReadBound { index: request.min_index, max_age, slot_version: request.slot_version };
             match read_at(shard, DatabaseId(request.database), wanted, request.commands).await {
                 Some((replies, shown)) => ExecResponse {
                     status: ExecStatus::Done.into(),
@@ -46,14 +46,14 @@ pub(super) async fn read(
 async fn read_at(
     shard: Arc<dyn Replica>,
     database: DatabaseId,
-    wanted: Wanted,
+    wanted: ReadBound,
     commands: Bytes,
-) -> Option<(Bytes, Shown)> {
+) -> Option<(Bytes, ReadPoint)> {
     let mut replies = Vec::with_capacity(commands.len() * 2 + 64);
-    match shard.read_near(database, wanted, &commands, &mut replies) {
-        NearAnswer::Done(shown) => Some((replies.into(), shown)),
-        NearAnswer::Later => shard.read_near_soon(database, wanted, commands).await,
-        NearAnswer::Behind => None,
+    match shard.follower_read(database, wanted, &commands, &mut replies) {
+        FollowerReadReply::Done(shown) => Some((replies.into(), shown)),
+        FollowerReadReply::Later => shard.read_near_soon(database, wanted, commands).await,
+        FollowerReadReply::Behind => None,
     }
 }
 

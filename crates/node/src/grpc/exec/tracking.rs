@@ -8,8 +8,8 @@ use std::{
     },
 };
 
-use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus, Touched as WireTouched, TrackingAsked};
-use meridian_router::local::{Outcome, Replica, Touched, Tracker};
+use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus, TouchedKeys as WireTouched, TrackingAsked};
+use meridian_router::local::{Outcome, Replica, TouchedKeys, Tracker};
 use meridian_topology::ShardId;
 use tokio::sync::mpsc;
 
@@ -47,7 +47,7 @@ impl InvalidationSender {
 }
 
 impl Tracker for InvalidationSender {
-    fn touched(&self, touched: &[Touched]) {
+    fn touched(&self, touched: &[TouchedKeys]) {
         if self.cut.load(Ordering::Acquire) {
             return;
         }
@@ -67,8 +67,8 @@ impl Tracker for InvalidationSender {
     }
 }
 
-fn wire(touched: &Touched) -> WireTouched {
-    let Touched { session, sequence, changed, read, flushed, database } = touched.clone();
+fn wire(touched: &TouchedKeys) -> WireTouched {
+    let TouchedKeys { session, sequence, changed, read, flushed, database } = touched.clone();
     WireTouched { session, sequence, changed, read, flushed, database: database.0 }
 }
 

@@ -9,13 +9,13 @@ use super::*;
 #[derive(Debug)]
 struct Nobody;
 
-impl Sink for Nobody {
+impl OutcomeSink for Nobody {
     fn complete(self: Arc<Self>, _: u64, _: Outcome) {}
 }
 
 fn batch(lane: u32, command: EngineCommand, args: &[&[u8]]) -> Batch {
     let mut commands = Vec::new();
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut commands, head, args.iter().copied());
     Batch {
         database: DatabaseId::DEFAULT,

@@ -70,7 +70,7 @@ fn check_reads(db: &DatabaseState, user: Option<&User>) -> Result<(), ReplyError
     let Some(level) = user.and_then(User::reads) else { return Ok(()) };
     let known = level.parse::<ReadLevel>();
     known.map_err(|error| ReplyError::from_text(format!("ERR Error in ACL SETUSER modifier: {error}")))?;
-    match db.process.router.reads_near() {
+    match db.process.router.allows_follower_reads() {
         true => Ok(()),
         false => Err(ReplyError::new("ERR users have read levels once all nodes run this version")),
     }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_router::pubsub::Space;
+use meridian_router::pubsub::ChannelSpace;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 
 use crate::{
@@ -95,7 +95,7 @@ fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
     for (id, space, name) in db.pubsub.table.names_of(&listeners) {
         let Some(client) = db.clients.get(id) else { continue };
         let Some(next) = now.get(&client.account().name) else { continue };
-        if !next.rules.permits_channel(&name, space == Space::Patterns) {
+        if !next.rules.permits_channel(&name, space == ChannelSpace::Patterns) {
             close(&client, "its user may not listen to this any more");
         }
     }

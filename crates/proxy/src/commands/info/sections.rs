@@ -3,7 +3,7 @@
 use std::{fmt::Write, sync::atomic::Ordering};
 
 use meridian_command::{MODULES, Module, REDIS_VERSION, lookup};
-use meridian_router::pubsub::Space;
+use meridian_router::pubsub::ChannelSpace;
 use meridian_rt::clock::wall_micros;
 
 use super::{InfoReport, InfoSection, SectionVisibility};
@@ -273,9 +273,9 @@ fn stats(report: &InfoReport, out: &mut String) {
         "current_eviction_exceeded_time" => 0,
         "keyspace_hits" => counted.hits,
         "keyspace_misses" => counted.misses,
-        "pubsub_channels" => channels.count(Space::Channels),
-        "pubsub_patterns" => channels.count(Space::Patterns),
-        "pubsubshard_channels" => channels.count(Space::ShardChannels),
+        "pubsub_channels" => channels.count(ChannelSpace::Channels),
+        "pubsub_patterns" => channels.count(ChannelSpace::Patterns),
+        "pubsubshard_channels" => channels.count(ChannelSpace::ShardChannels),
         "latest_fork_usec" => 0,
         "total_forks" => 0,
         "migrate_cached_sockets" => 0,

@@ -1,10 +1,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use meridian_topology::{ClusterMap, Database, ShardId, ShardInfo, SlotMap, Whereabouts};
+use meridian_topology::{ClusterMap, Database, ShardId, ShardInfo, SlotMap, SlotOwner};
 
 use super::*;
-use crate::{Caches, Link, Part, redirect::slot_overrides::SlotOverrides, router::LeaderFinder};
+use crate::{ClientCaches, Link, Part, redirect::slot_overrides::SlotOverrides, router::LeaderFinder};
 
 #[derive(Debug)]
 struct Nobody;
@@ -16,11 +16,11 @@ impl LeaderFinder for Nobody {
         meridian_rt::clock::Instant::now() + std::time::Duration::from_secs(5)
     }
 
-    fn caches(&self) -> Option<Arc<dyn Caches>> {
+    fn caches(&self) -> Option<Arc<dyn ClientCaches>> {
         None
     }
 
-    fn redirect(&self, _: Part, _: Arc<Link>, _: Whereabouts) {}
+    fn redirect(&self, _: Part, _: Arc<Link>, _: SlotOwner) {}
 }
 
 const SHOP: DatabaseId = DatabaseId(3);
@@ -40,7 +40,7 @@ fn table(shards: u32) -> Table {
 
 fn record(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let head = Head { command, protocol: Protocol::Resp2, numbered: 3 };
+    let head = Head { command, protocol: Protocol::Resp2, db_index: 3 };
     wire::encode(&mut bytes, head, args.iter().copied());
     bytes
 }

@@ -13,25 +13,25 @@ use super::{Credentials, MaybeTls, peers};
 use crate::net::{TcpListener, TcpStream};
 
 /// How long a client may take to begin with TLS.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long somebody who speaks no TLS may take to receive the reason.
-const TELL_WITHIN: Duration = Duration::from_secs(1);
+const REFUSAL_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first byte of a TLS connection: a record of the handshake.
 const HANDSHAKE: u8 = 22;
 
 /// Where clients are served, and how.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct ListenEndpoint {
     /// Port 0 is any free one.
     pub address: SocketAddr,
     /// With them, clients are served by TLS only.
     pub tls: Option<Arc<Credentials>>,
 }
 
-impl From<SocketAddr> for Place {
+impl From<SocketAddr> for ListenEndpoint {
     /// Without TLS.
-    fn from(address: SocketAddr) -> Place {
-        Place { address, tls: None }
+    fn from(address: SocketAddr) -> ListenEndpoint {
+        ListenEndpoint { address, tls: None }
     }
 }
 
@@ -47,7 +47,7 @@ impl Listener {
     ///
     /// # Errors
     /// If that is not possible.
-    pub async fn bind(place: Place) -> io::Result<Listener> {
+    pub async fn bind(place: ListenEndpoint) -> io::Result<Listener> {
         let socket = TcpListener::bind(place.address).await?;
         Ok(Listener { address: socket.local_addr()?, socket, tls: place.tls })
     }
@@ -121,7 +121,7 @@ impl Accepted {
             Protocol::Http => &current.http_server,
         };
         let peer = self.stream.peer_addr().ok();
-        let opened = timeout(HANDSHAKE_WITHIN, Box::pin(begin(self.stream, config, advice))).await;
+        let opened = timeout(HANDSHAKE_TIMEOUT, Box::pin(begin(self.stream, config, advice))).await;
         let why = match opened {
             Ok(Ok(stream)) => {
                 stream.peer_der().into_iter().for_each(|der| credentials.clients.note(der));
@@ -174,7 +174,7 @@ pub(super) async fn tell(stream: &mut TcpStream, words: &[u8]) {
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    if !matches!(timeout(TELL_WITHIN, told).await, Ok(Ok(()))) {
+    if !matches!(timeout(REFUSAL_WRITE_TIMEOUT, told).await, Ok(Ok(()))) {
         tracing::debug!("a connection without TLS did not take the reason");
     }
 }

@@ -14,13 +14,13 @@ use super::{
 };
 use crate::{
     clock::Instant,
-    net::{KEEPALIVE_TIMEOUT, TcpStream, Watched, cuts::Hold},
+    net::{KEEPALIVE_TIMEOUT, TcpStream, KeepaliveStream, partition::PartitionGuard},
 };
 
 /// How long another process may take to begin with TLS, besides the time for the way.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What is wrong with a connection is logged once in this time.
-const SILENCE: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Causes that are remembered for that.
 const CAUSES: usize = 1000;
 /// How the error begins that a connection fails with if there is no TLS with the other side.
@@ -67,10 +67,10 @@ impl PeerTls {
     pub(in crate::net) async fn accept(
         &self,
         stream: TcpStream,
-        hold: Option<Hold>,
-    ) -> Option<MaybeTls<Watched>> {
+        hold: Option<PartitionGuard>,
+    ) -> Option<MaybeTls<KeepaliveStream>> {
         let peer = stream.peer_addr().ok()?.ip();
-        let why = match timeout(HANDSHAKE_WITHIN, self.try_accept(stream, hold)).await {
+        let why = match timeout(HANDSHAKE_TIMEOUT, self.try_accept(stream, hold)).await {
             Ok(Ok(stream)) => return Some(stream),
             // Somebody has looked whether the port is open, or has ended meanwhile.
             Ok(Err(error)) if has_left(&error) => return None,
@@ -83,13 +83,13 @@ impl PeerTls {
         None
     }
 
-    async fn try_accept(&self, mut stream: TcpStream, hold: Option<Hold>) -> io::Result<MaybeTls<Watched>> {
+    async fn try_accept(&self, mut stream: TcpStream, hold: Option<PartitionGuard>) -> io::Result<MaybeTls<KeepaliveStream>> {
         let is_tls = begins_with_tls(&mut stream).await?;
         if !is_tls && self.required {
             tell(&mut stream, WITHOUT_TLS).await;
             return Err(invalid("it speaks no TLS"));
         }
-        let stream = Watched::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
+        let stream = KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
         if !is_tls {
             return Ok(MaybeTls::Plain(stream));
         }
@@ -110,10 +110,10 @@ impl PeerTls {
         &self,
         address: &str,
         stream: TcpStream,
-        hold: Option<Hold>,
-    ) -> io::Result<MaybeTls<Watched>> {
+        hold: Option<PartitionGuard>,
+    ) -> io::Result<MaybeTls<KeepaliveStream>> {
         let peer = stream.peer_addr()?.ip();
-        let why = match timeout(HANDSHAKE_WITHIN, self.try_connect(address, stream, hold)).await {
+        let why = match timeout(HANDSHAKE_TIMEOUT, self.try_connect(address, stream, hold)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => what_is_wrong(&error),
             Err(_) => "it does not answer".to_owned(),
@@ -129,13 +129,13 @@ impl PeerTls {
         &self,
         address: &str,
         stream: TcpStream,
-        hold: Option<Hold>,
-    ) -> io::Result<MaybeTls<Watched>> {
+        hold: Option<PartitionGuard>,
+    ) -> io::Result<MaybeTls<KeepaliveStream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid("its address is no name"))?;
         let config = self.credentials.current().client.clone();
         let config = config.ok_or_else(|| invalid("there is no authority that others could be known by"))?;
-        let stream = Watched::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
+        let stream = KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
         let mut stream = TlsConnector::from(config).connect(name, stream).await?;
         // With TLS 1.3, the other side looks at our certificate only now.
         if stream.fill_buf().await?.is_empty() {
@@ -161,7 +161,7 @@ impl LoggedCauses {
             logged.clear();
         }
         let (now, cause) = (Instant::now(), (peer, why.to_owned()));
-        let is_news = logged.get(&cause).is_none_or(|since| now.duration_since(*since) >= SILENCE);
+        let is_news = logged.get(&cause).is_none_or(|since| now.duration_since(*since) >= LOG_INTERVAL);
         if is_news {
             logged.insert(cause, now);
         }

@@ -12,7 +12,7 @@ use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
 use super::{Certificate, Remote};
-use crate::net::{ReadHalf, TcpStream, Watched, WriteHalf};
+use crate::net::{ReadHalf, TcpStream, KeepaliveStream, WriteHalf};
 
 /// A connection with TLS or without.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl<S> MaybeTls<S> {
     }
 }
 
-impl MaybeTls<Watched> {
+impl MaybeTls<KeepaliveStream> {
     /// The certificate of the other side.
     pub(super) fn certificate(&self) -> Option<Certificate> {
         let der = self.peer_der()?;
@@ -87,7 +87,7 @@ impl MaybeTls<Watched> {
     }
 }
 
-impl Connected for MaybeTls<Watched> {
+impl Connected for MaybeTls<KeepaliveStream> {
     type ConnectInfo = Remote;
 
     fn connect_info(&self) -> Remote {

@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::{
     clock,
-    net::{TcpListener, TcpStream, Watched},
+    net::{TcpListener, TcpStream, KeepaliveStream},
 };
 
 /// Somebody who signs certificates.
@@ -56,7 +56,7 @@ impl Authority {
 async fn meet(
     server: &PeerTls,
     client: &PeerTls,
-) -> (Option<MaybeTls<Watched>>, io::Result<MaybeTls<Watched>>) {
+) -> (Option<MaybeTls<KeepaliveStream>>, io::Result<MaybeTls<KeepaliveStream>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let accept = async {
@@ -173,7 +173,7 @@ async fn for_clients() -> (Listener, SocketAddr, TlsConnector) {
     let authority = Authority::new("ours");
     let credentials = authority.credentials("127.0.0.1");
     let config = credentials.current().client.clone().unwrap();
-    let place = Place { address: "127.0.0.1:0".parse().unwrap(), tls: Some(credentials) };
+    let place = ListenEndpoint { address: "127.0.0.1:0".parse().unwrap(), tls: Some(credentials) };
     let listener = Listener::bind(place).await.unwrap();
     let address = listener.address();
     (listener, address, TlsConnector::from(config))

@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use super::Writer;
 use crate::log::{
-    group::{Cell, Place},
-    read::{self, Wanted},
+    group::{Cell, RecordLocation},
+    read::{self, PendingRead},
     record::{Header, Kind, record_bytes},
     usage::Markers,
 };
@@ -31,7 +31,7 @@ pub(super) struct Moved {
     pub(super) header: Header,
     pub(super) payload: Bytes,
     /// Where an entry was, `None` for what is no entry.
-    from: Option<Place>,
+    from: Option<RecordLocation>,
     /// Where it was repeated.
     pub(super) offset: u64,
 }
@@ -85,13 +85,13 @@ impl Writer {
         let mut bytes = 0;
         {
             let memory = cell.memory.lock();
-            let here = |place: Place| matches!(place, Place::At { generation: at, .. } if at == generation);
+            let here = |place: RecordLocation| matches!(place, RecordLocation::At { generation: at, .. } if at == generation);
             for (index, slot) in (memory.first..).zip(&memory.slots).filter(|(_, slot)| here(slot.place)) {
                 if bytes >= budget {
                     break;
                 }
                 bytes += slot.bytes();
-                wanted.push(Wanted::of(index, slot));
+                wanted.push(PendingRead::of(index, slot));
             }
         }
         read::load(cell.id, &self.segments, &mut wanted).map_err(|failed| failed.error)?;
@@ -112,8 +112,8 @@ impl Writer {
             let (group, bytes) = (moved.header.group, moved.bytes());
             self.counters.moved_bytes.fetch_add(bytes, Relaxed);
             match moved.from {
-                Some(from @ Place::At { generation: old, .. }) => {
-                    let to = Place::At { generation, offset: moved.offset as u32 };
+                Some(from @ RecordLocation::At { generation: old, .. }) => {
+                    let to = RecordLocation::At { generation, offset: moved.offset as u32 };
                     let Some(cell) = self.groups.get(group) else { continue };
                     // Otherwise it was undone meanwhile, and who undid it will free it in the old segment.
                     if cell.memory.lock().relocate(moved.header.index, from, to) {

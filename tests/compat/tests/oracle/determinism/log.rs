@@ -79,7 +79,7 @@ impl Seen {
     }
 }
 
-pub(super) fn record(numbered: u8, protocol: Protocol, call: &Call) -> Option<(EngineCommand, Vec<u8>)> {
+pub(super) fn record(db_index: u8, protocol: Protocol, call: &Call) -> Option<(EngineCommand, Vec<u8>)> {
     let words: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
     let Ok((Command::Engine(command), name)) = resolve(&words) else { return None };
     let routed = match command.spec().route {
@@ -88,12 +88,12 @@ pub(super) fn record(numbered: u8, protocol: Protocol, call: &Call) -> Option<(E
         _ => None,
     };
     let args: Vec<&[u8]> = routed.into_iter().chain(words[name..].iter().copied()).collect();
-    Some((command, internal(command, numbered, protocol, &args)))
+    Some((command, internal(command, db_index, protocol, &args)))
 }
 
-fn internal(command: EngineCommand, numbered: u8, protocol: Protocol, args: &[&[u8]]) -> Vec<u8> {
+fn internal(command: EngineCommand, db_index: u8, protocol: Protocol, args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    wire::encode(&mut bytes, wire::Head { command, protocol, numbered }, args.iter().copied());
+    wire::encode(&mut bytes, wire::Head { command, protocol, db_index }, args.iter().copied());
     bytes
 }
 
@@ -227,9 +227,9 @@ impl Log {
     fn any_record(&mut self) -> (EngineCommand, Vec<u8>) {
         loop {
             let call = self.any();
-            let numbered = u8::from(self.random.random_bool(0.2)) * 2;
+            let db_index = u8::from(self.random.random_bool(0.2)) * 2;
             let protocol = if self.random.random_bool(0.5) { Protocol::Resp2 } else { Protocol::Resp3 };
-            if let Some(record) = record(numbered, protocol, &call).filter(|record| self.knows(record)) {
+            if let Some(record) = record(db_index, protocol, &call).filter(|record| self.knows(record)) {
                 return record;
             }
         }
@@ -250,8 +250,8 @@ impl Log {
     /// A transaction, with watched keys if there are some.
     fn transaction(&mut self) -> (EngineCommand, Vec<u8>) {
         let mut conditions = Vec::new();
-        for (numbered, key, moment) in std::mem::take(&mut self.watched) {
-            conditions.push(numbered);
+        for (db_index, key, moment) in std::mem::take(&mut self.watched) {
+            conditions.push(db_index);
             put_varint(&mut conditions, moment);
             put_varint(&mut conditions, key.len() as u64);
             conditions.extend_from_slice(&key);
@@ -325,7 +325,7 @@ impl Log {
         let victims = self.engine.victims(&mut self.evictor, self.time_ms, 200, 3);
         let records = victims.iter().map(|victim| {
             let args: [&[u8]; 1] = [&victim.key];
-            (EngineCommand::Evict, internal(EngineCommand::Evict, victim.numbered, Protocol::Resp2, &args))
+            (EngineCommand::Evict, internal(EngineCommand::Evict, victim.db_index, Protocol::Resp2, &args))
         });
         let records = records.collect();
         self.evictor.settled(victims);

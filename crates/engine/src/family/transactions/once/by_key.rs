@@ -51,7 +51,7 @@ pub(super) fn execute(
     step: usize,
     results: &mut KeyResults,
 ) -> Result<(), Bytes> {
-    writer.select(call.head.numbered);
+    writer.select(call.head.db_index);
     let existed: Vec<bool> = args.iter().step_by(step).map(|key| writer.exists(writer.key(key))).collect();
     let (mut record, mut answer) = (Vec::new(), Vec::new());
     wire::encode(&mut record, call.head, args.iter().copied());

@@ -14,39 +14,39 @@ use tokio::sync::watch;
 
 /// Which connections of a process are cut. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Cuts(Arc<watch::Sender<Cut>>);
+pub struct Partitions(Arc<watch::Sender<PartitionState>>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Cut {
+enum PartitionState {
     /// Those that this process makes to these addresses.
     To(BTreeSet<String>),
     /// All, whoever has made them.
     All,
 }
 
-impl Cut {
+impl PartitionState {
     fn hits(&self, address: Option<&str>) -> bool {
         match self {
-            Cut::To(addresses) => address.is_some_and(|address| addresses.contains(address)),
-            Cut::All => true,
+            PartitionState::To(addresses) => address.is_some_and(|address| addresses.contains(address)),
+            PartitionState::All => true,
         }
     }
 }
 
-impl Default for Cuts {
+impl Default for Partitions {
     /// Nothing is cut.
-    fn default() -> Cuts {
-        Cuts(Arc::new(watch::Sender::new(Cut::To(BTreeSet::new()))))
+    fn default() -> Partitions {
+        Partitions(Arc::new(watch::Sender::new(PartitionState::To(BTreeSet::new()))))
     }
 }
 
-impl Cuts {
+impl Partitions {
     /// Drops the connections to these addresses, `host:port`, and makes no new ones. Those that were named before and are not
     /// now can be reached again.
     pub fn cut_off(&self, addresses: BTreeSet<String>) {
         self.0.send_if_modified(|cut| {
-            let next = Cut::To(addresses);
-            let is_news = *cut != Cut::All && *cut != next;
+            let next = PartitionState::To(addresses);
+            let is_news = *cut != PartitionState::All && *cut != next;
             if is_news {
                 *cut = next;
             }
@@ -56,20 +56,20 @@ impl Cuts {
 
     /// Drops all connections and makes and accepts no new ones, for good.
     pub fn sever(&self) {
-        self.0.send_replace(Cut::All);
+        self.0.send_replace(PartitionState::All);
     }
 
     /// What a new connection is held by: one to this address, or one that somebody else makes.
     ///
     /// # Errors
     /// If such connections are cut.
-    pub(super) fn hold(&self, address: Option<&str>) -> io::Result<Hold> {
+    pub(super) fn hold(&self, address: Option<&str>) -> io::Result<PartitionGuard> {
         let mut cuts = self.0.subscribe();
         if cuts.borrow_and_update().hits(address) {
             return Err(is_cut());
         }
         let address = address.map(str::to_owned);
-        Ok(Hold(Some(Box::pin(async move {
+        Ok(PartitionGuard(Some(Box::pin(async move {
             // The sender may go before the connection: then nobody is left to cut it.
             if cuts.wait_for(|cut| cut.hits(address.as_deref())).await.is_err() {
                 std::future::pending().await
@@ -79,9 +79,9 @@ impl Cuts {
 }
 
 /// What a connection is held by. `None` inside: it is cut.
-pub(super) struct Hold(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
+pub(super) struct PartitionGuard(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
 
-impl Hold {
+impl PartitionGuard {
     /// An error once the connection is cut. Until then the task is woken when that happens.
     pub(super) fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.0.as_mut().is_some_and(|cut| cut.as_mut().poll(cx).is_pending()) {
@@ -97,7 +97,7 @@ impl Hold {
     }
 }
 
-impl fmt::Debug for Hold {
+impl fmt::Debug for PartitionGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hold").field("is_cut", &self.0.is_none()).finish()
     }
@@ -117,7 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_cut_ends_connections_to_an_address_and_refuses_new_ones_until_it_is_mended() {
-        let cuts = Cuts::default();
+        let cuts = Partitions::default();
         let (near, far) = (cuts.hold(Some("a:1")).unwrap(), cuts.hold(Some("b:1")).unwrap());
         let accepted = cuts.hold(None).unwrap();
         cuts.cut_off(to("b:1"));

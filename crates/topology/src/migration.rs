@@ -6,7 +6,7 @@ use crate::{
 
 /// Where a database is served, and since which version of its slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Whereabouts {
+pub struct SlotOwner {
     /// The shard; [`ShardId::META`], which serves none, stands for the one that says so.
     pub shard: ShardId,
     /// See [`crate::Database::version`].
@@ -15,7 +15,7 @@ pub struct Whereabouts {
 
 /// Slots of a database that are to go to another shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
+pub struct SlotMigration {
     /// The database's version when it is over, whatever comes of it. No two moves of a database have the same.
     pub version: u64,
     /// The shard that has them.
@@ -36,7 +36,7 @@ pub fn all_slots() -> SlotRange {
 
 /// Why a database does not begin to move.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MoveError {
+pub enum MigrationError {
     /// It is on its way already.
     #[error("the database \"{0}\" is on its way to shard {1} already")]
     Moving(String, ShardId),
@@ -73,7 +73,7 @@ impl Database {
     }
 
     /// Whether a shard is to have, by this move, more than it has already.
-    pub fn joins(&self, under_way: &Move) -> bool {
+    pub fn joins(&self, under_way: &SlotMigration) -> bool {
         self.slots.shards().contains(&under_way.to)
     }
 
@@ -86,7 +86,7 @@ impl Database {
     }
 
     /// The move is over.
-    fn settle_move(&mut self, over: &Move, arrived: bool) {
+    fn settle_move(&mut self, over: &SlotMigration, arrived: bool) {
         if are_all_slots(&over.runs) {
             self.changed.clear();
         } else {
@@ -118,7 +118,7 @@ impl Database {
     /// Gives the slots of an abandoned shard to an empty one. No move may be under way.
     pub fn replace_shard(&mut self, from: ShardId, to: ShardId) {
         let (version, runs) = (self.version + 1, self.slots.runs_of(from));
-        self.settle_move(&Move { version, from, to, runs, given_up: false }, true);
+        self.settle_move(&SlotMigration { version, from, to, runs, given_up: false }, true);
         self.reopened.insert(to, version);
     }
 }
@@ -128,28 +128,28 @@ impl ClusterMap {
     ///
     /// # Errors
     /// If they cannot go there now, or there is no such database.
-    pub fn begin_move(&mut self, id: DatabaseId, to: ShardId, runs: &[SlotRange]) -> Result<(), MoveError> {
+    pub fn begin_move(&mut self, id: DatabaseId, to: ShardId, runs: &[SlotRange]) -> Result<(), MigrationError> {
         if to == ShardId::META || self.shards.get(&to).is_none_or(|info| info.abandoned) {
-            return Err(MoveError::Shard(to));
+            return Err(MigrationError::Shard(to));
         }
         let known = self.databases.get_mut(&id).filter(|database| !database.dropped);
-        let database = known.ok_or(MoveError::Unknown(id))?;
+        let database = known.ok_or(MigrationError::Unknown(id))?;
         let name = || database.name.clone();
         if let Some(under_way) = &database.moving {
-            return Err(MoveError::Moving(name(), under_way.to));
+            return Err(MigrationError::Moving(name(), under_way.to));
         }
         let (from, runs) = if runs.is_empty() {
-            let [from] = database.slots.shards()[..] else { return Err(MoveError::Spread(name())) };
+            let [from] = database.slots.shards()[..] else { return Err(MigrationError::Spread(name())) };
             (from, vec![all_slots()])
         } else {
             let from = database.owner_of(runs).filter(|_| are_runs(runs));
-            (from.ok_or_else(|| MoveError::Runs(name()))?, runs.to_vec())
+            (from.ok_or_else(|| MigrationError::Runs(name()))?, runs.to_vec())
         };
         if from == to {
-            return Err(MoveError::Arrived(name(), to));
+            return Err(MigrationError::Arrived(name(), to));
         }
         let version = database.version + 1;
-        database.moving = Some(Move { version, from, to, runs, given_up: false });
+        database.moving = Some(SlotMigration { version, from, to, runs, given_up: false });
         Ok(())
     }
 
@@ -163,9 +163,9 @@ impl ClusterMap {
     ///
     /// # Errors
     /// If the database is not on its way.
-    pub fn give_up_move(&mut self, id: DatabaseId) -> Result<(), MoveError> {
-        let database = &mut **self.databases.get_mut(&id).ok_or(MoveError::Unknown(id))?;
-        let under_way = database.moving.as_mut().ok_or_else(|| MoveError::Still(database.name.clone()))?;
+    pub fn give_up_move(&mut self, id: DatabaseId) -> Result<(), MigrationError> {
+        let database = &mut **self.databases.get_mut(&id).ok_or(MigrationError::Unknown(id))?;
+        let under_way = database.moving.as_mut().ok_or_else(|| MigrationError::Still(database.name.clone()))?;
         under_way.given_up = true;
         Ok(())
     }
@@ -202,7 +202,7 @@ mod tests {
         let mut map = map();
         let version = map.databases[&SHOP].version;
         assert_eq!(map.begin_move(SHOP, ShardId(2), &[]), Ok(()));
-        assert!(matches!(map.begin_move(SHOP, ShardId(2), &[]), Err(MoveError::Moving(..))));
+        assert!(matches!(map.begin_move(SHOP, ShardId(2), &[]), Err(MigrationError::Moving(..))));
         map.end_move(SHOP, version + 2, true);
         assert!(map.databases[&SHOP].moving.is_some(), "that is another move");
         map.end_move(SHOP, version + 1, true);
@@ -215,7 +215,7 @@ mod tests {
         map.end_move(SHOP, version + 2, false);
         let shop = &map.databases[&SHOP];
         assert_eq!((shop.version, shop.slots.shards()), (version + 2, vec![ShardId(2)]));
-        assert!(matches!(map.give_up_move(SHOP), Err(MoveError::Still(_))));
+        assert!(matches!(map.give_up_move(SHOP), Err(MigrationError::Still(_))));
     }
 
     #[test]
@@ -223,11 +223,11 @@ mod tests {
         let mut map = map();
         assert_eq!(
             map.begin_move(DatabaseId::DEFAULT, ShardId(2), &[]),
-            Err(MoveError::Spread("default".into()))
+            Err(MigrationError::Spread("default".into()))
         );
-        assert_eq!(map.begin_move(SHOP, ShardId(1), &[]), Err(MoveError::Arrived("shop".into(), ShardId(1))));
-        assert_eq!(map.begin_move(SHOP, ShardId::META, &[]), Err(MoveError::Shard(ShardId::META)));
-        assert_eq!(map.begin_move(SHOP, ShardId(9), &[]), Err(MoveError::Shard(ShardId(9))));
+        assert_eq!(map.begin_move(SHOP, ShardId(1), &[]), Err(MigrationError::Arrived("shop".into(), ShardId(1))));
+        assert_eq!(map.begin_move(SHOP, ShardId::META, &[]), Err(MigrationError::Shard(ShardId::META)));
+        assert_eq!(map.begin_move(SHOP, ShardId(9), &[]), Err(MigrationError::Shard(ShardId(9))));
     }
 
     #[test]
@@ -240,8 +240,8 @@ mod tests {
         let shop = &map.databases[&SHOP];
         assert_eq!((&shop.slots, shop.version_on(ShardId(1)), shop.version_on(ShardId(2))), (&halves, 2, 2));
         // They are on two shards.
-        assert_eq!(map.begin_move(SHOP, ShardId(2), &[third]), Err(MoveError::Runs("shop".into())));
-        assert_eq!(map.begin_move(SHOP, ShardId(1), &[second, second]), Err(MoveError::Runs("shop".into())));
+        assert_eq!(map.begin_move(SHOP, ShardId(2), &[third]), Err(MigrationError::Runs("shop".into())));
+        assert_eq!(map.begin_move(SHOP, ShardId(1), &[second, second]), Err(MigrationError::Runs("shop".into())));
         map.shards.insert(ShardId(3), ShardInfo::default());
         assert_eq!(map.begin_move(SHOP, ShardId(3), &[second]), Ok(()));
         assert!(!map.databases[&SHOP].joins(map.databases[&SHOP].moving.as_ref().expect("one")));

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Arrival, Engine, MoveAnswer, MoveOrder, ReadError, SectionResult, Waiting,
+    ImportState, Engine, MoveAnswer, MoveOrder, ReadError, SectionResult, Waiting,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
-    DatabaseId, Format, ShardId, SlotMap, SlotRange, Whereabouts, all_slots, have_slot, slot_of,
+    DatabaseId, Format, ShardId, SlotMap, SlotRange, SlotOwner, all_slots, have_slot, slot_of,
 };
 use proptest::prelude::*;
 
@@ -29,7 +29,7 @@ enum Said {
 
 fn internal(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
     let mut record = Vec::new();
-    let head = wire::Head { command, protocol: Protocol::Resp2, numbered: 0 };
+    let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
     wire::encode(&mut record, head, args.iter().copied());
     record
 }
@@ -72,7 +72,7 @@ impl Shards {
 
     fn position(&self) -> (Vec<u8>, u64, bool) {
         match self.to.arrival(DatabaseId(SHOP), self.version) {
-            Arrival::Coming { position, have, is_whole } => (position, have, is_whole),
+            ImportState::Coming { position, have, is_whole } => (position, have, is_whole),
             other => panic!("{other:?}"),
         }
     }
@@ -101,7 +101,7 @@ impl Shards {
         assert_eq!(self.close(time_ms), Said::Rest(rest.clone()));
         let open = MoveOrder::Open { version: self.version, rest: &rest };
         assert_eq!(order(&mut self.to, time_ms, &open), Said::Done);
-        assert_eq!(self.to.arrival(DatabaseId(SHOP), self.version), Arrival::Arrived);
+        assert_eq!(self.to.arrival(DatabaseId(SHOP), self.version), ImportState::Arrived);
         let keeps = self.runs != [all_slots()];
         let drop = MoveOrder::Drop { version: self.version, keeps };
         assert_eq!(order(&mut self.from, time_ms, &drop), Said::Done);
@@ -117,16 +117,16 @@ fn run(
     engine: &mut Engine,
     time_ms: u64,
     version: u64,
-    numbered: u8,
+    db_index: u8,
     line: &[&[u8]],
-) -> Result<String, Whereabouts> {
+) -> Result<String, SlotOwner> {
     let mut builder = Builder::new(Header { time_ms, seed: 5 });
     let head =
         SectionHead { database: DatabaseId(SHOP), count: 1, slot_version: version, ..SectionHead::default() };
-    builder.section(head, &call_in(numbered, Protocol::Resp2, line));
+    builder.section(head, &call_in(db_index, Protocol::Resp2, line));
     match apply(engine, &builder.finish()).sections.remove(0) {
         SectionResult::Done(replies) => Ok(String::from_utf8_lossy(&unframed(&replies)[0]).into_owned()),
-        SectionResult::Elsewhere(place) => Err(place),
+        SectionResult::Moved(place) => Err(place),
         other => panic!("{other:?}"),
     }
 }
@@ -182,13 +182,13 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     let mut shards = Shards::new(Engine::new(SEED));
     say(&mut shards.from, 1, "SET n 1");
     shards.begin(1);
-    let here = Whereabouts { shard: ShardId::META, version: 2 };
+    let here = SlotOwner { shard: ShardId::META, version: 2 };
     assert_eq!(run(&mut shards.to, 1, 1, 0, &[b"GET", b"n"]), Err(here), "it is still to come");
     let get = call(&[b"GET", b"n"]);
-    assert_eq!(shards.to.read(DatabaseId(SHOP), 1, &get, &mut Vec::new()), Err(ReadError::Elsewhere));
+    assert_eq!(shards.to.read(DatabaseId(SHOP), 1, &get, &mut Vec::new()), Err(ReadError::Moved));
     while !shards.copy(1, 100) {}
     assert!(matches!(shards.close(1), Said::Rest(_)));
-    let there = Whereabouts { shard: TO, version: 2 };
+    let there = SlotOwner { shard: TO, version: 2 };
     let section = |sequence: u64, version: u64| {
         let mut builder = Builder::new(Header { time_ms: 1, seed: 5 });
         let (database, session) = (DatabaseId(SHOP), 9);
@@ -201,15 +201,15 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
         builder.section(SectionHead { database, session, ..head }, &call(&[b"INCR", b"n"]).repeat(2));
         builder.finish()
     };
-    let refused = [SectionResult::Elsewhere(there)];
+    let refused = [SectionResult::Moved(there)];
     assert_eq!(apply(&mut shards.from, &section(1, 1)).sections, refused);
     // The other shard does not want it: it is served again, but not to those who were sent away.
     let refuse = MoveOrder::Refuse { version: 2, from: FROM, runs: vec![all_slots()], joins: false };
     assert_eq!(order(&mut shards.to, 1, &refuse), Said::Done);
-    assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), Arrival::Refused);
+    assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), ImportState::Refused);
     assert_eq!(order(&mut shards.from, 1, &MoveOrder::Reopen { version: 2 }), Said::Done);
     assert_eq!(apply(&mut shards.from, &section(1, 1)).sections, refused);
-    assert_eq!(apply(&mut shards.from, &section(3, 1)).sections, [SectionResult::Elsewhere(here)]);
+    assert_eq!(apply(&mut shards.from, &section(3, 1)).sections, [SectionResult::Moved(here)]);
     let done = apply(&mut shards.from, &section(5, 2)).sections;
     assert_eq!(done, [SectionResult::Done(Bytes::from_static(b"\x04\0\0\0:2\r\n\x04\0\0\0:3\r\n"))]);
     // Nothing that is still on its way of the move has any effect.
@@ -220,8 +220,8 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     );
     assert_eq!(order(&mut shards.from, 1, &MoveOrder::Close { version, have: 0 }), Said::Refused);
     assert_eq!(order(&mut shards.to, 1, &MoveOrder::Open { version, rest: b"" }), Said::Done);
-    assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), Arrival::Refused);
-    assert_eq!(run(&mut shards.to, 1, 1, 0, &[b"GET", b"n"]), Err(Whereabouts { shard: FROM, version: 2 }));
+    assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), ImportState::Refused);
+    assert_eq!(run(&mut shards.to, 1, 1, 0, &[b"GET", b"n"]), Err(SlotOwner { shard: FROM, version: 2 }));
     assert!(!shards.to.holds(DatabaseId(SHOP)));
 }
 
@@ -324,11 +324,11 @@ fn slots_that_move_leave_the_others_in_service() {
     assert_eq!(say(&mut shards.from, 1, "DBSIZE"), size(keys.len()));
     assert!(matches!(shards.close(1), Said::Rest(_)));
     // From here on it has the others alone, for all who know of it.
-    let here = Whereabouts { shard: ShardId::META, version: 2 };
+    let here = SlotOwner { shard: ShardId::META, version: 2 };
     let old = run(&mut shards.from, 1, 1, 0, &[b"GET", staying[0].as_bytes()]);
     assert_eq!(old, Err(here), "something sent before may have been refused");
     assert_eq!(run(&mut shards.from, 1, 2, 0, &[b"GET", staying[0].as_bytes()]).unwrap(), "$1\r\n1\r\n");
-    let there = Whereabouts { shard: TO, version: 2 };
+    let there = SlotOwner { shard: TO, version: 2 };
     assert_eq!(run(&mut shards.from, 1, 2, 0, &[b"SET", going[0].as_bytes(), b"2"]), Err(there));
     assert_eq!(run(&mut shards.from, 1, 2, 0, &[b"DBSIZE"]).unwrap(), size(staying.len()));
     let listed = run(&mut shards.from, 1, 2, 0, &[b"KEYS", b"*"]).unwrap();
@@ -357,7 +357,7 @@ fn slots_that_come_back_take_no_commands_from_before() {
     (shards.version, shards.joins) = (3, true);
     shards.begin(1);
     shards.finish(1, 100);
-    let again = Whereabouts { shard: ShardId::META, version: 3 };
+    let again = SlotOwner { shard: ShardId::META, version: 3 };
     assert_eq!(run(&mut shards.to, 1, 1, 0, incr), Err(again), "it was on its way all the time");
     assert_eq!(run(&mut shards.to, 1, 3, 0, incr).unwrap(), ":3\r\n");
     // What was planned between the moves was not for these slots, unless it is about all keys.
@@ -367,7 +367,7 @@ fn slots_that_come_back_take_no_commands_from_before() {
     let head =
         SectionHead { database: DatabaseId(SHOP), count: 1, slot_version: 2, ..SectionHead::default() };
     builder.section(head, &all);
-    assert_eq!(apply(&mut shards.to, &builder.finish()).sections, [SectionResult::Elsewhere(again)]);
+    assert_eq!(apply(&mut shards.to, &builder.finish()).sections, [SectionResult::Moved(again)]);
 }
 
 #[test]
@@ -391,7 +391,7 @@ fn slots_that_are_refused_are_freed_and_the_others_stay() {
     assert!(matches!(shards.close(1), Said::Rest(_)));
     let refuse = MoveOrder::Refuse { version: 5, from: FROM, runs: shards.runs.clone(), joins: true };
     assert_eq!(order(&mut shards.to, 1, &refuse), Said::Done);
-    assert_eq!(shards.to.arrival(DatabaseId(SHOP), 5), Arrival::Refused);
+    assert_eq!(shards.to.arrival(DatabaseId(SHOP), 5), ImportState::Refused);
     let replica = restored(&mut shards.to);
     assert_eq!(replica.digest(), shards.to.digest());
     while shards.to.freeing().next().is_some() {
@@ -452,13 +452,13 @@ fn line() -> impl Strategy<Value = String> {
 /// All keys of the database with their values, expiry included, as DUMP has them.
 fn contents(engine: &mut Engine, time_ms: u64) -> Vec<String> {
     let mut all = Vec::new();
-    for numbered in 0..2 {
-        let mut ask = |line: &[&[u8]]| run(engine, time_ms, 0, numbered, line).unwrap();
+    for db_index in 0..2 {
+        let mut ask = |line: &[&[u8]]| run(engine, time_ms, 0, db_index, line).unwrap();
         let keys = ask(&[b"KEYS", b"*"]);
         let names = keys.split("\r\n").skip(2).step_by(2).filter(|name| !name.is_empty());
         for name in names {
             let (value, expiry) = (ask(&[b"DUMP", name.as_bytes()]), ask(&[b"PEXPIRETIME", name.as_bytes()]));
-            all.push(format!("{numbered} {name} {value:?} {expiry:?}"));
+            all.push(format!("{db_index} {name} {value:?} {expiry:?}"));
         }
     }
     all.sort();
@@ -605,7 +605,7 @@ fn a_shard_refuses_a_slot_that_it_has_handed_over_whatever_the_version() {
     for version in [0, 2, 3] {
         for line in ["INCR {a}goes", "MSET {b}stays 1 {a}goes 1"] {
             let reply = run(&mut shards.from, 2, version, 0, &words(line));
-            assert_eq!(reply, Err(Whereabouts { shard: TO, version: 2 }), "{line}");
+            assert_eq!(reply, Err(SlotOwner { shard: TO, version: 2 }), "{line}");
             assert!(shards.from.sends_away(DatabaseId(SHOP), version, &call(&words(line))));
         }
     }

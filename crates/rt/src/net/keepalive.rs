@@ -17,30 +17,30 @@ use tokio::{
 };
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-use super::{KEEPALIVE_INTERVAL, TcpStream, cuts::Hold, unconfirmed};
+use super::{KEEPALIVE_INTERVAL, TcpStream, partition::PartitionGuard, unconfirmed};
 
 /// How often a question without an answer is looked after.
-const LOOK: Duration = Duration::from_millis(200);
+const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A socket that gives an error once the peer is gone. One task reads and writes it, as HTTP/2 does: it has one timer.
 #[derive(Debug)]
-pub struct Watched {
+pub struct KeepaliveStream {
     stream: TcpStream,
-    watch: Watch,
+    watch: KeepaliveState,
     /// Where drills may cut the connection.
-    hold: Option<Hold>,
+    hold: Option<PartitionGuard>,
 }
 
-impl Watched {
+impl KeepaliveStream {
     /// `patience` is how long a peer may take to answer.
-    pub(super) fn new(stream: TcpStream, patience: Duration) -> Watched {
+    pub(super) fn new(stream: TcpStream, patience: Duration) -> KeepaliveStream {
         unconfirmed::limit(&stream);
-        Watched { stream, watch: Watch::new(patience), hold: None }
+        KeepaliveStream { stream, watch: KeepaliveState::new(patience), hold: None }
     }
 
     /// The same, which ends when it is cut.
-    pub(super) fn held_by(self, hold: Option<Hold>) -> Watched {
-        Watched { hold, ..self }
+    pub(super) fn held_by(self, hold: Option<PartitionGuard>) -> KeepaliveStream {
+        KeepaliveStream { hold, ..self }
     }
 
     fn check_hold(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
@@ -55,20 +55,20 @@ impl Watched {
 }
 
 #[derive(Debug)]
-struct Watch {
+struct KeepaliveState {
     patience: Duration,
     /// When bytes have last arrived.
     heard: Instant,
     /// Bytes that the socket has taken.
     written: u64,
     /// What HTTP/2 has asked since.
-    question: Option<Question>,
+    question: Option<KeepaliveProbe>,
     timer: Pin<Box<Sleep>>,
 }
 
 /// A question on its way, in bytes of the connection.
 #[derive(Debug)]
-struct Question {
+struct KeepaliveProbe {
     /// What it stands behind.
     behind: u64,
     /// How much the peer's machine has confirmed.
@@ -77,11 +77,11 @@ struct Question {
     since: Instant,
 }
 
-impl Watch {
-    fn new(patience: Duration) -> Watch {
+impl KeepaliveState {
+    fn new(patience: Duration) -> KeepaliveState {
         let heard = Instant::now();
         let timer = Box::pin(tokio::time::sleep_until(heard + KEEPALIVE_INTERVAL));
-        Watch { patience, heard, written: 0, question: None, timer }
+        KeepaliveState { patience, heard, written: 0, question: None, timer }
     }
 
     fn heard(&mut self) {
@@ -104,13 +104,13 @@ impl Watch {
                 None if now < self.heard + KEEPALIVE_INTERVAL => self.heard + KEEPALIVE_INTERVAL,
                 None => {
                     self.question =
-                        Some(Question { behind: self.written, confirmed: confirmed(), since: now });
-                    now + LOOK
+                        Some(KeepaliveProbe { behind: self.written, confirmed: confirmed(), since: now });
+                    now + PROBE_POLL_INTERVAL
                 }
                 Some(question) => {
                     let confirmed = confirmed();
                     if question.confirmed < question.behind && confirmed > question.confirmed {
-                        *question = Question { behind: question.behind, confirmed, since: now };
+                        *question = KeepaliveProbe { behind: question.behind, confirmed, since: now };
                     }
                     let due = question.since + self.patience;
                     if now >= due {
@@ -119,7 +119,7 @@ impl Watch {
                             "the other side does not answer",
                         ));
                     }
-                    due.min(now + LOOK)
+                    due.min(now + PROBE_POLL_INTERVAL)
                 }
             };
             self.timer.as_mut().reset(next);
@@ -128,7 +128,7 @@ impl Watch {
     }
 }
 
-impl Connected for Watched {
+impl Connected for KeepaliveStream {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
@@ -137,7 +137,7 @@ impl Connected for Watched {
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for KeepaliveStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -153,7 +153,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl Watched {
+impl KeepaliveStream {
     fn written(&mut self, cx: &mut Context<'_>, written: &Poll<io::Result<usize>>) -> io::Result<()> {
         match written {
             Poll::Ready(Ok(count)) => self.watch.written += *count as u64,
@@ -169,7 +169,7 @@ impl Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for KeepaliveStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.written(cx, &written)?;
@@ -209,16 +209,16 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_millis(400);
+    const TEST_TIMEOUT: Duration = Duration::from_millis(400);
 
     /// A watched socket, and its peer that takes little at a time.
-    async fn pair() -> (Watched, TcpStream) {
+    async fn pair() -> (KeepaliveStream, TcpStream) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(16 << 10).unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(1).unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        (Watched::new(stream, PATIENCE), listener.accept().await.unwrap().0)
+        (KeepaliveStream::new(stream, TEST_TIMEOUT), listener.accept().await.unwrap().0)
     }
 
     #[tokio::test]
@@ -229,7 +229,7 @@ mod tests {
         let writes = async { while writer.write_all(&[7; 64 << 10]).await.is_ok() {} };
         let answers = async {
             // What the socket has taken before the question alone takes longer than the peer may.
-            while began.elapsed() < KEEPALIVE_INTERVAL + PATIENCE * 5 {
+            while began.elapsed() < KEEPALIVE_INTERVAL + TEST_TIMEOUT * 5 {
                 peer.read_exact(&mut [0; 8 << 10]).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(25)).await;
             }
@@ -258,6 +258,6 @@ mod tests {
             () = writes => panic!("the reader hears of it first"),
         };
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!((KEEPALIVE_INTERVAL + PATIENCE..Duration::from_secs(3)).contains(&began.elapsed()));
+        assert!((KEEPALIVE_INTERVAL + TEST_TIMEOUT..Duration::from_secs(3)).contains(&began.elapsed()));
     }
 }

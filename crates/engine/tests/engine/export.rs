@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::Protocol;
-use meridian_engine::{Copied, CopyLost, Copying, Engine, RdbFile, RdbItem, SectionResult};
+use meridian_engine::{ExportChunk, ExportLost, ExportHandle, Engine, RdbFile, RdbItem, SectionResult};
 use meridian_topology::{DatabaseId, Slot, slot_of};
 
 use crate::support::{apply, call_in, entry, unframed, words};
@@ -12,12 +12,12 @@ const NOW: u64 = 1_000_000;
 const LIBRARY: &[u8] = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
 /// Runs a line in a numbered database of a database.
-fn run(engine: &mut Engine, database: u32, numbered: u8, line: &str) -> Vec<u8> {
-    call(engine, database, numbered, &words(line))
+fn run(engine: &mut Engine, database: u32, db_index: u8, line: &str) -> Vec<u8> {
+    call(engine, database, db_index, &words(line))
 }
 
-fn call(engine: &mut Engine, database: u32, numbered: u8, line: &[&[u8]]) -> Vec<u8> {
-    let call = call_in(numbered, Protocol::Resp2, line);
+fn call(engine: &mut Engine, database: u32, db_index: u8, line: &[&[u8]]) -> Vec<u8> {
+    let call = call_in(db_index, Protocol::Resp2, line);
     match apply(engine, &entry(NOW, 1, database, &[call])).sections.remove(0) {
         SectionResult::Done(replies) => unframed(&replies).remove(0),
         other => panic!("{other:?}"),
@@ -28,12 +28,12 @@ fn slots(range: impl Iterator<Item = u16>) -> BTreeSet<Slot> {
     range.filter_map(Slot::new).collect()
 }
 
-fn items(mut copied: Copied, slots: &BTreeSet<Slot>) -> Vec<u8> {
+fn items(mut copied: ExportChunk, slots: &BTreeSet<Slot>) -> Vec<u8> {
     std::iter::from_fn(|| copied.next_items(slots)).flat_map(|items| items.unwrap().0).collect()
 }
 
 /// The whole file of a copy that was begun.
-fn file(engine: &mut Engine, copying: &Copying, slots: &BTreeSet<Slot>, budget: usize) -> Vec<u8> {
+fn file(engine: &mut Engine, copying: &ExportHandle, slots: &BTreeSet<Slot>, budget: usize) -> Vec<u8> {
     assert_eq!(copying.libraries, [LIBRARY]);
     let mut file = b"REDIS0010".to_vec();
     while let Some(copied) = engine.copied(copying, budget).unwrap() {
@@ -53,16 +53,16 @@ type Keys = BTreeMap<(u64, Vec<u8>), (Vec<u8>, Option<u64>)>;
 
 /// The keys of a file.
 fn read(file: &[u8]) -> Keys {
-    let (mut rdb, mut numbered, mut keys) = (RdbFile::open(file).unwrap(), 0, BTreeMap::new());
+    let (mut rdb, mut db_index, mut keys) = (RdbFile::open(file).unwrap(), 0, BTreeMap::new());
     while let Some(item) = rdb.next_item().unwrap() {
         match item {
-            RdbItem::Database(number) => numbered = number,
+            RdbItem::Database(number) => db_index = number,
             RdbItem::Library(_) | RdbItem::Piece { .. } => {
                 panic!("libraries stand beside the copy, and keys are whole")
             }
             RdbItem::Key { key, payload, expires_at } => {
                 let value = payload[..payload.len() - FOOTER].to_vec();
-                assert_eq!(keys.insert((numbered, key), (value, expires_at)), None);
+                assert_eq!(keys.insert((db_index, key), (value, expires_at)), None);
             }
         }
     }
@@ -83,8 +83,8 @@ fn a_copy_is_of_one_moment_and_one_database() {
         run(&mut engine, 0, 0, "ZADD z 1 a 2.5 b");
         run(&mut engine, 0, 0, "XADD x 1-1 f v");
         run(&mut engine, 0, 0, "JSON.SET j $ {\"a\":[1,2]}");
-        let dumped = |engine: &mut Engine, numbered: u8, key: &str| {
-            let reply = run(engine, 0, numbered, &format!("DUMP {key}"));
+        let dumped = |engine: &mut Engine, db_index: u8, key: &str| {
+            let reply = run(engine, 0, db_index, &format!("DUMP {key}"));
             let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
             reply[start..reply.len() - 2 - FOOTER].to_vec()
         };
@@ -124,5 +124,5 @@ fn a_copy_is_of_one_moment_and_one_database() {
 #[test]
 fn a_copy_of_a_state_that_was_replaced_does_not_end_as_if_it_were_whole() {
     let copying = Engine::new(7).begin_copy(DatabaseId(0), 0, &slots(0..16384), 1).unwrap();
-    assert_eq!(Engine::new(7).copied(&copying, 100).err(), Some(CopyLost));
+    assert_eq!(Engine::new(7).copied(&copying, 100).err(), Some(ExportLost));
 }

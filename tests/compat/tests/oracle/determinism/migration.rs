@@ -2,7 +2,7 @@
 //! failover, moves are given up, and chunks come from any replica.
 
 use meridian_command::EngineCommand;
-use meridian_engine::{Arrival, Engine, MoveAnswer, MoveOrder};
+use meridian_engine::{ImportState, Engine, MoveAnswer, MoveOrder};
 use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -123,7 +123,7 @@ impl Mover {
 
     fn position(&self, target: &Log) -> (Vec<u8>, u64, bool) {
         match target.engine.arrival(DatabaseId::DEFAULT, self.version) {
-            Arrival::Coming { position, have, is_whole } => (position, have, is_whole),
+            ImportState::Coming { position, have, is_whole } => (position, have, is_whole),
             other => panic!("the slots are {other:?}"),
         }
     }
