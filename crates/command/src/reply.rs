@@ -104,7 +104,7 @@ impl<'a> ReplyWriter<'a> {
         ReplyWriter { buffer: self.buffer, protocol, ..*self }
     }
 
-    /// Whether the client wants what [`ExecutionMode::lenient`](crate::wire::Manner::lenient) says.
+    /// Whether the client wants what [`ExecutionMode::lenient`](crate::wire::ExecutionMode::lenient) says.
     pub fn is_lenient(&self) -> bool {
         self.lenient
     }

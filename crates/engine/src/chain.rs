@@ -6,7 +6,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::keyspace::MemberPosition;
+use crate::keyspace::KeyLocation;
 
 /// Odd, so that a multiplication by it loses no bit.
 const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -43,7 +43,7 @@ impl Chain {
 
     /// The keys of a place are about to change.
     #[inline]
-    pub(crate) fn add_change(&mut self, db_index: u8, place: MemberPosition) {
+    pub(crate) fn add_change(&mut self, db_index: u8, place: KeyLocation) {
         self.add_number(
             u64::from(db_index) << 48 | u64::from(place.slot.number()) << 32 | u64::from(place.hash),
         );

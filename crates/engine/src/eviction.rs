@@ -82,7 +82,7 @@ pub struct Evictor {
     hands: BTreeMap<(u32, u8), Hand>,
     /// What was chosen and is not gone yet.
     under_way: BTreeSet<Name>,
-    under_way_bytes: usize,
+    in_flight_bytes: usize,
     random: Random,
 }
 
@@ -108,14 +108,14 @@ impl Evictor {
             scope: None,
             hands: BTreeMap::new(),
             under_way: BTreeSet::new(),
-            under_way_bytes: 0,
+            in_flight_bytes: 0,
             random: Random::new(seed),
         }
     }
 
     /// About how much will be free once all that was chosen is gone.
-    pub fn under_way_bytes(&self) -> usize {
-        self.under_way_bytes
+    pub fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
     }
 
     /// Whether all that was chosen is gone.
@@ -127,7 +127,7 @@ impl Evictor {
     pub fn settled(&mut self, victims: Vec<Victim>) {
         for Victim { database, db_index, key, bytes } in victims {
             if self.under_way.remove(&Name { database: database.0, db_index, key }) {
-                self.under_way_bytes -= bytes;
+                self.in_flight_bytes -= bytes;
             }
         }
     }
@@ -166,7 +166,7 @@ impl Evictor {
             let Name { database, db_index, key } = name.clone();
             victims.push(Victim { database: DatabaseId(database), db_index, key, bytes: size });
             self.under_way.insert(name);
-            self.under_way_bytes += size;
+            self.in_flight_bytes += size;
         }
         victims
     }

@@ -1,6 +1,6 @@
 //! What a request may not do because it has no connection of its own, or must not keep one for ever; and what programs for
 //! Upstash write in other ways than Redis takes it. What of that depends on data is up to the shards
-//! ([`ExecutionMode::lenient`](meridian_command::wire::Manner::lenient)).
+//! ([`ExecutionMode::lenient`](meridian_command::wire::ExecutionMode::lenient)).
 
 use std::{borrow::Cow, time::Duration};
 

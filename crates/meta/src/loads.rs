@@ -14,7 +14,7 @@ use meridian_topology::{ClusterMap, DatabaseId, Limits, ShardId};
 
 use crate::{
     overload::{OverloadCause, OverloadTracker, ShardLoadReport, who_leaves},
-    state::{Usage, DatabaseUsage, UserLastUse},
+    state::{Usage, UsageCounters, UserLastUse},
 };
 
 /// A process that was not heard for so long has ended.
@@ -27,7 +27,7 @@ const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseLoads {
-    processes: BTreeMap<u64, ProcessUsage>,
+    processes: BTreeMap<u64, ReportedUsage>,
     /// By database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
     recorded_at: Option<Instant>,
@@ -38,7 +38,7 @@ pub(crate) struct DatabaseLoads {
 }
 
 #[derive(Debug)]
-struct ProcessUsage {
+struct ReportedUsage {
     reported_at: Instant,
     served: ServedDatabases,
     /// What it had counted when rates were last measured.
@@ -60,7 +60,7 @@ impl DatabaseLoads {
             self.uses.add(served.uses.iter().cloned());
             let Some(number) = served.usage.as_ref().map(|usage| usage.process) else { continue };
             let counted = commands(served);
-            let process = self.processes.entry(number).or_insert_with(|| ProcessUsage {
+            let process = self.processes.entry(number).or_insert_with(|| ReportedUsage {
                 reported_at: now,
                 served: ServedDatabases::default(),
                 measured: (now, counted.clone()),
@@ -184,8 +184,8 @@ impl DatabaseLoads {
             DatabaseLoad {
                 database: id.0,
                 connections: connections.sum(),
-                total: Some(DatabaseUsage::of(usage.total(id, &usages), id)),
-                today: Some(DatabaseUsage::of(usage.today(id, &usages, now_ms), id)),
+                total: Some(UsageCounters::of(usage.total(id, &usages), id)),
+                today: Some(UsageCounters::of(usage.today(id, &usages, now_ms), id)),
                 rate: self.processes.values().filter_map(|process| process.rates.get(&id.0)).sum(),
                 memory_bytes: held().map(|held| held.memory_bytes).sum(),
                 keys: held().map(|held| held.keys).sum(),

@@ -29,7 +29,7 @@ pub(crate) use databases::shard_limit;
 pub use recovery::adoption;
 use requests::RecentRequests;
 pub(crate) use usage::UserLastUse;
-pub use usage::{Usage, DatabaseUsage};
+pub use usage::{Usage, UsageCounters};
 
 /// The newest version of the snapshot format that is read.
 const SNAPSHOT_VERSION: u32 = 6;

@@ -124,7 +124,7 @@ impl Checker {
             cluster,
             node: local_replicas.node,
             shards: Arc::clone(&local_replicas.shards),
-            known: Arc::clone(&local_replicas.current_map),
+            current_map: Arc::clone(&local_replicas.current_map),
             peers: Arc::clone(peers),
             local_replicas: Arc::downgrade(local_replicas),
             salvage: SalvageFolder::new(Arc::clone(&options.disk), &options.data),
@@ -142,13 +142,13 @@ impl Checker {
         disk: Arc<dyn Disk>,
         data: &Path,
     ) -> Arc<Checker> {
-        let (cluster, known) = (map.cluster, Arc::new(CurrentMap::new(map)));
+        let (cluster, current_map) = (map.cluster, Arc::new(CurrentMap::new(map)));
         Arc::new(Checker {
             cluster,
             node,
             shards,
-            peers: Arc::new(PeerClients::new(Arc::clone(&known), Dialer::direct())),
-            known,
+            peers: Arc::new(PeerClients::new(Arc::clone(&current_map), Dialer::direct())),
+            current_map,
             local_replicas: Weak::new(),
             salvage: SalvageFolder::new(disk, data),
             audit: Audit::default(),

@@ -69,11 +69,11 @@ pub struct Member {
     pub(crate) tasks: MemberTasks,
     pub(crate) raft: Arc<Host>,
     pub(crate) log: Log,
-    draining: watch::Sender<bool>,
+    pub(crate) draining: watch::Sender<bool>,
     /// It is asked to stop, and will not lead any more.
-    stopping: AtomicBool,
+    pub(crate) stopping: AtomicBool,
     /// The disk was full or has failed, and replicas have stopped because of that.
-    to_restart: CancellationToken,
+    pub(crate) to_restart: CancellationToken,
     /// What this node writes by now.
     pub(crate) format: WrittenFormat,
     /// Says which other cluster the node that was reached at a given address belongs to.

@@ -260,7 +260,7 @@ impl MigrationTarget {
     }
 
     async fn lend(&mut self, have: u64) -> Result<(), Status> {
-        let runs = meridian_proto::meta::SlotMigration::from(&self.in_flight).runs;
+        let runs = meridian_proto::meta::Move::from(&self.in_flight).runs;
         let (r#move, to) = (Some(self.moving()), self.in_flight.to.0);
         self.source.ask(LendRequest { r#move, to, runs, have }).await?;
         self.acked = Some(have);

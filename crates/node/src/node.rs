@@ -57,7 +57,6 @@ use crate::{
     health::status::Observer,
     lifecycle::bootstrap::{self, SeedNodes},
     member::Member,
-    migration,
 };
 
 /// Name of the file that holds the token with which a process joins.

@@ -52,7 +52,7 @@ use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::{grpc::exec, health::clock::NodeClock, hot_keys::HotKeys, shard::notifications};
+use crate::{grpc::exec, health::clock::NodeClock, hot_keys::HotKeys};
 pub use load::WritePart;
 pub use memory::NodeMemory;
 use proposer::Proposer;

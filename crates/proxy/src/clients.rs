@@ -163,7 +163,7 @@ pub(crate) enum Interruption {
 pub(crate) struct UnblockRequest {
     pub(crate) how: UnblockMode,
     /// Learns whether it has ended the command; does not if that ended otherwise.
-    pub(crate) told: oneshot::Sender<bool>,
+    pub(crate) reported: oneshot::Sender<bool>,
 }
 
 /// How a command that waits is ended.
@@ -351,10 +351,10 @@ impl Client {
 
     /// Ends its waiting: resolves once the command is over, to whether it was this that ended it.
     pub(crate) fn unblock(&self, how: UnblockMode) -> impl Future<Output = bool> + use<> {
-        let (told, ended) = oneshot::channel();
+        let (reported, ended) = oneshot::channel();
         let mut waiting = self.waiting.lock();
         if waiting.waits || how == UnblockMode::Kill && waiting.may_wait {
-            waiting.wanted.push_back(UnblockRequest { how, told });
+            waiting.wanted.push_back(UnblockRequest { how, reported });
             self.unblocked.notify_one();
         }
         async { ended.await.unwrap_or(false) }

@@ -26,7 +26,7 @@ use crate::{
     config::{Config, ListenInfo},
     connection,
     pubsub::leaders::leader_changes,
-    state::databases::UsageMeter,
+    state::databases::DatabaseMeter,
 };
 use meridian_router::Router;
 use meridian_topology::DatabaseId;
@@ -92,7 +92,7 @@ impl Server {
         let process = ProcessState::new(identity, Config::new(settings, listens), router, audit);
         let db = Arc::new(DatabaseState::first(process, cluster));
         db.process.databases.begin(&db);
-        served.add(DatabaseId::DEFAULT, Arc::new(UsageMeter::new(&db)));
+        served.add(DatabaseId::DEFAULT, Arc::new(DatabaseMeter::new(&db)));
         db.pubsub.follower.attach(Arc::downgrade(&db) as _);
         tokio::spawn(follow::run(Arc::downgrade(&db)));
         let client_listeners = vec![Arc::default(); listeners.len()];

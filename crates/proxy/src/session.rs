@@ -56,7 +56,7 @@ pub(crate) struct Session {
     executes: bool,
     monitoring: Option<MonitorGuard>,
     /// There since the first CLIENT TRACKING ON.
-    tracking: Option<Box<tracking::ClientSubscriptions>>,
+    tracking: Option<Box<tracking::TrackingGuard>>,
     /// It has become a user of another database, and goes there next.
     moves: Option<DatabaseSwitch>,
     /// The idempotency key of the next command.
@@ -278,7 +278,7 @@ impl Session {
     /// How the connection is told of changed keys; made by `make` the first time.
     pub(crate) fn begin_tracking(
         &mut self,
-        make: impl FnOnce(Arc<Client>) -> tracking::ClientSubscriptions,
+        make: impl FnOnce(Arc<Client>) -> tracking::TrackingGuard,
     ) -> &Arc<TrackedClient> {
         let client = Arc::clone(self.client());
         self.tracking.get_or_insert_with(|| Box::new(make(client))).tracked()

@@ -169,7 +169,7 @@ pub(crate) struct TransactionContext {
     pub(crate) database: DatabaseId,
     pub(crate) db_index: u8,
     pub(crate) protocol: Protocol,
-    pub(crate) manner: wire::Manner,
+    pub(crate) manner: wire::ExecutionMode,
     /// Somebody monitors this process.
     pub(crate) monitored: bool,
 }

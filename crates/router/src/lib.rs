@@ -35,7 +35,7 @@ pub use meridian_proto::{
     meta::{DatabaseLoad, DatabaseUsage},
 };
 /// The statistics that a leader reports of its shard.
-pub use rate_shares::{RateLimited, RateShares, RateShare};
+pub use rate_shares::{RateLimited, RateShares, LimitShare};
 pub use users::unconfirmed;
 
 pub use all_shards::AllShardsCall;

@@ -37,7 +37,7 @@ use tonic::{Request, Streaming};
 use crate::{
     limits::MESSAGE_BYTES,
     link::LeaderReport,
-    local::{Outcome, Touched},
+    local::{Outcome, TouchedKeys},
 };
 
 /// Since this format nodes put requests together that come in pieces.
@@ -55,7 +55,7 @@ pub(crate) trait PeerEvents: Send + Sync {
     /// The answer to a request of a link, and what the shard's leader says besides.
     fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, report: LeaderReport);
     /// What the commands of an entry did to keys.
-    fn touched(&self, shard: ShardId, touched: Vec<Touched>);
+    fn touched(&self, shard: ShardId, touched: Vec<TouchedKeys>);
     /// The stream is gone: nothing sent on it will be answered.
     fn lost(&self, node: NodeId);
     /// `host:port` of the node, as far as it is known.
@@ -158,9 +158,9 @@ fn outcome_of(response: ExecResponse) -> Outcome {
     }
 }
 
-fn touched(wire: WireTouched) -> Touched {
+fn touched(wire: WireTouched) -> TouchedKeys {
     let WireTouched { session, sequence, changed, read, flushed, database } = wire;
-    Touched { session, sequence, changed, read, flushed, database: DatabaseId(database) }
+    TouchedKeys { session, sequence, changed, read, flushed, database: DatabaseId(database) }
 }
 
 async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents>, queue: PeerQueue) {
@@ -207,7 +207,7 @@ pub(crate) fn meant_for<T>(cluster: ClusterId, message: T) -> Request<T> {
 async fn open(
     dialer: &Dialer,
     address: Option<String>,
-    requests: Request<impl futures_util::HubConnection<Item = ExecRequests> + Send + 'static>,
+    requests: Request<impl futures_util::Stream<Item = ExecRequests> + Send + 'static>,
 ) -> Option<Streaming<ExecResponses>> {
     let address = address?;
     let channel: Channel = match dialer.channel(&address) {
@@ -279,7 +279,7 @@ fn requests(
     queue: OwnedMutexGuard<PeerQueue>,
     stop: watch::Receiver<()>,
     events: Weak<dyn PeerEvents>,
-) -> impl futures_util::HubConnection<Item = ExecRequests> + Send {
+) -> impl futures_util::Stream<Item = ExecRequests> + Send {
     let state = (queue, stop, OutgoingRequests::default(), events, 0);
     stream::unfold(state, |(mut queue, mut stop, mut outgoing, events, last)| async move {
         if outgoing.is_empty() {

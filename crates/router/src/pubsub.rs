@@ -15,7 +15,7 @@ mod questions;
 use std::{fmt::Debug, time::Duration};
 
 use bytes::Bytes;
-use meridian_proto::pubsub::ChannelSpace as WireSpace;
+use meridian_proto::pubsub::Space as WireSpace;
 use meridian_topology::DatabaseId;
 
 pub use client::HubClient;

@@ -32,16 +32,16 @@ const SHARE_MIN: f64 = 0.001;
 
 /// The parts of a database's rate and burst that one process may use, between 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct RateShare {
+pub struct LimitShare {
     /// The shares of all processes add up to 1.
     pub rate: f64,
     /// The part that the other processes do not use.
     pub burst: f64,
 }
 
-impl RateShare {
+impl LimitShare {
     /// The share of a process that is alone.
-    pub const WHOLE: RateShare = RateShare { rate: 1.0, burst: 1.0 };
+    pub const WHOLE: LimitShare = LimitShare { rate: 1.0, burst: 1.0 };
 }
 
 /// The rate limiter of one database in this process.
@@ -50,7 +50,7 @@ pub trait RateLimited: Send + Sync + Debug {
     fn take_asked(&self) -> Option<(u64, u64)>;
 
     /// Puts a share into force.
-    fn set_share(&self, share: RateShare);
+    fn set_share(&self, share: LimitShare);
 }
 
 /// The shares of the databases' rate limits.
@@ -85,7 +85,7 @@ impl RateShares {
                 None if asked == 0 => None,
                 None => Some((part, now)),
                 Some((_, last)) if asked == 0 && now > last + DEMAND_LINGER => {
-                    limiter.set_share(RateShare::WHOLE);
+                    limiter.set_share(LimitShare::WHOLE);
                     None
                 }
                 Some((before, last)) => {
@@ -105,7 +105,7 @@ impl RateShares {
         let shares = request.demands.iter().map(|RateDemand { database, demand }| {
             all.remove(&(*database, request.process));
             let others = all.range((*database, 0)..=(*database, u64::MAX)).map(|(_, (demand, _))| *demand);
-            let RateShare { rate, burst } = fair_share(*demand, others.collect());
+            let LimitShare { rate, burst } = fair_share(*demand, others.collect());
             all.insert((*database, request.process), (*demand, now));
             RateShare { database: *database, rate, burst }
         });
@@ -116,14 +116,14 @@ impl RateShares {
         let own = self.own.lock();
         for RateShare { database, rate, burst } in response.shares {
             if let Some(limiter) = own.get(&DatabaseId(database)).and_then(|own| own.limiter.upgrade()) {
-                limiter.set_share(RateShare { rate, burst });
+                limiter.set_share(LimitShare { rate, burst });
             }
         }
     }
 }
 
 /// Max-min fairness: no process gets more than another that wants more. Spare capacity is split evenly.
-fn fair_share(own: f64, others: Vec<f64>) -> RateShare {
+fn fair_share(own: f64, others: Vec<f64>) -> LimitShare {
     let mut all = others;
     all.push(own);
     all.sort_by(f64::total_cmp);
@@ -133,11 +133,11 @@ fn fair_share(own: f64, others: Vec<f64>) -> RateShare {
         if *demand >= level {
             let rate = own.min(level).max(SHARE_MIN);
             // A modest process may rise to the level of the others at once.
-            return RateShare { rate, burst: level.max(rate) };
+            return LimitShare { rate, burst: level.max(rate) };
         }
         left -= demand;
     }
-    RateShare { rate: (own + left / count).max(SHARE_MIN), burst: own + left }
+    LimitShare { rate: (own + left / count).max(SHARE_MIN), burst: own + left }
 }
 
 /// Keeps the shares of this process up to date as long as there is the router.

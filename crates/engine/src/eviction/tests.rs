@@ -82,7 +82,7 @@ fn no_key_is_chosen_twice_until_it_is_settled_and_all_are_chosen_in_the_end() {
         }
         let mut evictor = Evictor::new(1);
         let first = leader.engine.victims(&mut evictor, leader.now_ms, 1, 100);
-        assert_eq!((first.len(), evictor.under_way_bytes()), (1, first[0].bytes), "{policy}");
+        assert_eq!((first.len(), evictor.in_flight_bytes()), (1, first[0].bytes), "{policy}");
         let mut all = leader.choose(&mut evictor, 1000);
         assert!(all.len() > 250, "{policy}: {}", all.len());
         all.push(String::from_utf8(first[0].key.to_vec()).unwrap());

@@ -8,7 +8,7 @@ use super::Outcome;
 use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
-    migration::{ChangeLog, SlotHold, Home, Importing, MigrationOrder, Position, PartialKey, HostingState, items},
+    migration::{ChangeLog, SlotHold, Home, Importing, MigrationOrder, Position, MigrationTail, HostingState, items},
     snapshot::Input,
 };
 
@@ -169,7 +169,7 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
         return Err(INCOMPLETE);
     }
     let (runs, joins) = (coming.runs.clone(), coming.joins);
-    let rest = PartialKey::read(rest).map_err(malformed)?;
+    let rest = MigrationTail::read(rest).map_err(malformed)?;
     let items = items(&mut Input::new(rest.items)).map_err(malformed)?;
     writer.take_rest(&rest, items, joins).map_err(malformed)?;
     let home = writer.home();

@@ -1,6 +1,6 @@
 //! Keeps the indexes of what falls due in step with the keys.
 
-use super::{Due, Dues, ExpiryIndex, Keyspace, MemberPosition, StoreContext, Table, dues};
+use super::{Due, Dues, ExpiryIndex, Keyspace, KeyLocation, StoreContext, Table, dues};
 
 impl StoreContext {
     /// Enters when a record falls due.
@@ -37,7 +37,7 @@ impl StoreContext {
             for (hash, record) in table.iter() {
                 for (index, at_ms) in self.expiries.iter_mut().zip(dues(record)) {
                     if let Some(at_ms) = at_ms {
-                        index.remove(Due { at_ms, database, db_index, place: MemberPosition { slot, hash } });
+                        index.remove(Due { at_ms, database, db_index, place: KeyLocation { slot, hash } });
                     }
                 }
             }
@@ -51,7 +51,7 @@ impl StoreContext {
         }
         for (slot, table) in keyspace.tables() {
             for (hash, record) in table.iter() {
-                let place = MemberPosition { slot, hash };
+                let place = KeyLocation { slot, hash };
                 self.index(dues(record), |at_ms| Due { at_ms, database, db_index, place });
             }
         }

@@ -9,7 +9,7 @@ use std::hint::black_box;
 
 use smallvec::SmallVec;
 
-use super::{Keyspace, MemberPosition, Placing, Record};
+use super::{Keyspace, KeyLocation, Placing, Record};
 
 /// So many keys of a batch are looked at: more might push each other out of the second-level cache again.
 const KEYS: usize = 512;
@@ -21,14 +21,14 @@ pub(crate) fn prefetch_keys<'a, 'k>(placing: &Placing, keys: impl Iterator<Item 
         return;
     }
     // Before anything is read: hashing takes long enough to keep the reads apart.
-    let places: SmallVec<[(&Keyspace, MemberPosition); 16]> =
+    let places: SmallVec<[(&Keyspace, KeyLocation); 16]> =
         keys.into_iter().map(|(keyspace, key)| (keyspace, placing.of(key))).collect();
     look_at(places.into_iter());
 }
 
 /// The same for places.
-pub(super) fn look_at<'a>(places: impl Iterator<Item = (&'a Keyspace, MemberPosition)>) {
-    let near = |(keyspace, place): (&'a Keyspace, MemberPosition)| keyspace.table(place.slot)?.near(place.hash);
+pub(super) fn look_at<'a>(places: impl Iterator<Item = (&'a Keyspace, KeyLocation)>) {
+    let near = |(keyspace, place): (&'a Keyspace, KeyLocation)| keyspace.table(place.slot)?.near(place.hash);
     let records: SmallVec<[&Record; 16]> = places.filter_map(near).collect();
     for record in &records {
         black_box(record.key().first().copied());

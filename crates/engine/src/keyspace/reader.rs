@@ -14,7 +14,7 @@ use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport};
 use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Slot, have_slot};
 
-use super::{Access, Database, Keyspace, OwnSettings, MemberPosition, Position, Record, StoreContext, Table, prefetch_keys};
+use super::{Access, Database, Keyspace, OwnSettings, KeyLocation, Position, Record, StoreContext, Table, prefetch_keys};
 use crate::{
     budget::Meter,
     effect::{Effect, EventClass, KeyAt, is_wanted},
@@ -398,7 +398,7 @@ impl<'a> Reader<'a> {
     }
 
     fn position(&self, key: &[u8]) -> Option<(&'a Table, Position)> {
-        let MemberPosition { slot, hash } = self.shared.placing.of(key);
+        let KeyLocation { slot, hash } = self.shared.placing.of(key);
         let table = self.keyspace()?.table(slot)?;
         let position = table.locate(hash, key).ok()?;
         Some((table, position))

@@ -14,7 +14,7 @@ use meridian_command::{ReplyError, acl::ScriptReport};
 use meridian_topology::DatabaseId;
 
 use super::{
-    Access, Database, Due, Dues, Fill, KEYS, Keyspace, OwnSettings, PARTS, MemberPosition, Position, Reader, Record,
+    Access, Database, Due, Dues, Fill, KEYS, Keyspace, OwnSettings, PARTS, KeyLocation, Position, Reader, Record,
     StoreContext, dues, reclaim::drop_due,
 };
 use crate::{
@@ -36,7 +36,7 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Key<'k> {
     pub(crate) bytes: &'k [u8],
-    place: MemberPosition,
+    place: KeyLocation,
 }
 
 /// Which uses of keys count: one for each command.
@@ -45,12 +45,12 @@ struct Uses {
     /// None of the command under way.
     untouched: bool,
     /// The key that the command has used last.
-    last: Option<MemberPosition>,
+    last: Option<KeyLocation>,
 }
 
 impl Uses {
     /// Whether the use of a key counts, as one more than its last.
-    fn count(&mut self, place: MemberPosition) -> bool {
+    fn count(&mut self, place: KeyLocation) -> bool {
         !self.untouched && self.last.replace(place) != Some(place)
     }
 }
@@ -659,11 +659,11 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn due(&self, place: MemberPosition, at_ms: u64) -> Due {
+    fn due(&self, place: KeyLocation, at_ms: u64) -> Due {
         Due { at_ms, database: self.database.id, db_index: self.db_index, place }
     }
 
-    fn reindex(&mut self, place: MemberPosition, old: Dues, new: Dues) {
+    fn reindex(&mut self, place: KeyLocation, old: Dues, new: Dues) {
         if old == new {
             return;
         }

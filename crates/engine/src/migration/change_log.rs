@@ -11,7 +11,7 @@ use meridian_topology::{Slot, SlotRange, SlotOwner, are_all_slots, have_slot};
 
 use super::order::shard;
 use crate::{
-    keyspace::MemberPosition,
+    keyspace::KeyLocation,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
@@ -27,7 +27,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    pub(crate) fn of(db_index: u8, place: MemberPosition) -> Change {
+    pub(crate) fn of(db_index: u8, place: KeyLocation) -> Change {
         Change::Place { db_index, slot: place.slot.number(), hash: place.hash }
     }
 }

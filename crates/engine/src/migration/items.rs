@@ -5,7 +5,7 @@ use meridian_topology::Slot;
 
 use crate::{
     idempotency::{self, IdempotencyKey, IdempotencyRecord},
-    keyspace::{DB_COUNT, MemberPosition, Record},
+    keyspace::{DB_COUNT, KeyLocation, Record},
     snapshot::{CorruptSnapshot, Input, decode_record, encode_record},
 };
 
@@ -13,7 +13,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum Item {
     /// These are the keys of a place; there may be none.
-    Place { db_index: u8, place: MemberPosition, records: Vec<Record> },
+    Place { db_index: u8, place: KeyLocation, records: Vec<Record> },
     /// A numbered database begins anew: nothing is in it but what follows.
     Space { db_index: u8 },
     /// An answer.
@@ -28,7 +28,7 @@ const IDEMPOTENCY_RECORD: u8 = 3;
 pub(super) fn put_place<'r>(
     out: &mut Vec<u8>,
     db_index: u8,
-    place: MemberPosition,
+    place: KeyLocation,
     records: impl Iterator<Item = &'r Record>,
 ) {
     out.extend_from_slice(&[PLACE, db_index]);
@@ -67,7 +67,7 @@ pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<Item>, CorruptSnapshot>
                 for _ in 0..u32::from_le_bytes(input.array()?) {
                     records.push(decode_record(input)?);
                 }
-                Item::Place { db_index, place: MemberPosition { slot, hash }, records }
+                Item::Place { db_index, place: KeyLocation { slot, hash }, records }
             }
             SPACE => Item::Space { db_index: input.byte()? },
             IDEMPOTENCY_RECORD => {

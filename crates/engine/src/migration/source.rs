@@ -6,7 +6,7 @@ use meridian_topology::{Slot, SlotRange, have_slot};
 use super::{Change, ChangeLog, Position, HostingState, items};
 use crate::{
     idempotency::IdempotencyRecords,
-    keyspace::{Database, Keyspace, MemberPosition, Record, Store},
+    keyspace::{Database, Keyspace, KeyLocation, Record, Store},
     local::{Footprint, Local},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
@@ -141,10 +141,10 @@ pub(crate) fn memory_left(database: &Database, lend: &ChangeLog, have: u64) -> u
 }
 
 /// The records of a place.
-fn at(database: &Database, db_index: u8, slot: u16, hash: u32) -> impl Iterator<Item = (MemberPosition, &Record)> {
+fn at(database: &Database, db_index: u8, slot: u16, hash: u32) -> impl Iterator<Item = (KeyLocation, &Record)> {
     let slot = Slot::new(slot);
     let table = slot.and_then(|slot| database.keyspace(db_index)?.table(slot));
-    let place = MemberPosition { slot: slot.unwrap_or_default(), hash };
+    let place = KeyLocation { slot: slot.unwrap_or_default(), hash };
     table.into_iter().flat_map(move |table| table.iter_equal(hash)).map(move |record| (place, record))
 }
 
@@ -152,7 +152,7 @@ fn at(database: &Database, db_index: u8, slot: u16, hash: u32) -> impl Iterator<
 fn put_change(out: &mut Vec<u8>, database: &Database, answers: &IdempotencyRecords, change: &Change) {
     match change {
         Change::Place { db_index, slot, hash } => {
-            let place = MemberPosition { slot: Slot::new(*slot).unwrap_or_default(), hash: *hash };
+            let place = KeyLocation { slot: Slot::new(*slot).unwrap_or_default(), hash: *hash };
             let records = at(database, *db_index, *slot, *hash).map(|(_, record)| record);
             items::put_place(out, *db_index, place, records);
         }
@@ -187,7 +187,7 @@ fn put_from(
             if out.len() >= budget {
                 return Some((slot.number(), hash));
             }
-            items::put_place(out, db_index, MemberPosition { slot, hash }, table.iter_equal(hash));
+            items::put_place(out, db_index, KeyLocation { slot, hash }, table.iter_equal(hash));
             last = Some(hash);
         }
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::Walk;
-use crate::keyspace::{Keyspace, MemberPosition, Table};
+use crate::keyspace::{Keyspace, KeyLocation, Table};
 
 /// The number of the snapshot of the whole shard.
 pub(crate) const WHOLE: u64 = 0;
@@ -45,7 +45,7 @@ impl Walks {
     }
 
     /// Must be called before the keys of a place change, with the table they are in.
-    pub(crate) fn before_write(&mut self, database: u32, db_index: u8, place: MemberPosition, table: Option<&Table>) {
+    pub(crate) fn before_write(&mut self, database: u32, db_index: u8, place: KeyLocation, table: Option<&Table>) {
         for walk in self.under_way.values_mut() {
             walk.before_write(database, db_index, place, table);
         }

@@ -36,7 +36,7 @@ impl MetaHandover {
             .silent_for
             .iter()
             .filter(|(node, silent)| status.voters.contains(node) && **silent < FOLLOWER_ACK_TIMEOUT);
-        let mute = follow.filter(|(node, _)| !shared.liveness.lock().is_heard(**node, now)).count();
+        let mute = follow.filter(|(node, _)| !shared.liveness.lock().is_reporting(**node, now)).count();
         let is_allowed = 2 * mute > status.voters.len()
             || self.last.is_none_or(|at| now >= at + MINORITY_HANDOVER_INTERVAL);
         if mute == 0 || !is_allowed {

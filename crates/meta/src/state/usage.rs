@@ -15,7 +15,7 @@ const FORGET_AFTER_MS: u64 = 2 * DAY_MS;
 
 /// What was used of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DatabaseUsage {
+pub struct UsageCounters {
     /// Commands.
     pub commands: u64,
     /// Bytes of commands.
@@ -24,10 +24,10 @@ pub struct DatabaseUsage {
     pub output_bytes: u64,
 }
 
-impl DatabaseUsage {
+impl UsageCounters {
     /// What has come since `earlier`.
-    pub fn since(self, earlier: DatabaseUsage) -> DatabaseUsage {
-        DatabaseUsage {
+    pub fn since(self, earlier: UsageCounters) -> UsageCounters {
+        UsageCounters {
             commands: self.commands.saturating_sub(earlier.commands),
             input_bytes: self.input_bytes.saturating_sub(earlier.input_bytes),
             output_bytes: self.output_bytes.saturating_sub(earlier.output_bytes),
@@ -35,8 +35,8 @@ impl DatabaseUsage {
     }
 
     /// Both together.
-    pub fn plus(self, more: DatabaseUsage) -> DatabaseUsage {
-        DatabaseUsage {
+    pub fn plus(self, more: UsageCounters) -> UsageCounters {
+        UsageCounters {
             commands: self.commands.saturating_add(more.commands),
             input_bytes: self.input_bytes.saturating_add(more.input_bytes),
             output_bytes: self.output_bytes.saturating_add(more.output_bytes),
@@ -45,14 +45,14 @@ impl DatabaseUsage {
 
     /// As a message.
     pub fn of(self, database: DatabaseId) -> DatabaseUsage {
-        let DatabaseUsage { commands, input_bytes, output_bytes } = self;
+        let UsageCounters { commands, input_bytes, output_bytes } = self;
         DatabaseUsage { database: database.0, commands, input_bytes, output_bytes }
     }
 }
 
-impl From<&DatabaseUsage> for DatabaseUsage {
-    fn from(usage: &DatabaseUsage) -> DatabaseUsage {
-        DatabaseUsage { commands: usage.commands, input_bytes: usage.input_bytes, output_bytes: usage.output_bytes }
+impl From<&DatabaseUsage> for UsageCounters {
+    fn from(usage: &DatabaseUsage) -> UsageCounters {
+        UsageCounters { commands: usage.commands, input_bytes: usage.input_bytes, output_bytes: usage.output_bytes }
     }
 }
 
@@ -92,7 +92,7 @@ impl UserLastUse {
     }
 }
 
-type UsageByDatabase = BTreeMap<DatabaseId, DatabaseUsage>;
+type UsageByDatabase = BTreeMap<DatabaseId, UsageCounters>;
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl Usage {
             let (seen, at_ms) = self.seen.entry(process.process).or_default();
             *at_ms = now_ms;
             for usage in &process.databases {
-                let (id, now) = (DatabaseId(usage.database), DatabaseUsage::from(usage));
+                let (id, now) = (DatabaseId(usage.database), UsageCounters::from(usage));
                 let before = seen.insert(id, now).unwrap_or_default();
                 let total = self.totals.entry(id).or_default();
                 *total = total.plus(now.since(before));
@@ -150,24 +150,24 @@ impl Usage {
             return !process.databases.is_empty();
         };
         let is_new =
-            |usage: &DatabaseUsage| seen.get(&DatabaseId(usage.database)) != Some(&DatabaseUsage::from(usage));
+            |usage: &DatabaseUsage| seen.get(&DatabaseId(usage.database)) != Some(&UsageCounters::from(usage));
         *at_ms + FORGET_AFTER_MS / 4 < now_ms || process.databases.iter().any(is_new)
     }
 
     /// What was used of a database, with what a process has counted and nobody has recorded yet.
-    pub fn total(&self, id: DatabaseId, processes: &[ProcessUsage]) -> DatabaseUsage {
+    pub fn total(&self, id: DatabaseId, processes: &[ProcessUsage]) -> UsageCounters {
         let mut total = self.totals.get(&id).copied().unwrap_or_default();
         for process in processes {
             let seen = self.seen.get(&process.process).and_then(|(seen, _)| seen.get(&id));
             let now = process.databases.iter().find(|usage| usage.database == id.0);
             total =
-                total.plus(now.map(DatabaseUsage::from).unwrap_or_default().since(seen.copied().unwrap_or_default()));
+                total.plus(now.map(UsageCounters::from).unwrap_or_default().since(seen.copied().unwrap_or_default()));
         }
         total
     }
 
     /// The same since midnight in UTC.
-    pub fn today(&self, id: DatabaseId, processes: &[ProcessUsage], now_ms: u64) -> DatabaseUsage {
+    pub fn today(&self, id: DatabaseId, processes: &[ProcessUsage], now_ms: u64) -> UsageCounters {
         // Where nothing was recorded today, what was last recorded is what there was at midnight.
         let at_midnight = if now_ms / DAY_MS > self.day { &self.totals } else { &self.at_midnight };
         self.total(id, processes).since(at_midnight.get(&id).copied().unwrap_or_default())
@@ -179,7 +179,7 @@ fn listed(used: &UsageByDatabase) -> Vec<DatabaseUsage> {
 }
 
 fn by_database(listed: &[DatabaseUsage]) -> UsageByDatabase {
-    listed.iter().map(|usage| (DatabaseId(usage.database), DatabaseUsage::from(usage))).collect()
+    listed.iter().map(|usage| (DatabaseId(usage.database), UsageCounters::from(usage))).collect()
 }
 
 impl From<&Usage> for meta::Usage {
@@ -223,7 +223,7 @@ mod tests {
     const SHOP: DatabaseId = DatabaseId(1);
 
     fn process(number: u64, commands: u64) -> ProcessUsage {
-        let used = DatabaseUsage { commands, input_bytes: 10 * commands, output_bytes: 1 };
+        let used = UsageCounters { commands, input_bytes: 10 * commands, output_bytes: 1 };
         ProcessUsage { process: number, databases: vec![used.of(SHOP)] }
     }
 
@@ -233,7 +233,7 @@ mod tests {
         usage.record(vec![process(1, 5), process(2, 7)], DAY_MS);
         usage.record(vec![process(1, 5)], DAY_MS + 1);
         usage.record(vec![process(1, 6)], DAY_MS + 2);
-        assert_eq!(usage.total(SHOP, &[]), DatabaseUsage { commands: 13, input_bytes: 130, output_bytes: 2 });
+        assert_eq!(usage.total(SHOP, &[]), UsageCounters { commands: 13, input_bytes: 130, output_bytes: 2 });
         assert_eq!(
             usage.total(SHOP, &[process(2, 10), process(3, 1)]).commands,
             17,
@@ -263,6 +263,6 @@ mod tests {
         usage.record(Vec::new(), FORGET_AFTER_MS);
         assert_eq!(usage.seen.keys().collect::<Vec<_>>(), [&2]);
         usage.forget(SHOP);
-        assert_eq!(usage.total(SHOP, &[]), DatabaseUsage::default());
+        assert_eq!(usage.total(SHOP, &[]), UsageCounters::default());
     }
 }

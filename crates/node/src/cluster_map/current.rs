@@ -166,19 +166,19 @@ mod tests {
     fn an_older_map_changes_nothing() {
         let current_map = CurrentMap::new(map(5, node("new:1", 2)));
         current_map.offer(&map(4, node("old:1", 3)));
-        assert_eq!(address(&known), "new:1");
+        assert_eq!(address(&current_map), "new:1");
     }
 
     #[test]
     fn the_address_of_the_later_start_counts() {
         let current_map = CurrentMap::new(map(5, node("a:1", 2)));
         current_map.learn(&node("b:1", 3));
-        assert_eq!(address(&known), "b:1");
+        assert_eq!(address(&current_map), "b:1");
         // A newer map that has not heard of the start yet.
         current_map.offer(&map(6, node("a:1", 2)));
-        assert_eq!((address(&known).as_str(), current_map.map().epoch), ("b:1", Epoch(6)));
+        assert_eq!((address(&current_map).as_str(), current_map.map().epoch), ("b:1", Epoch(6)));
         current_map.learn(&node("late:1", 2));
-        assert_eq!(address(&known), "b:1");
+        assert_eq!(address(&current_map), "b:1");
         assert_eq!(*current_map.addresses.borrow(), 1);
     }
 

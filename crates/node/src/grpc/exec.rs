@@ -93,11 +93,11 @@ impl ExecService for Service {
     ) -> Result<Response<StatisticsResponse>, Status> {
         let request = request.into_inner();
         if let Some(refused) = request.refused {
-            self.shards.cross_slot().record_poll(refused);
+            self.shards.cross_slot().record_report(refused);
         }
         let served = self.shards.served();
         let loads = if request.served.is_some() { served.loads() } else { Vec::new() };
-        request.served.into_iter().for_each(|told| served.record_poll(told));
+        request.served.into_iter().for_each(|told| served.record_report(told));
         let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
         let shards = statistics_of_led(&self.shards, &databases);
         Ok(Response::new(StatisticsResponse { shards, loads }))

@@ -89,7 +89,7 @@ pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendRe
         return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
     }
     let (to, runs) = (request.to, request.runs);
-    let in_flight = SlotMigration::try_from(meta::SlotMigration { version, runs, to, given_up: false });
+    let in_flight = SlotMigration::try_from(meta::Move { version, runs, to, given_up: false });
     let SlotMigration { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let order = MoveOrder::Lend { version, to, runs, have: request.have };
     shard.order(database, order).await.map_err(status)?;

@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::Stream;
 use meridian_proto::pubsub::{
-    Interests, Messages, NamesRequest, NamesResponse, PublishRequest, PublishResponse, ChannelSpace as WireSpace,
+    Interests, Messages, NamesRequest, NamesResponse, PublishRequest, PublishResponse, Space as WireSpace,
     pub_sub_service_server::{PubSubService, PubSubServiceServer},
 };
 use meridian_router::{

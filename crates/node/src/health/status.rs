@@ -62,7 +62,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         format: Format::NEWEST.0,
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         unprotected: process.is_unprotected(),
-        bootstrap_guard: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),
+        founding: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),
         certificate_expires_s: process.options.dialer.tls().map(|tls| tls.credentials().expires()),
         expiring_certificates: expiring_certificates(process),
         ..StatusResponse::default()

@@ -43,7 +43,7 @@ pub(crate) struct SeedNodes {
 impl SeedNodes {
     fn of(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> SeedNodes {
         let is_other = |answer: &&Option<StatusResponse>| {
-            answer.as_ref().is_none_or(|status| status.bootstrap_guard != bytes_of_u128(own))
+            answer.as_ref().is_none_or(|status| status.founding != bytes_of_u128(own))
         };
         let others = answers.iter().map(|(_, answer)| answer).filter(is_other);
         let with_this = |others: usize| u32::try_from(others + 1).unwrap_or(u32::MAX);
@@ -98,7 +98,7 @@ fn judge(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> Result<bool, 
             continue;
         };
         // The list may name this process by another name than its address.
-        if status.bootstrap_guard == bytes_of_u128(own) {
+        if status.founding == bytes_of_u128(own) {
             continue;
         }
         others += 1;
@@ -116,7 +116,7 @@ fn judge(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> Result<bool, 
             }
             None => {}
         }
-        match u128_of_bytes(&status.bootstrap_guard) {
+        match u128_of_bytes(&status.founding) {
             Some(other) if other < own => {
                 return Err(InitError::Undecided(format!("the cluster is being created at {address}")));
             }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     fn bootstrap_guard(number: u128) -> Option<StatusResponse> {
-        Some(StatusResponse { bootstrap_guard: bytes_of_u128(number), ..StatusResponse::default() })
+        Some(StatusResponse { founding: bytes_of_u128(number), ..StatusResponse::default() })
     }
 
     fn member(epoch: u64) -> Option<StatusResponse> {

@@ -11,7 +11,7 @@ use super::{Shard, proposer::WriteHoldGuard};
 const WRITE_HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why no copy was made.
-#[derive(Clone, Export, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExportError {
     #[error("this node does not lead the shard")]
     NotLeader,

@@ -21,7 +21,7 @@ impl meta::Database {
             users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
             limits: (database.limits != Limits::default()).then(|| database.limits.clone().into()),
             dropped: database.dropped,
-            r#move: database.moving.as_ref().map(meta::SlotMigration::from),
+            r#move: database.moving.as_ref().map(meta::Move::from),
             next: database.next.map_or(0, |shard| shard.0),
             // Whoever knows of no moves reads a map without any.
             version: if database.version == FIRST_VERSION { 0 } else { database.version },
@@ -86,9 +86,9 @@ pub fn range_of(run: meta::SlotRun) -> Option<SlotRange> {
     Some(SlotRange { first: slot(run.first)?, last: slot(run.last)? })
 }
 
-impl From<&SlotMigration> for meta::SlotMigration {
+impl From<&SlotMigration> for meta::Move {
     fn from(under_way: &SlotMigration) -> Self {
-        meta::SlotMigration {
+        meta::Move {
             version: under_way.version,
             runs: runs_of(&under_way.runs, under_way.from),
             to: under_way.to.0,
@@ -97,10 +97,10 @@ impl From<&SlotMigration> for meta::SlotMigration {
     }
 }
 
-impl TryFrom<meta::SlotMigration> for SlotMigration {
+impl TryFrom<meta::Move> for SlotMigration {
     type Error = Error;
 
-    fn try_from(under_way: meta::SlotMigration) -> Result<Self, Error> {
+    fn try_from(under_way: meta::Move) -> Result<Self, Error> {
         let from = under_way.runs.first().ok_or(Error::at("Move.runs"))?.shard;
         let runs: Option<Vec<SlotRange>> = under_way.runs.into_iter().map(range_of).collect();
         Ok(SlotMigration {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use meridian_command::{Command, ProxyCommand, ReplyError};
-use meridian_router::{DatabaseLoad, RateLimited, ShardShare};
+use meridian_router::{DatabaseLoad, RateLimited, LimitShare};
 use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::Limits;
 use parking_lot::Mutex;
@@ -91,7 +91,7 @@ impl TokenBucket {
         self.at = self.at.max(now);
     }
 
-    fn share(&mut self, share: ShardShare) {
+    fn share(&mut self, share: LimitShare) {
         let burst = (self.limit_burst as f64 * share.burst).max(1.0);
         if burst < self.burst {
             // The burst that it has used in good faith is not taken from the next seconds.
@@ -144,7 +144,7 @@ impl QuotaLimiter {
         if (bucket.limit, bucket.limit_burst) != (limit, burst) {
             bucket.pay_off(self.began.elapsed());
             (bucket.limit, bucket.limit_burst) = (limit, burst);
-            bucket.share(ShardShare::WHOLE);
+            bucket.share(LimitShare::WHOLE);
         }
         drop(bucket);
         let used = load.and_then(|load| load.today).map_or(0, |today| today.commands);
@@ -260,7 +260,7 @@ impl RateLimited for QuotaLimiter {
         (bucket.limit > 0).then(|| (std::mem::take(&mut bucket.asked), bucket.limit))
     }
 
-    fn set_share(&self, share: ShardShare) {
+    fn set_share(&self, share: LimitShare) {
         let mut bucket = self.bucket.lock();
         bucket.pay_off(self.began.elapsed());
         bucket.share(share);
@@ -300,7 +300,7 @@ mod tests {
     fn a_process_keeps_to_its_share() {
         let limiter = limiter(Limits { commands_per_second: 100, ..Limits::default() }, None);
         assert_eq!(admitted(&limiter, 1000, 500), 100);
-        limiter.set_share(ShardShare { rate: 0.25, burst: 0.25 });
+        limiter.set_share(LimitShare { rate: 0.25, burst: 0.25 });
         assert_eq!([1000, 1400, 9000].map(|now_ms| admitted(&limiter, now_ms, 500)), [0, 10, 25]);
     }
 

@@ -16,7 +16,7 @@ use crate::{
 
 /// A process with an audit log in a cluster of the first format, and an unauthenticated client of a cluster listener.
 struct Fixture {
-    db: Shared,
+    db: DatabaseState,
     session: Session,
     admission: Admission,
 }
@@ -31,13 +31,13 @@ impl Fixture {
         let audit = Audit::new(meridian_audit::Scope::Administration);
         let process =
             ProcessState::new(Identity::new("test", String::new()), config, Arc::clone(&router), audit);
-        let db = Shared::first(process, Arc::new(RouterView::new(router)));
-        assert!(db.users.add_own(b"bob", User::all_powerful("secret")));
+        let db = DatabaseState::first(process, Arc::new(RouterView::new(router)));
+        assert!(db.users.add_own(b"bob", User::all_powerful(Some(b"secret"))));
         let (address, accounts) = ("127.0.0.1:1".parse().expect("an address"), db.users.load());
         let client = db.clients.register(address, address, -1, Arc::clone(accounts.default_account()));
         let mut session = Session::new(client, &accounts);
         session.set_listener(Arc::new(Listener { name: String::new(), kind: ListenerKind::Cluster }));
-        Fixture { db, session, admission: Admission { resume: Ok(Stage::New), unconfirmed: None } }
+        Fixture { db, session, admission: Admission { resume: Ok(AdmissionStage::New), unconfirmed: None } }
     }
 
     fn log_in(&mut self) {
@@ -52,11 +52,11 @@ impl Fixture {
         let (attempt, table) = (self.admission.next_attempt(&self.db), self.db.process.router.table());
         let decided =
             match attempt.decide(&mut self.session, &self.db, &table, ReadLevel::Linearizable, &words) {
-                Decision::Admit(..) => "admitted".to_owned(),
-                Decision::Refuse(refusal) => refusal.error.text().into_owned(),
-                Decision::Wait(Wait::Revocation(_)) => "revocation".to_owned(),
-                Decision::Wait(Wait::Pause(_)) => "pause".to_owned(),
-                Decision::Wait(Wait::Audit(_)) => "audit".to_owned(),
+                AdmissionDecision::Admit(..) => "admitted".to_owned(),
+                AdmissionDecision::Refuse(refusal) => refusal.error.text().into_owned(),
+                AdmissionDecision::Wait(AdmissionWait::Revocation(_)) => "revocation".to_owned(),
+                AdmissionDecision::Wait(AdmissionWait::Pause(_)) => "pause".to_owned(),
+                AdmissionDecision::Wait(AdmissionWait::Audit(_)) => "audit".to_owned(),
             };
         assert!(decided.starts_with(expected), "{call}: {decided}");
     }
@@ -83,9 +83,9 @@ async fn each_check_decides_before_the_later_ones() {
     fixture.admission.confirm_users();
     fixture.assert_decides("ACL SETUSER eve", "pause");
     fixture.db.pause.end();
-    fixture.admission.resume(Stage::Charged);
+    fixture.admission.resume(AdmissionStage::Charged);
     fixture.assert_decides("ACL SETUSER eve", "audit");
-    fixture.admission.resume(Stage::Audited);
+    fixture.admission.resume(AdmissionStage::Audited);
     fixture.assert_decides("ACL SETUSER eve", "admitted");
 }
 
@@ -95,7 +95,7 @@ async fn a_command_that_has_waited_is_charged_once() {
     fixture.log_in();
     fixture.db.limiter.set(&Limits { commands_per_day: 1, ..Limits::default() }, None, 0);
     fixture.assert_decides("PING", "admitted");
-    for stage in [Stage::Charged, Stage::PauseExempt, Stage::Audited, Stage::Settled] {
+    for stage in [AdmissionStage::Charged, AdmissionStage::PauseExempt, AdmissionStage::Audited, AdmissionStage::Settled] {
         fixture.admission.resume(stage);
         fixture.assert_decides("PING", "admitted");
     }
@@ -106,7 +106,7 @@ async fn a_command_that_has_waited_is_charged_once() {
 async fn an_exemption_from_a_pause_ends_with_its_command() {
     let mut fixture = Fixture::new();
     fixture.log_in();
-    fixture.admission.resume(Stage::PauseExempt);
+    fixture.admission.resume(AdmissionStage::PauseExempt);
     fixture.assert_decides("PING", "admitted");
     fixture.pause();
     fixture.assert_decides("PING", "pause");

@@ -230,11 +230,10 @@ mod tests {
     fn guesses_are_slowed_more_and_more_and_forgotten_with_time() {
         let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
         assert_eq!(guess(&login_throttle, BAD, "a", 10, now), [0, 0, 0, 50, 100, 200, 400, 800, 1000, 1000]);
-        let right = (&b"a"[..], &b"right"[..]);
-        assert_eq!(login_throttle.note(BAD, right, true, now), DELAY_MAX, "nobody can tell by the time");
-        assert_eq!(login_throttle.note(BAD, right, true, now), Duration::ZERO, "it is known by now");
-        assert_eq!(login_throttle.note(BAD, right, false, now), Duration::ZERO);
-        assert_eq!(login_throttle.note(BAD, right, false, now), DELAY_MAX, "it was changed");
+        assert_eq!(login_throttle.note(BAD, b"a", b"right", true, now), DELAY_MAX, "nobody can tell by the time");
+        assert_eq!(login_throttle.note(BAD, b"a", b"right", true, now), Duration::ZERO, "it is known by now");
+        assert_eq!(login_throttle.note(BAD, b"a", b"right", false, now), Duration::ZERO);
+        assert_eq!(login_throttle.note(BAD, b"a", b"right", false, now), DELAY_MAX, "it was changed");
         assert_eq!(guess(&login_throttle, BAD, "a", 1, now + FAILURE_DECAY_INTERVAL * 7), [100]);
         assert_eq!(guess(&login_throttle, BAD, "a", 1, now + FAILURE_DECAY_INTERVAL * 99), [0]);
     }

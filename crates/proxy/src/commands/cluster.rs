@@ -16,13 +16,13 @@ pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Immediat
 }
 
 pub(super) fn my_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
-    let nodes = nodes(context);
+    let nodes = cluster_nodes(context);
     reply.bulk(nodes.members[nodes.own].id.as_bytes());
     Ok(())
 }
 
 pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
-    let (summary, nodes) = (context.db.cluster.summary(), nodes(context));
+    let (summary, nodes) = (context.db.cluster.summary(), cluster_nodes(context));
     let state = if summary.slots_served == u64::from(SLOT_COUNT) { "ok" } else { "fail" };
     let unserved = summary.slots_assigned.saturating_sub(summary.slots_served);
     let text = format!(
@@ -42,7 +42,7 @@ pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) ->
     Ok(())
 }
 
-fn nodes(context: &HandlerContext<'_>) -> ClusterNodes {
+fn cluster_nodes(context: &HandlerContext<'_>) -> ClusterNodes {
     ClusterNodes::of(context.db, context.session.listener(), context.session.client())
 }
 
@@ -89,7 +89,7 @@ impl ClusterNodes {
 pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     // Read first: if slots move in between, a snapshot is refused rather than incomplete.
     let slot_version = context.db.process.router.table().slot_version(context.db.id);
-    let (nodes, epoch) = (nodes(context), context.db.cluster.summary().epoch);
+    let (nodes, epoch) = (cluster_nodes(context), context.db.cluster.summary().epoch);
     if context.session.listener().is_cluster() {
         context.session.wish().note_cluster_tool(DatabasePart { shards: nodes.own_shards(), slot_version });
     }
@@ -99,7 +99,7 @@ pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
 }
 
 pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
-    let nodes = nodes(context);
+    let nodes = cluster_nodes(context);
     let mut runs: Vec<_> =
         nodes.groups.iter().flat_map(|group| group.runs.iter().map(move |run| (*run, group))).collect();
     runs.sort_unstable_by_key(|(run, _)| *run);
@@ -121,7 +121,7 @@ pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -
 }
 
 pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
-    let nodes = nodes(context);
+    let nodes = cluster_nodes(context);
     reply.array(nodes.groups.len());
     for group in &nodes.groups {
         reply.map(2);
@@ -164,7 +164,7 @@ pub(super) fn replicas(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> ImmediateHandler {
-    let nodes = nodes(context);
+    let nodes = cluster_nodes(context);
     let place = nodes.place(&args[0])?;
     if nodes.group_of(place).is_some_and(|group| group.master != place) {
         return Err(ReplyError::new("ERR The specified node is not a master"));
@@ -182,13 +182,13 @@ pub(super) fn failure_reports(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> ImmediateHandler {
-    nodes(context).place(&args[0])?;
+    cluster_nodes(context).place(&args[0])?;
     reply.integer(0);
     Ok(())
 }
 
 pub(super) fn my_shard_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
-    let nodes = nodes(context);
+    let nodes = cluster_nodes(context);
     let group = nodes.group_of(nodes.own);
     let group = group.ok_or(ReplyError::new("ERR this process has no shard, it only forwards"))?;
     reply.bulk(group.id.as_bytes());

@@ -105,7 +105,7 @@ pub(super) fn configure(
             (b"rdb-filter-only", what) => wish.functions_only = what == b"functions",
             _ => {
                 wish.replicates = true;
-                return Err(administration::remote_clients(ProxyCommand::Replconf));
+                return Err(administration::unsupported(ProxyCommand::Replconf));
             }
         }
     }
@@ -118,7 +118,7 @@ pub(super) fn configure(
 pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
     let wish = context.session.wish().clone();
     if wish.replicates {
-        return Err(administration::remote_clients(ProxyCommand::Sync));
+        return Err(administration::unsupported(ProxyCommand::Sync));
     }
     if !wish.until_mark {
         return Err(ReplyError::new(

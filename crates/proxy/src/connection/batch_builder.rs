@@ -45,7 +45,7 @@ pub(super) struct CommandContext {
     pub(super) database: DatabaseId,
     pub(super) db_index: u8,
     pub(super) protocol: Protocol,
-    pub(super) manner: wire::Manner,
+    pub(super) manner: wire::ExecutionMode,
     /// The client may cache what the command reads.
     pub(super) remembers: bool,
     /// Somebody monitors this process.

@@ -226,8 +226,8 @@ impl Connection {
                     return served.ok().flatten();
                 }
                 WaitEnd::TimedOut => ending(UnblockMode::TimeOut, blocking.head.protocol),
-                WaitEnd::Unblocked(UnblockRequest { how, told }) => {
-                    waited.unblocking = Some(told);
+                WaitEnd::Unblocked(UnblockRequest { how, reported }) => {
+                    waited.unblocking = Some(reported);
                     ending(how, blocking.head.protocol)
                 }
                 WaitEnd::Denied(denial) => (&b"ERROR"[..], self.deny(blocking, denial)),

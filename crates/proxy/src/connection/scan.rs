@@ -4,7 +4,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use meridian_command::{
     CURSOR_HASH_BITS, Command, EngineCommand, ReplyError, ReplyWriter, number::parse_i64, wire,
 };

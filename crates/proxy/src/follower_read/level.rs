@@ -68,8 +68,8 @@ pub(crate) struct ReadRequirement {
     /// Only the leader will do.
     newest: bool,
     /// Nothing older than what the client has seen.
-    session: bool,
-    max_age: Option<Duration>,
+    pub(super) session: bool,
+    pub(super) max_age: Option<Duration>,
 }
 
 impl ReadRequirement {

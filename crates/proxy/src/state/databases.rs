@@ -53,7 +53,7 @@ impl Databases {
         let mut others = self.others.write();
         let db = others.entry(id).or_insert_with(|| {
             let db = Arc::new(first.of_database(id));
-            first.process.router.served().add(id, Arc::new(UsageMeter::new(&db)));
+            first.process.router.served().add(id, Arc::new(DatabaseMeter::new(&db)));
             db
         });
         Some(Arc::clone(db))
@@ -109,20 +109,20 @@ impl DatabaseState {
 
 /// Counts for the cluster what the users of a database use here.
 #[derive(Debug)]
-pub(crate) struct UsageMeter {
+pub(crate) struct DatabaseMeter {
     database: DatabaseId,
     stats: Arc<Stats>,
     clients: ClientRegistry,
 }
 
-impl UsageMeter {
-    pub(crate) fn new(db: &DatabaseState) -> UsageMeter {
+impl DatabaseMeter {
+    pub(crate) fn new(db: &DatabaseState) -> DatabaseMeter {
         let (stats, clients) = (Arc::clone(&db.stats), db.clients.clone());
-        UsageMeter { database: db.id, stats, clients }
+        DatabaseMeter { database: db.id, stats, clients }
     }
 }
 
-impl UsageMeter for UsageMeter {
+impl UsageMeter for DatabaseMeter {
     fn usage(&self) -> DatabaseUsage {
         let UsageTotals { commands, input_bytes, output_bytes } = self.stats.load();
         DatabaseUsage { database: self.database.0, commands, input_bytes, output_bytes }

@@ -18,7 +18,7 @@ use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
 use crate::{
-    LeaderCounters, follower_read::counters::LeaderCounters, state::buffer_pool::BufferPools,
+    LeaderCounters, follower_read::counters::FollowerReadCounters, state::buffer_pool::BufferPools,
     stats::histogram::Histogram,
 };
 
@@ -123,7 +123,7 @@ pub(crate) struct Stats {
     pub(crate) totals: Totals,
     pub(crate) pools: BufferPools,
     /// Reads that replicas may answer.
-    pub(crate) near: LeaderCounters,
+    pub(crate) near: FollowerReadCounters,
     engine: Counters,
     proxy: Counters,
     errors: Mutex<BTreeMap<String, u64>>,
@@ -145,7 +145,7 @@ impl Stats {
             started,
             totals: Totals::default(),
             pools: BufferPools::default(),
-            near: LeaderCounters::default(),
+            near: FollowerReadCounters::default(),
             engine: Counters::new(EngineCommand::ALL.iter().map(|command| command.id())),
             proxy: Counters::new(ProxyCommand::ALL.iter().map(|command| command.id())),
             errors: Mutex::default(),

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use meridian_command::ReplyError;
-use meridian_rt::clock::Instant;
 
 use super::*;
 

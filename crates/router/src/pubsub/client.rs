@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::Streaming;
 
-use super::{QueryHandler, Deliver, Hub, Message, InFlightPublish, RECEIPT_TIMEOUT, Space};
+use super::{QueryHandler, Deliver, Hub, Message, InFlightPublish, RECEIPT_TIMEOUT, ChannelSpace};
 use crate::{Router, limits::MESSAGE_BYTES};
 
 /// How long a subscriber waits at most until the nodes know what it wants.
@@ -91,7 +91,7 @@ impl HubClient {
     }
 
     /// One subscriber more (or one less) of a database wants a name.
-    pub fn want(self: &Arc<HubClient>, database: DatabaseId, space: Space, name: &Bytes, more: bool) {
+    pub fn want(self: &Arc<HubClient>, database: DatabaseId, space: ChannelSpace, name: &Bytes, more: bool) {
         self.want_in(database, space.to_wire(), name, more);
     }
 
@@ -146,7 +146,7 @@ impl HubClient {
     }
 
     /// Counts the subscribers of a channel.
-    pub fn census(self: &Arc<HubClient>, database: DatabaseId, space: Space, channel: Bytes) -> SubscriberCount {
+    pub fn census(self: &Arc<HubClient>, database: DatabaseId, space: ChannelSpace, channel: Bytes) -> SubscriberCount {
         match &self.hub {
             Some(hub) => SubscriberCount::Here(hub.census(database, space, &channel)),
             None => SubscriberCount::There(
@@ -157,7 +157,7 @@ impl HubClient {
     }
 
     /// All names that users of a database want, each once.
-    pub async fn names(&self, database: DatabaseId, space: Space) -> Vec<Bytes> {
+    pub async fn names(&self, database: DatabaseId, space: ChannelSpace) -> Vec<Bytes> {
         if let Some(hub) = &self.hub {
             return hub.names(database, space).into_iter().collect();
         }
@@ -245,7 +245,7 @@ impl HubClient {
                 receipts.extend(self.answer(message, sender));
                 continue;
             }
-            let Some(space) = Space::of_wire(message.space()) else { continue };
+            let Some(space) = ChannelSpace::of_wire(message.space()) else { continue };
             let database = DatabaseId(message.database);
             let count = if message.census {
                 self.here.census(database, space, &message.channel)
@@ -388,7 +388,7 @@ async fn receive(
 /// What goes up a stream.
 fn gathered(
     receiver: mpsc::UnboundedReceiver<Interests>,
-) -> impl futures_util::HubConnection<Item = Interests> + Send {
+) -> impl futures_util::Stream<Item = Interests> + Send {
     futures_util::stream::unfold(receiver, |mut receiver| async move {
         let next = receiver.recv().await?;
         Some((next, receiver))

@@ -17,7 +17,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{QueryHandler, InFlightQuery, Deliver, Message, RECEIPT_TIMEOUT, Space};
+use super::{QueryHandler, InFlightQuery, Deliver, Message, RECEIPT_TIMEOUT, ChannelSpace};
 
 /// A follower for which so many bytes wait is cut off: it is too slow, and must not grow this process.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -120,7 +120,7 @@ impl Hub {
     }
 
     /// How many subscribers a channel has everywhere.
-    pub fn census(&self, database: DatabaseId, space: Space, channel: &Bytes) -> InFlightPublish {
+    pub fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &Bytes) -> InFlightPublish {
         let mut receipts = Vec::new();
         let clients = self.clients.lock();
         let names = clients.wanted.get(&database);
@@ -135,10 +135,10 @@ impl Hub {
     }
 
     /// All names that users of a database want, each once.
-    pub fn names(&self, database: DatabaseId, space: Space) -> BTreeSet<Bytes> {
+    pub fn names(&self, database: DatabaseId, space: ChannelSpace) -> BTreeSet<Bytes> {
         let mut names: BTreeSet<Bytes> = match (self.clients.lock().wanted.get(&database), space) {
             (None, _) => BTreeSet::new(),
-            (Some(names), Space::Patterns) => names.patterns.keys().cloned().collect(),
+            (Some(names), ChannelSpace::Patterns) => names.patterns.keys().cloned().collect(),
             (Some(names), _) => names.of(space).keys().cloned().collect(),
         };
         names.extend(self.here().into_iter().flat_map(|here| here.names(database, space)));
@@ -278,10 +278,10 @@ impl Hub {
 
 impl ChannelIndex {
     /// The index of a space without patterns.
-    fn of(&self, space: Space) -> &HashMap<Bytes, BTreeSet<u64>> {
+    fn of(&self, space: ChannelSpace) -> &HashMap<Bytes, BTreeSet<u64>> {
         match space {
-            Space::ShardChannels => &self.shard_channels,
-            Space::Channels | Space::Patterns => &self.channels,
+            ChannelSpace::ShardChannels => &self.shard_channels,
+            ChannelSpace::Channels | ChannelSpace::Patterns => &self.channels,
         }
     }
 
@@ -292,7 +292,7 @@ impl ChannelIndex {
 
     fn wanting(&self, message: &Message) -> BTreeSet<u64> {
         let mut ids = self.of(message.space).get(&message.channel).cloned().unwrap_or_default();
-        if message.space == Space::Channels {
+        if message.space == ChannelSpace::Channels {
             let mut steps = Steps::for_patterns(self.patterns.len());
             for (pattern, wanting) in &self.patterns {
                 // In doubt the process of the subscriber decides.
@@ -475,7 +475,7 @@ mod tests {
         let following = hub.follow();
         let channel = Bytes::from_static(b"c");
         let interest = Interest {
-            space: Space::Channels.to_wire().into(),
+            space: ChannelSpace::Channels.to_wire().into(),
             name: channel.clone(),
             wanted: true,
             database: 7,
@@ -483,14 +483,14 @@ mod tests {
         following.change(Interests { changes: vec![interest], version: 1, receipts: Vec::new() });
         let database = DatabaseId(7);
         let message =
-            Message { database, space: Space::Channels, channel: channel.clone(), payload: Bytes::new() };
+            Message { database, space: ChannelSpace::Channels, channel: channel.clone(), payload: Bytes::new() };
         for patience in [RECEIPT_TIMEOUT, std::time::Duration::ZERO] {
             let asked = Instant::now();
             assert_eq!(hub.publish(&message, 0).count().await, 0);
             let waited = asked.elapsed();
             assert!(waited >= patience && waited < patience + RECEIPT_TIMEOUT / 10, "{waited:?}");
         }
-        let census = hub.census(database, Space::Channels, &channel);
+        let census = hub.census(database, ChannelSpace::Channels, &channel);
         let receipt = Receipt { ticket: 3, count: 2, ..Receipt::default() };
         following.change(Interests { changes: Vec::new(), version: 0, receipts: vec![receipt] });
         assert_eq!(census.count().await, 2);
@@ -500,7 +500,7 @@ mod tests {
     fn names_of_one_database_mean_nothing_in_another() {
         let hub = Arc::new(Hub::new());
         let following = hub.follow();
-        let interest = |space: Space, name: &'static str, wanted, database| Interest {
+        let interest = |space: ChannelSpace, name: &'static str, wanted, database| Interest {
             space: space.to_wire().into(),
             name: Bytes::from_static(name.as_bytes()),
             wanted,
@@ -508,18 +508,18 @@ mod tests {
         };
         let want =
             |change| following.change(Interests { changes: vec![change], version: 0, receipts: Vec::new() });
-        want(interest(Space::Patterns, "*", true, 1));
-        want(interest(Space::Channels, "news", true, 2));
+        want(interest(ChannelSpace::Patterns, "*", true, 1));
+        want(interest(ChannelSpace::Channels, "news", true, 2));
         let wanting = |database| {
             let (channel, payload) = (Bytes::from_static(b"news"), Bytes::new());
             let database = DatabaseId(database);
-            hub.clients.lock().wanting(&Message { database, space: Space::Channels, channel, payload }).len()
+            hub.clients.lock().wanting(&Message { database, space: ChannelSpace::Channels, channel, payload }).len()
         };
         assert_eq!([wanting(0), wanting(1), wanting(2)], [0, 1, 1]);
-        assert_eq!(hub.names(DatabaseId(2), Space::Channels).len(), 1);
-        assert!(hub.names(DatabaseId(1), Space::Channels).is_empty());
-        want(interest(Space::Patterns, "*", false, 1));
-        want(interest(Space::Channels, "news", false, 2));
+        assert_eq!(hub.names(DatabaseId(2), ChannelSpace::Channels).len(), 1);
+        assert!(hub.names(DatabaseId(1), ChannelSpace::Channels).is_empty());
+        want(interest(ChannelSpace::Patterns, "*", false, 1));
+        want(interest(ChannelSpace::Channels, "news", false, 2));
         assert!(hub.clients.lock().wanted.is_empty());
     }
 }

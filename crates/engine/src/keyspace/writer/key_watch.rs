@@ -8,7 +8,7 @@ use crate::{
     effect::{Effect, KeyAt},
     family::Outcome,
     key_watch::{Block, KeyWatch, Origin},
-    keyspace::MemberPosition,
+    keyspace::KeyLocation,
     migration::Change,
 };
 
@@ -116,7 +116,7 @@ impl StoreContext {
     pub(super) fn touch_contents(&mut self, database: u32, db_index: u8, contents: &[&Keyspace]) {
         let placing = &self.placing;
         self.key_watch.touched_all(database, db_index, |key| {
-            let MemberPosition { slot, hash } = placing.of(key);
+            let KeyLocation { slot, hash } = placing.of(key);
             let holds = |keyspace: &&Keyspace| {
                 keyspace.table(slot).is_some_and(|table| table.locate(hash, key).is_ok())
             };

@@ -3,12 +3,12 @@
 
 use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
 
-use super::{MemberPosition, Record, Writer, dues};
+use super::{KeyLocation, Record, Writer, dues};
 use crate::{
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
     idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{Keyspace, DB_COUNT, OwnSettings},
-    migration::{Change, Home, Item, PartialKey, HostingState, bytes_left, encode_changes, memory_left},
+    migration::{Change, Home, Item, MigrationTail, HostingState, bytes_left, encode_changes, memory_left},
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -50,7 +50,7 @@ impl Writer<'_> {
             if places.len() >= count {
                 break;
             }
-            let places_here = table.iter().map(|(hash, _)| MemberPosition { slot, hash });
+            let places_here = table.iter().map(|(hash, _)| KeyLocation { slot, hash });
             places.extend(places_here.take(count - places.len()));
         }
         places.dedup();
@@ -95,7 +95,7 @@ impl Writer<'_> {
     }
 
     /// Makes these the keys of a place.
-    fn put_place(&mut self, place: MemberPosition, records: Vec<Record>) {
+    fn put_place(&mut self, place: KeyLocation, records: Vec<Record>) {
         let (id, db_index) = (self.database.id, self.db_index);
         if !self.shared.walks.is_empty() {
             let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
@@ -179,14 +179,14 @@ impl Writer<'_> {
         self.shared.scripts.encode_of(id, &mut scripts);
         let items = encode_changes(self.database, &self.shared.answers, lend, have);
         let moment = self.shared.key_watch.watched.moment();
-        PartialKey { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
+        MigrationTail { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
     }
 
     /// Takes over what [`Writer::rest`] wrote. Where other slots of the database are, its settings and functions are already, as
     /// all shards have the same.
     pub(crate) fn take_rest(
         &mut self,
-        rest: &PartialKey<'_>,
+        rest: &MigrationTail<'_>,
         items: Vec<Item>,
         joins: bool,
     ) -> Result<(), CorruptSnapshot> {

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus, TouchedKeys as WireTouched, TrackingAsked};
+use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus, Touched as WireTouched, TrackingAsked};
 use meridian_router::local::{Outcome, Replica, TouchedKeys, Tracker};
 use meridian_topology::ShardId;
 use tokio::sync::mpsc;

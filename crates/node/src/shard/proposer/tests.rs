@@ -26,7 +26,7 @@ fn batch(lane: u32, command: EngineCommand, args: &[&[u8]]) -> Batch {
         commands: commands.into(),
         lane,
         slot_version: 0,
-        ticket: Ticket { sink: Arc::new(Nobody), number: 0 },
+        ticket: BatchTicket { sink: Arc::new(Nobody), number: 0 },
     }
 }
 

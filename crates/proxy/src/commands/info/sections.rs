@@ -73,7 +73,7 @@ fn server(report: &InfoReport, out: &mut String) {
         "redis_git_sha1" => "00000000",
         "redis_git_dirty" => 0,
         "redis_build_id" => 0,
-        "redis_mode" => if report.told.is_some() { "cluster" } else { "standalone" },
+        "redis_mode" => if report.advertised.is_some() { "cluster" } else { "standalone" },
         "os" => report.process.system,
         "arch_bits" => usize::BITS,
         "monotonic_clock" => "POSIX clock_gettime",
@@ -309,7 +309,7 @@ fn stats(report: &InfoReport, out: &mut String) {
 
 fn replication(report: &InfoReport, out: &mut String) {
     let replication = &report.contents.replication;
-    let master = report.told.as_ref().and_then(ClusterNodes::own_master);
+    let master = report.advertised.as_ref().and_then(ClusterNodes::own_master);
     fields!(out, "role" => if master.is_some() { "slave" } else { "master" });
     if let Some(master) = master {
         fields!(out,
@@ -428,7 +428,7 @@ fn errorstats(report: &InfoReport, out: &mut String) {
 
 fn cluster(report: &InfoReport, out: &mut String) {
     fields!(out,
-        "cluster_enabled" => u8::from(report.told.is_some()),
+        "cluster_enabled" => u8::from(report.advertised.is_some()),
         "meridian_epoch" => report.summary.epoch,
         "meridian_nodes" => report.summary.nodes,
         "meridian_shards" => report.summary.shards,
