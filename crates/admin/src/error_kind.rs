@@ -163,7 +163,7 @@ mod tests {
             (Status::unauthenticated("the certificate is revoked"), ErrorKind::Revoked),
             (Status::unavailable("the meta group has no leader now"), ErrorKind::NotApplied),
             (Status::unavailable("tcp connect error"), ErrorKind::NotApplied),
-            (Status::unavailable("the command was lost from sight"), ErrorKind::Unknown),
+            (Status::unavailable("the outcome of the command is unknown"), ErrorKind::Unknown),
             (Status::unknown("transport error"), ErrorKind::Unknown),
         ] {
             assert_eq!(ErrorKind::of(&status), kind, "{status}");

@@ -119,7 +119,9 @@ mod tests {
         };
         let (mut link, mut text) = (Link::default(), Vec::new());
         let mut links = vec![link.clone()];
-        for what in [LineKind::Event(event), LineKind::Cut { cut_bytes: 7 }, LineKind::Refused { more_refused: 2 }] {
+        for what in
+            [LineKind::Event(event), LineKind::Cut { cut_bytes: 7 }, LineKind::Refused { more_refused: 2 }]
+        {
             link.append(0, &what, &mut text);
             links.push(link.clone());
         }

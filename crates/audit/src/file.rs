@@ -14,7 +14,7 @@ use meridian_rt::{
     disk::{Disk, File, Lock},
 };
 
-use crate::chain::{BEGIN, Link, LineKind};
+use crate::chain::{BEGIN, LineKind, Link};
 
 /// Bytes that are written at once, at most, but for a single longer record. So a crash leaves no more than that incomplete.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;

@@ -98,9 +98,9 @@ impl Audit {
     /// If the disk does not take it: then it must not be done. Refusals are written down later all the same.
     pub async fn record(&self, events: Vec<Event>) -> Result<(), Unwritten> {
         let Some(shared) = &self.shared else { return Ok(()) };
-        let (sender, told) = oneshot::channel();
+        let (sender, reported) = oneshot::channel();
         shared.send(Item { events, receipt: Receipt::Awaited(sender) }).await;
-        told.await.unwrap_or_else(|_| Err(Unwritten("its thread has ended".into())))
+        reported.await.unwrap_or_else(|_| Err(Unwritten("its thread has ended".into())))
     }
 
     /// Takes what will be on disk soon. Gives it back if that is not certain: see [`Audit::note_late`].

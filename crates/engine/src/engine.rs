@@ -10,9 +10,9 @@ mod section;
 mod serve;
 
 pub use cost::ExpectedCost;
-pub use export::{ExportChunk, ExportLost, ExportHandle};
+pub use export::{ExportChunk, ExportHandle, ExportLost};
 pub use migration::{ImportState, MigrationStep};
-pub use read::{ReadOutcome, Moment, ReadError, ReadMode};
+pub use read::{Moment, ReadError, ReadMode, ReadOutcome};
 
 use std::sync::{Arc, atomic::AtomicU64};
 

@@ -81,7 +81,7 @@ pub struct Evictor {
     /// How far the hand has come in each numbered database.
     hands: BTreeMap<(u32, u8), Hand>,
     /// What was chosen and is not gone yet.
-    under_way: BTreeSet<Name>,
+    in_flight: BTreeSet<Name>,
     in_flight_bytes: usize,
     random: Random,
 }
@@ -107,7 +107,7 @@ impl Evictor {
             policy: None,
             scope: None,
             hands: BTreeMap::new(),
-            under_way: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             in_flight_bytes: 0,
             random: Random::new(seed),
         }
@@ -120,13 +120,13 @@ impl Evictor {
 
     /// Whether all that was chosen is gone.
     pub fn is_idle(&self) -> bool {
-        self.under_way.is_empty()
+        self.in_flight.is_empty()
     }
 
     /// Says that these are gone, or will not go.
     pub fn settled(&mut self, victims: Vec<Victim>) {
         for Victim { database, db_index, key, bytes } in victims {
-            if self.under_way.remove(&Name { database: database.0, db_index, key }) {
+            if self.in_flight.remove(&Name { database: database.0, db_index, key }) {
                 self.in_flight_bytes -= bytes;
             }
         }
@@ -165,7 +165,7 @@ impl Evictor {
             freed += size;
             let Name { database, db_index, key } = name.clone();
             victims.push(Victim { database: DatabaseId(database), db_index, key, bytes: size });
-            self.under_way.insert(name);
+            self.in_flight.insert(name);
             self.in_flight_bytes += size;
         }
         victims
@@ -186,7 +186,7 @@ impl Evictor {
                     size_of_key(store, record),
                 )
             });
-            found.find(|(name, _)| !self.under_way.contains(name))
+            found.find(|(name, _)| !self.in_flight.contains(name))
         })
     }
 
@@ -327,7 +327,7 @@ impl Evictor {
             return true;
         }
         let name = Name { database, db_index, key: record.key().into() };
-        if self.under_way.contains(&name) || self.pool.iter().any(|known| known.name == name) {
+        if self.in_flight.contains(&name) || self.pool.iter().any(|known| known.name == name) {
             return false;
         }
         if self.pool.len() >= POOL_SIZE {

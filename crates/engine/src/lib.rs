@@ -37,15 +37,15 @@ pub use budget::Allowance;
 pub use digest::{Digest, DigestPart, RUN_SLOTS};
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
-    Applied, ImportState, ExportChunk, ExportLost, ExportHandle, ExpectedCost, Engine, LateReply, ReadOutcome, Moment, MigrationStep,
-    ReadError, ReadMode, SectionResult, Waiting,
+    Applied, Engine, ExpectedCost, ExportChunk, ExportHandle, ExportLost, ImportState, LateReply,
+    MigrationStep, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Waiting,
 };
 pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use keyspace::Size;
 pub use lazy_free::LazyFree;
-pub use migration::{MigrationReply as MoveAnswer, MigrationChunk, NoSuchMove, MigrationOrder as MoveOrder};
+pub use migration::{MigrationChunk, MigrationOrder as MoveOrder, MigrationReply as MoveAnswer, NoSuchMove};
 pub use observer::{Observed, Observer};
 pub use rdb::{
     Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,

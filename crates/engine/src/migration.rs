@@ -19,10 +19,10 @@ mod order;
 mod source;
 
 pub(crate) use change_log::{Change, ChangeLog};
-pub(crate) use home::{SlotHold, Home, HostingState};
+pub(crate) use home::{Home, HostingState, SlotHold};
 pub(crate) use importing::{Importing, Position};
 pub(crate) use items::{Item, items};
 pub(crate) use order::empties;
-pub use order::{MigrationReply, MigrationOrder};
+pub use order::{MigrationOrder, MigrationReply};
 pub use source::{MigrationChunk, NoSuchMove};
 pub(crate) use source::{MigrationTail, bytes_left, encode_changes, memory_left};

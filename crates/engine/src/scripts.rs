@@ -146,7 +146,7 @@ impl DatabaseScripts {
     }
 
     /// Whether a script was loaded, and its text, by its SHA-1 in any case.
-    pub(crate) fn told(&self, sha: &[u8]) -> Option<(bool, &[u8])> {
+    pub(crate) fn source_of(&self, sha: &[u8]) -> Option<(bool, &[u8])> {
         self.known(sha).map(|script| (script.loaded, script.program.text()))
     }
 

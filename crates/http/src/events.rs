@@ -14,7 +14,7 @@ use serde::de::IgnoredAny;
 use crate::{
     answer::{Body, response},
     json::Malformed,
-    peer::UnderWay,
+    peer::InFlight,
 };
 
 /// How often a silent stream says that it is there: proxies between close what is silent, and a client that has gone is
@@ -49,10 +49,10 @@ pub(crate) fn events(
     caller: Box<Caller>,
     replies: Vec<u8>,
     framing: Framing,
-    under_way: UnderWay,
+    in_flight: InFlight,
 ) -> Response<Body> {
-    let begin = (caller, under_way, Some(replies));
-    let stream = stream::unfold(begin, move |(mut caller, under_way, first)| async move {
+    let begin = (caller, in_flight, Some(replies));
+    let stream = stream::unfold(begin, move |(mut caller, in_flight, first)| async move {
         let heard = match first {
             Some(replies) => Some(replies),
             None => match tokio::time::timeout(HEARTBEAT, caller.messages()).await {
@@ -62,7 +62,7 @@ pub(crate) fn events(
         };
         let text = heard
             .map_or_else(|| ": ping\n\n".to_owned(), |messages| written(&Bytes::from(messages), framing));
-        Some((Ok::<_, Malformed>(Frame::data(Bytes::from(text))), (caller, under_way, None)))
+        Some((Ok::<_, Malformed>(Frame::data(Bytes::from(text))), (caller, in_flight, None)))
     });
     let body = Either::Right(BodyExt::boxed_unsync(StreamBody::new(stream)));
     let mut response = response(StatusCode::OK, HeaderValue::from_static("text/event-stream"), body);

@@ -249,7 +249,7 @@ pub fn shown(listed: &ListedDatabase) -> Value {
         "placement": shown_placement(&listed.database),
         "slots": {
             "shards": listed.database.slots.shards().len(),
-            "moving": listed.database.moving.as_ref().map_or(0, |under_way| slot_count(&under_way.runs)),
+            "moving": listed.database.moving.as_ref().map_or(0, |in_flight| slot_count(&in_flight.runs)),
         },
         "usage": {
             "memory_bytes": listed.memory_bytes,

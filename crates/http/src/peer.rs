@@ -45,7 +45,7 @@ pub(crate) struct Peer {
 /// A long reply that is being sent.
 pub(crate) struct Sending {
     advanced: Arc<Mutex<Instant>>,
-    _under_way: UnderWay,
+    _under_way: InFlight,
 }
 
 impl Sending {
@@ -60,7 +60,7 @@ impl Sending {
 struct Requests {
     /// Whether there was any.
     any: bool,
-    under_way: usize,
+    in_flight: usize,
     /// When the last one ended, or the connection began.
     quiet_since: Instant,
 }
@@ -69,7 +69,7 @@ impl Requests {
     /// Whether the client has had its time.
     fn are_over(&self, now: Instant) -> bool {
         let patience = if self.any { IDLE } else { FIRST };
-        self.under_way == 0 && now.saturating_duration_since(self.quiet_since) >= patience
+        self.in_flight == 0 && now.saturating_duration_since(self.quiet_since) >= patience
     }
 }
 
@@ -80,7 +80,7 @@ impl Peer {
         local: SocketAddr,
         leaves: CancellationToken,
     ) -> Arc<Peer> {
-        let requests = Requests { any: false, under_way: 0, quiet_since: Instant::now() };
+        let requests = Requests { any: false, in_flight: 0, quiet_since: Instant::now() };
         Arc::new(Peer {
             shared,
             address,
@@ -95,11 +95,11 @@ impl Peer {
     }
 
     /// Notes a request, until the result is dropped.
-    pub(crate) fn begin(self: &Arc<Peer>) -> UnderWay {
+    pub(crate) fn begin(self: &Arc<Peer>) -> InFlight {
         let mut requests = self.requests.lock();
         requests.any = true;
-        requests.under_way += 1;
-        UnderWay(Arc::clone(self))
+        requests.in_flight += 1;
+        InFlight(Arc::clone(self))
     }
 
     /// Notes a long reply, until the result is dropped.
@@ -119,7 +119,7 @@ impl Peer {
     pub(crate) fn tidy(&self, now: Instant) {
         let killed: Vec<Box<Caller>> = self.idle.lock().extract_if(.., |caller| !caller.is_open()).collect();
         let requests = *self.requests.lock();
-        let was_killed = !killed.is_empty() && requests.under_way == 0 && self.idle.lock().is_empty();
+        let was_killed = !killed.is_empty() && requests.in_flight == 0 && self.idle.lock().is_empty();
         if was_killed || requests.are_over(now) {
             self.leaves.cancel();
         }
@@ -138,12 +138,12 @@ impl Peer {
 }
 
 /// A request that is being answered.
-pub(crate) struct UnderWay(Arc<Peer>);
+pub(crate) struct InFlight(Arc<Peer>);
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         let mut requests = self.0.requests.lock();
-        requests.under_way -= 1;
+        requests.in_flight -= 1;
         requests.quiet_since = Instant::now();
     }
 }
@@ -155,9 +155,9 @@ mod tests {
     #[test]
     fn a_connection_ends_when_it_is_quiet_for_long() {
         let begun = Instant::now();
-        let new = Requests { any: false, under_way: 0, quiet_since: begun };
+        let new = Requests { any: false, in_flight: 0, quiet_since: begun };
         let used = Requests { any: true, ..new };
-        let busy = Requests { under_way: 1, ..used };
+        let busy = Requests { in_flight: 1, ..used };
         let over = |after: Duration| [new, used, busy].map(|requests| requests.are_over(begun + after));
         assert_eq!(over(FIRST / 2), [false, false, false]);
         assert_eq!(over(FIRST), [true, false, false]);

@@ -86,7 +86,7 @@ impl Server {
                                 connections.spawn(is_cut.run_until_cancelled_owned(serve(accepted, peer, drain.clone())));
                             }
                             Err(error) => {
-                                tracing::debug!(%error, %address, "a connection was gone before it was served");
+                                tracing::debug!(%error, %address, "connection closed before it was served");
                             }
                         },
                         Err(error) => {

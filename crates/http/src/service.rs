@@ -28,7 +28,7 @@ use crate::{
     json::{self, Others, Results, Strings},
     limits::Answered,
     manage,
-    peer::{Peer, STALLED, UnderWay},
+    peer::{InFlight, Peer, STALLED},
     request::{self, Commands, Endpoint},
 };
 
@@ -82,7 +82,7 @@ impl Peer {
         self: Arc<Peer>,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Infallible> {
-        let under_way = self.begin();
+        let in_flight = self.begin();
         self.streams_events.store(false, Ordering::Relaxed);
         if let Some(question) = Question::of(request.method(), request.uri().path()) {
             return Ok(question.answer(self.shared.ready()).await.map(Either::Left));
@@ -94,7 +94,7 @@ impl Peer {
         Ok(match method {
             Method::OPTIONS => answer::preflight(request.headers()),
             Method::GET | Method::HEAD | Method::POST | Method::PUT => {
-                self.execute(request, under_way).await.unwrap_or_else(|refused| *refused)
+                self.execute(request, in_flight).await.unwrap_or_else(|refused| *refused)
             }
             _ => {
                 answer::error_as(StatusCode::METHOD_NOT_ALLOWED, b"ERR the method is GET, HEAD, POST or PUT")
@@ -105,7 +105,7 @@ impl Peer {
     async fn execute(
         self: &Arc<Peer>,
         request: Request<Incoming>,
-        under_way: UnderWay,
+        in_flight: InFlight,
     ) -> Result<Response<Body>, Box<Response<Body>>> {
         let (head, body) = request.into_parts();
         let mut caller = self.let_in(&head.headers, head.uri.query().unwrap_or_default()).await?;
@@ -129,7 +129,7 @@ impl Peer {
         let mut response = match answered {
             Ok(Answer::Events(begun)) => {
                 self.streams_events.store(head.version < Version::HTTP_2, Ordering::Relaxed);
-                events::events(caller, begun, Framing::of(&head), under_way)
+                events::events(caller, begun, Framing::of(&head), in_flight)
             }
             Ok(Answer::Response(response)) => {
                 self.keep(caller);

@@ -10,10 +10,10 @@ use serde::Serialize;
 use tracing::field::Field;
 use tracing_subscriber::{
     EnvFilter, Layer,
-    layer::SubscriberExt,
-    util::SubscriberInitExt,
     field::MakeExt,
     fmt::format::{Writer, debug_fn},
+    layer::SubscriberExt,
+    util::SubscriberInitExt,
 };
 
 use crate::{failure::Failure, telemetry::span_layer};
@@ -49,7 +49,8 @@ pub(crate) fn begin(format: LogFormat, filter: &str, default: &str) -> Result<()
         }
         LogFormat::Json => builder.json().flatten_event(true).boxed(),
     };
-    let begun = tracing_subscriber::registry().with(log.with_filter(filter)).with(span_layer::layer()).try_init();
+    let begun =
+        tracing_subscriber::registry().with(log.with_filter(filter)).with(span_layer::layer()).try_init();
     begun.map_err(|error| Failure::running(format!("the log cannot be begun: {error}")))?;
     // A panic is a bug: it ends the task that has it, and the operator must hear of it as of anything else.
     std::panic::set_hook(Box::new(|panic| {

@@ -7,7 +7,7 @@ mod assess;
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
-use meridian_meta::plan::ways_out_of_loss;
+use meridian_meta::plan::data_loss_remedy;
 use meridian_proto::{
     admin::{GoOnAloneRequest, ListReplicasRequest, SetNodeStateRequest, change_database_request::Change},
     convert::bytes_of_u128,
@@ -252,7 +252,7 @@ impl Rest {
             if database.slots.shards().iter().any(|shard| shards.contains(shard)) {
                 output::print(&format!(
                     "database {name}: its lost keys get errors. {}\n",
-                    ways_out_of_loss(name)
+                    data_loss_remedy(name)
                 ))?;
             } else if database.moving.as_ref().is_some_and(|moving| shards.contains(&moving.to)) {
                 output::print(&format!(

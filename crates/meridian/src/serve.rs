@@ -8,7 +8,7 @@ use meridian_proxy::{Entrance, Identity, RouterView, Server, ServerOptions, Sett
 use meridian_router::{Router, RouterOptions, local::Replicas};
 use meridian_rt::net::{
     Dialer,
-    tls::{Credentials, Listener, ListenEndpoint},
+    tls::{Credentials, ListenEndpoint, Listener},
 };
 use meridian_topology::{ClusterMap, NodeId};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
@@ -110,7 +110,7 @@ impl Proxy {
             listeners.into_iter().for_each(|listener| server.add_listener(listener, entrance));
         }
         let drain = CancellationToken::new();
-        let shared = Arc::clone(server.shared());
+        let shared = Arc::clone(server.default_database());
         let mut tasks = Vec::new();
         if !for_http.is_empty() {
             let http = meridian_http::Server::new(for_http, Arc::clone(&shared));

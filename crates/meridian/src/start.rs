@@ -5,7 +5,7 @@ mod addresses;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
-use meridian_node::{Breakable, MapWatcher, LogLimits, Node, NodeOptions, Secrets, StopOrder};
+use meridian_node::{FaultHooks, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
 use meridian_proxy::{Settings as ClientSettings, ToldTopology};
 use meridian_raft::Timing;
 use meridian_router::local::Replicas;
@@ -141,7 +141,7 @@ async fn run_node(
 }
 
 /// How drills can break this process, if they may.
-fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<Breakable> {
+fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<FaultHooks> {
     let ordered = ordered.clone();
     let stop = move |order: StopOrder| {
         if order.graceful {
@@ -152,7 +152,7 @@ fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<Br
         let failure = start_anew(order.pause);
         tracing::error!(%failure, "a drill cannot end this process");
     };
-    Some(Breakable {
+    Some(FaultHooks {
         cuts: tls.dialer.cuts()?.clone(),
         disk: Arc::new(SlowDisk::new(Arc::new(RealDisk))),
         stop: Arc::new(stop),
@@ -272,7 +272,7 @@ fn proxy_options(
                 ProtectedMode::Auto => None,
             },
             shutdown_timeout_seconds: seconds(config.drain_timeout.0),
-            told_topology: match config.client_topology {
+            advertised_topology: match config.client_topology {
                 ClientTopology::Single => ToldTopology::Single,
                 ClientTopology::Leaders => ToldTopology::Leaders,
                 ClientTopology::None => ToldTopology::None,

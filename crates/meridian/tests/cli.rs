@@ -271,5 +271,5 @@ fn without_a_command_the_commands_are_listed() {
 
 #[test]
 fn a_wrong_name_of_a_database_is_a_wrong_argument() {
-    assert!(refused(&["db", "create", "Shop"]).contains("is no name for a database"));
+    assert!(refused(&["db", "create", "Shop"]).contains("is not a valid database name"));
 }

@@ -1,11 +1,12 @@
-//! The cluster's time, and whose wall clock is off. Kept by the leader of the meta group, from what nodes report.
+//! Maintains the cluster time and detects nodes whose wall clock is wrong. Runs on the meta leader, from the nodes'
+//! reports.
 //!
-//! The time passes at the speed of a clock that nobody sets, and is drawn towards the wall clock in the middle by a
-//! hundredth of that speed. So wall clocks that jump, even most of them, make nothing expire early or late. Every node
-//! keeps the time that it was told and reports it, so a new leader goes on with it. Only when all nodes were down does it
-//! begin anew, with the wall clock in the middle.
+//! The cluster time advances with the monotonic clock and is slewed towards the median wall clock by at most 1 % of
+//! the elapsed time. So a jump of wall clocks, even of most of them, makes no key expire early or late. Every node
+//! keeps the time it last received and includes it in its reports, so a new leader continues from it. Only after all
+//! nodes were down does it restart from the median wall clock.
 //!
-//! Times are microseconds. What runs is kept as how far it is ahead of this machine's steady clock.
+//! Times are in microseconds. A running clock is stored as its offset from this machine's monotonic ("steady") clock.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,28 +16,29 @@ use meridian_topology::NodeId;
 
 use crate::liveness::LIVENESS_TIMEOUT;
 
-/// A clock that differs by more is off.
+/// Two clocks disagree if they differ by more than this.
 const OFFSET_MAX_US: i64 = 1_000_000;
-/// The part of its speed by which the time is drawn to wall clocks.
+/// The cluster time is slewed by at most the elapsed time divided by this.
 const SLEW_RATE_DIVISOR: u64 = 100;
-/// It is drawn for as long as this at most after a pause in which nobody reported.
+/// At most this much of a gap between two reports counts as elapsed time for slewing.
 const SLEW_WINDOW_MAX_US: u64 = 1_000_000;
-/// How long a new leader waits for nodes that may know better.
+/// How long a new leader without a cluster time waits for more reports, unless a majority of wall clocks already
+/// agree.
 const NEW_LEADER_WAIT_US: u64 = 2_000_000;
-/// What a node said does not count for longer.
+/// A node's clock report is discarded after this time.
 const CLOCK_REPORT_TTL: Duration = LIVENESS_TIMEOUT;
 
-/// What this node's clocks say, all at the same moment.
+/// This node's clocks, all read at the same moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockReadings {
     pub(crate) steady: u64,
     pub(crate) wall: u64,
-    /// How far the cluster's time is ahead of the steady clock, if the node was told it.
+    /// Offset of the cluster time from the steady clock, if this node has received the cluster time.
     pub(crate) reported: Option<i64>,
 }
 
 impl ClockReadings {
-    /// `own` is what this node would report.
+    /// Reads the clocks. `own` holds the readings that this node would put in its own report.
     pub(crate) fn read(own: NodeClocks) -> ClockReadings {
         let (steady, wall) = clock::both_micros();
         let now = ClockReadings { steady, wall, reported: None };
@@ -45,19 +47,19 @@ impl ClockReadings {
         ClockReadings { reported, ..now }
     }
 
-    /// How far a time is ahead of the steady clock.
+    /// The offset of `time` from the steady clock.
     fn ahead(self, time: u64) -> i64 {
         time.cast_signed().saturating_sub(self.steady.cast_signed())
     }
 }
 
-/// What the leader of the meta group knows of clocks.
+/// The meta leader's cluster time and the latest clock report of each node.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterClock {
-    /// The term in which all of it was heard.
+    /// The term in which the reports were received. A new term resets everything.
     term: u64,
     began: u64,
-    /// The cluster's time.
+    /// The cluster time, as an offset from the steady clock; `None` until it is established.
     time: Option<i64>,
     drawn: u64,
     nodes: BTreeMap<NodeId, ClockReport>,
@@ -66,28 +68,30 @@ pub(crate) struct ClusterClock {
 #[derive(Clone, Copy, Debug)]
 struct ClockReport {
     at: u64,
-    /// `None`: the node is of a version that does not tell.
+    /// `None` if the node runs a version that does not report its clocks.
     wall: Option<WallClockOffset>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct WallClockOffset {
     ahead: i64,
-    /// The node knows the cluster's time and has compared. Otherwise the way of the message is in it.
+    /// The offset was measured on the node, against the cluster time. Otherwise it includes the network delay of the
+    /// report.
     compared: bool,
 }
 
-/// What is said of a node's wall clock.
+/// The leader's verdict on a node's wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClockVerdict {
-    /// How far it is ahead of most, in milliseconds, if that is known.
+    /// Offset from the median wall clock in milliseconds (positive: ahead), if known.
     pub(crate) offset_ms: Option<i64>,
-    /// Most nodes agree, and not with this one.
+    /// A majority of wall clocks agree with each other, and this one disagrees with them.
     pub(crate) wrong: bool,
 }
 
 impl ClusterClock {
-    /// Takes what a node's clocks say. `term` is that of this leader, `nodes` how many the cluster has.
+    /// Records a node's clock readings and judges its wall clock. `term` is this leader's term, `nodes` the size of
+    /// the cluster.
     pub(crate) fn note(
         &mut self,
         term: u64,
@@ -116,7 +120,7 @@ impl ClusterClock {
         }
     }
 
-    /// The time for the answer to a report that was received at `received`.
+    /// Builds the clock part of the response to a report that arrived at `received`.
     pub(crate) fn answer(&self, verdict: ClockVerdict, received: ClockReadings, steady: u64) -> ClusterTime {
         let time = self.time.map(|ahead| steady.saturating_add_signed(ahead));
         ClusterTime {
@@ -132,12 +136,13 @@ impl ClusterClock {
         if readings.time_us == 0 {
             return plain;
         }
-        // Late by the message's way: if this node does not know the time, the one that is heard fastest is right.
+        // A reported time lags by the network delay. So a leader without a cluster time of its own takes the latest
+        // one, which was delayed least.
         let reported = now.ahead(readings.time_us);
         let time =
             self.time.map_or(reported, |time| if now.reported.is_none() { time.max(reported) } else { time });
         if time.saturating_sub(reported).abs() > OFFSET_MAX_US {
-            // The message was long on its way, or the node was told another time. It hears this one now.
+            // The report was delayed, or the node has a different cluster time. The response corrects it.
             return plain;
         }
         self.time = Some(time);
@@ -145,7 +150,7 @@ impl ClusterClock {
         WallClockOffset { ahead: time.saturating_add(offset), compared: true }
     }
 
-    /// The time of a cluster in which no node that was heard knows it.
+    /// The initial cluster time, for when no reporting node has one. `None` while more reports are needed.
     fn beginning(&self, nodes: usize, now: ClockReadings) -> Option<i64> {
         let (low, high) = self.middle(nodes, false)?;
         let gathered =
@@ -153,7 +158,7 @@ impl ClusterClock {
         if !gathered && self.count_within(low, high) * 2 <= nodes {
             return None;
         }
-        // Others' clocks are read late, by the way of their messages.
+        // Prefer the local clock if it agrees: the readings of other nodes lag by the network delay.
         let own = now.ahead(now.wall);
         Some(if own.saturating_sub(low).abs() <= OFFSET_MAX_US { own } else { low })
     }
@@ -163,12 +168,12 @@ impl ClusterClock {
         walls.filter(move |wall| wall.compared || !compared).map(|wall| wall.ahead)
     }
 
-    /// The two wall clocks in the middle, which are the same one if their number is odd. `None` until most nodes were heard,
-    /// and have compared if that is asked for.
+    /// The lower and upper median of the wall clocks, which are equal for an odd count. `None` until a majority has
+    /// reported and, if `compared` is set, every reported offset was measured against the cluster time.
     fn middle(&self, nodes: usize, compared: bool) -> Option<(i64, i64)> {
         let mut walls: Vec<i64> = self.walls(compared).collect();
         if compared && walls.len() < self.walls(false).count() {
-            // Whoever has not will have with its next report.
+            // The remaining nodes will have compared their clocks by their next report.
             return None;
         }
         let silent = self.nodes.values().filter(|reports| reports.wall.is_none()).count();
@@ -179,7 +184,7 @@ impl ClusterClock {
         Some((*walls.get(walls.len().checked_sub(1)? / 2)?, *walls.get(walls.len() / 2)?))
     }
 
-    /// How many wall clocks agree with those in the middle.
+    /// The number of wall clocks that agree with both medians.
     fn count_within(&self, low: i64, high: i64) -> usize {
         let count_within = |wall: &i64| {
             wall.saturating_sub(low).abs() <= OFFSET_MAX_US
@@ -188,7 +193,7 @@ impl ClusterClock {
         self.walls(false).filter(count_within).count()
     }
 
-    /// Draws the time towards the wall clocks in the middle, unless it is between them.
+    /// Slews the cluster time towards the two medians, unless it already lies between them.
     fn slew(&mut self, low: i64, high: i64, now: ClockReadings) {
         let passed = now.steady.saturating_sub(self.drawn).min(SLEW_WINDOW_MAX_US);
         let step = (passed / SLEW_RATE_DIVISOR).cast_signed();
@@ -200,7 +205,7 @@ impl ClusterClock {
     }
 
     fn judge(&self, wall: i64, low: i64, high: i64, nodes: usize) -> ClockVerdict {
-        // Where two clocks are in the middle and differ, nobody can say which is right: each is off against the other.
+        // If the two medians differ, either may be right, so take the larger of the two offsets.
         let offsets = [wall.saturating_sub(low), wall.saturating_sub(high)];
         let offset = offsets.into_iter().max_by_key(|offset| offset.abs()).unwrap_or_default();
         let wrong = offset.abs() > OFFSET_MAX_US && self.count_within(low, high) * 2 > nodes;

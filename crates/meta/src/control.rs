@@ -1,4 +1,5 @@
-//! A node's part in the control plane: proposes commands, hears what nodes report, and while it leads, drives.
+//! A node's handle to the control plane: proposes meta commands, receives node reports, and runs the driver while this
+//! node is the meta leader.
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
@@ -31,48 +32,50 @@ use crate::{
     state::{Applied, Refused, Usage, would_change},
 };
 
-/// Since this format nodes can be drained and taken out.
+/// The first format in which nodes can be drained and removed.
 const FORMAT_OF_NODE_STATES: Format = Format(2);
-/// How often a node reports if nothing changes.
+/// The interval between a node's reports while nothing changes.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a shard's leader is asked to do. Answers when it is done.
+/// The calls that the driver makes to shard leaders and other nodes. Each future resolves when the operation has
+/// finished.
 pub trait Leaders: Send + Sync + 'static {
-    /// Makes exactly these nodes the members of the shard's group. `term` is that of the meta leader that asks.
+    /// Changes the membership of the shard's group to exactly `members`. `term` is the term of the calling meta
+    /// leader.
     fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> Asked;
-    /// Hands the leadership over.
+    /// Transfers the shard's leadership to `target`.
     fn move_leader(&self, leader: NodeId, shard: ShardId, target: NodeId) -> Asked;
-    /// Asks a node at the address that it advertises whether it is there. Says why not, if not.
+    /// Probes a node at its advertised address.
     fn reach(&self, node: NodeId) -> Reached;
 }
 
-/// Whether a node was reached.
+/// The result of a probe, with the reason if it failed.
 pub type Reached = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
-/// What the group looks like afterwards, or why it could not be done.
+/// The result of a call to a shard leader: the group's new leader and members, or the reason for the failure.
 pub type Asked = Pin<Box<dyn Future<Output = Result<GroupRecord, String>> + Send>>;
 
-/// Why a command has no effect, or none that is known.
+/// Why a command was not applied, or why its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Another node leads the meta group, perhaps this one.
+    /// This node is not the meta leader. Carries the leader, if known.
     #[error("this node does not lead the meta group")]
     NotLeader(Option<NodeId>),
-    /// The leader was lost while the command was under way.
-    #[error("the command was lost from sight: it may or may not take effect")]
+    /// Leadership was lost while the command was in flight: it may or may not have been applied.
+    #[error("the outcome of the command is unknown: it may or may not take effect")]
     Unknown,
     /// These nodes run a version that cannot read the command.
-    #[error("earlier versions know nothing of this, and these nodes run one: {}", list(.0))]
+    #[error("earlier versions do not support this command, and these nodes run one: {}", list(.0))]
     OlderNodes(Vec<NodeId>),
-    /// A database would be put on a shard that cannot serve it.
+    /// A database would be placed on a shard that has no quorum.
     #[error("shard {0} has no quorum: `meridian status` names the remedy")]
     NoQuorum(ShardId),
-    /// The state refused it.
+    /// The state machine rejected the command.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
-/// The first format whose programs read a change of databases.
+/// The oldest format in which all nodes can read this database command.
 fn needed_format(kind: &Kind) -> Format {
     match kind {
         Kind::ChangeAdministrators(_) => Format::ACCESS,
@@ -101,15 +104,15 @@ pub(crate) struct ControlContext {
     pub(crate) overdue: Mutex<OverdueShards>,
     clocks: Mutex<ClusterClock>,
     pub(crate) loads: Mutex<DatabaseLoads>,
-    /// A shard that has had too much to do for so long gives a database away; `None`: never.
+    /// How long a shard must be overloaded before one of its databases migrates away; `None`: never.
     pub(crate) rebalance_after: Option<Duration>,
 }
 
 impl Control {
-    /// A handle to the replica. It drives only while [`Control::drive`] runs.
+    /// Creates a handle to the replica. The driver runs only while [`Control::drive`] is polled.
     ///
-    /// Others take over what a node holds that was silent for `replace_after`; a shard that has had too much to do for
-    /// `rebalance_after` gives a database away. `None`: never by themselves.
+    /// The replicas of a node that has been silent for `replace_after` are replaced. A shard that has been overloaded
+    /// for `rebalance_after` migrates one database away. `None` turns the automatic action off.
     pub fn new(
         machine: Arc<Machine>,
         group: Group,
@@ -130,7 +133,7 @@ impl Control {
         Control { shared: Arc::new(shared) }
     }
 
-    /// Drives whenever this replica leads. Does not end by itself.
+    /// Runs the driver whenever this replica is the leader. Returns only if the group is closed.
     pub async fn drive(self, leaders: Arc<dyn Leaders>) {
         driver::run(&self.shared, leaders).await;
     }
@@ -140,26 +143,26 @@ impl Control {
         &self.shared.group
     }
 
-    /// The map as this replica knows it.
+    /// Subscribes to this replica's copy of the cluster map.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.shared.machine.map()
     }
 
-    /// The state of this replica as a snapshot has it, and the index of its last entry. `None` right after a restore.
+    /// The index of the last applied entry and the state encoded as a snapshot. `None` right after a restore.
     pub fn encoded(&self) -> Option<(u64, Vec<u8>)> {
         self.shared.machine.encoded()
     }
 
-    /// Executes a command.
+    /// Proposes a command and waits until it is applied.
     ///
     /// # Errors
-    /// If it is refused, or this node does not lead the meta group.
+    /// If the command is rejected, this node is not the meta leader, or the outcome is unknown.
     pub async fn propose(&self, kind: Kind) -> Result<Applied, Error> {
         self.shared.propose(kind).await
     }
 
-    /// Takes a node's report. Answers what time it is, when what is new in the report is in the map. `own` is what this node
-    /// would report of its clocks.
+    /// Processes a node's report. Returns the cluster time, after any changes of leaders and members in the report are
+    /// recorded in the map. `own` holds the clock readings that this node would report itself.
     ///
     /// # Errors
     /// As [`Control::propose`].
@@ -199,7 +202,7 @@ impl Control {
         };
         let is_news = {
             let (mut liveness, now) = (self.shared.liveness.lock(), Instant::now());
-            // Whoever has synced nothing says nothing of its disk.
+            // Zero means that the node has not synced since its last report, so there is no sample.
             let sync = Duration::from_micros(report.sync_micros);
             let judged = !sync.is_zero() && liveness.note_sync(node, sync, now);
             liveness.note(node, heartbeat, now) || judged || is_overloaded
@@ -212,15 +215,15 @@ impl Control {
         Ok(self.shared.clocks.lock().answer(verdict, received, clock::steady_micros()))
     }
 
-    /// Whether a node that reports cannot be called, and is to lead nothing.
+    /// Whether a node keeps failing the probes at its advertised address, and so must give up its leaderships.
     pub fn is_unreachable(&self, node: NodeId) -> bool {
         self.shared.liveness.lock().is_unreachable(node, Instant::now())
     }
 
-    /// Makes, changes or drops a database. A retry with the same `request` id gets the first answer.
+    /// Creates, alters or drops a database. A retry with the same `request` id returns the original result.
     ///
     /// # Errors
-    /// As [`Control::propose`], and if a node could not read the command.
+    /// As [`Control::propose`], and if a node runs a version that cannot read the command.
     pub async fn change_database(&self, kind: Kind, request: Bytes) -> Result<Applied, Error> {
         self.check_leads()?;
         if let Some(answer) = self.shared.machine.answered(&request) {
@@ -239,7 +242,8 @@ impl Control {
         self.shared.propose_once(self.with_founders(kind, &map), request).await
     }
 
-    /// Refuses placements that the state accepts, because earlier versions did or because it knows nothing of silent nodes.
+    /// Rejects placements that the state machine has to accept, because earlier versions did or because it has no
+    /// liveness information.
     fn check_placement(&self, kind: &Kind, map: &ClusterMap) -> Result<(), Error> {
         let placement = match kind {
             Kind::CreateDatabase(create) => &create.placement,
@@ -269,7 +273,7 @@ impl Control {
         if silent > 0 && 2 * silent >= voters.len() { Err(Error::NoQuorum(shard)) } else { Ok(()) }
     }
 
-    /// In format 4, names the nodes on which new shards of a database begin, if it needs any.
+    /// In format 4, adds to the command the nodes that bootstrap any new shards of the database.
     fn with_founders(&self, kind: Kind, map: &ClusterMap) -> Kind {
         if map.format != Format::REGIONS {
             return kind;
@@ -287,7 +291,7 @@ impl Control {
                 Kind::CreateDatabase(create)
             }
             Kind::SetPlacement(mut set) => {
-                // If it has to leave a shard that it shares, it first goes to one beside it.
+                // A database that has to leave a shared shard first migrates to a new one with the old placement.
                 let shard = map
                     .database_named(&set.name)
                     .and_then(|(_, database)| map.shards.get(database.slots.shards().first()?));
@@ -299,18 +303,20 @@ impl Control {
         }
     }
 
-    /// Has a database go to another shard, while it is used. Answers when that has begun; the map says when it is over.
+    /// Starts an online migration of a database to another shard. Returns once it has started; the map shows when it
+    /// ends.
     ///
     /// # Errors
-    /// As [`Control::propose`], if the database cannot go there now, and if a node knows of no moves.
+    /// As [`Control::propose`], if the database cannot migrate there now, and if a node's version does not support
+    /// migrations.
     pub async fn move_database(&self, name: &str, to: ShardId) -> Result<Applied, Error> {
         self.move_slots(name, to, &[]).await
     }
 
-    /// The same for some slots of a database, all of one shard. None stands for all.
+    /// Starts a migration of the slot ranges `runs`, which must all be on one shard. An empty list means all slots.
     ///
     /// # Errors
-    /// The same.
+    /// As for the migration of a whole database.
     pub async fn move_slots(&self, name: &str, to: ShardId, runs: &[SlotRange]) -> Result<Applied, Error> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
@@ -318,21 +324,21 @@ impl Control {
             return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, Format::CONSISTENCY)));
         }
         self.check_quorum(&map, to)?;
-        // The map says whose they are.
+        // The shard is a placeholder: the state machine looks up the owner in the map.
         let runs = convert::runs_of(runs, ShardId::META);
         self.propose(Kind::BeginMove(BeginMove { database, to: to.0, runs })).await
     }
 
-    /// Has a database stay where it is, if it has not arrived elsewhere yet.
+    /// Cancels the migration of a database, unless it has already completed.
     ///
     /// # Errors
-    /// As [`Control::move_database`], and if it is not on its way.
+    /// As [`Control::move_database`], and if the database is not migrating.
     pub async fn give_up_move(&self, name: &str) -> Result<Applied, Error> {
         let database = self.movable(name)?;
         self.propose(Kind::GiveUpMove(GiveUpMove { database })).await
     }
 
-    /// The number of a database in a cluster whose nodes all know of moves.
+    /// Looks up a database's id, after checking that this node leads and that all nodes support migrations.
     fn movable(&self, name: &str) -> Result<u32, Error> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
@@ -343,24 +349,25 @@ impl Control {
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
     }
 
-    /// What databases use, as was last heard; only those with limits if `limited`. Nothing where the meta group is not led.
+    /// The last reported usage of each database; with `limited`, only of those that have limits. Live figures are
+    /// available only on the meta leader.
     pub fn loads(&self, limited: bool) -> Vec<DatabaseLoad> {
         let map = Arc::clone(&self.shared.machine.map().borrow());
         let loads = self.shared.loads.lock();
         self.shared.machine.with_usage(|usage| loads.of(&map, usage, clock::wall_ms(), limited))
     }
 
-    /// When users were last used. Nothing that is not recorded where the meta group is not led.
+    /// When each user was last used. Only the meta leader also has the uses that are not yet replicated.
     pub fn uses(&self) -> Vec<TokenUse> {
         let mut uses = self.shared.machine.with_usage(|usage| usage.uses().clone());
         uses.add(self.shared.loads.lock().uses.list());
         uses.list()
     }
 
-    /// Says what is wanted of nodes.
+    /// Sets the desired state of nodes, for example to drain or decommission them.
     ///
     /// # Errors
-    /// As [`Control::propose`], and if a node could not read the command.
+    /// As [`Control::propose`], and if a node runs a version that cannot read the command.
     pub async fn set_node_state(&self, nodes: &[NodeId], state: NodeState) -> Result<Applied, Error> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
@@ -372,7 +379,8 @@ impl Control {
         self.propose(Kind::SetNodeState(SetNodeState { nodes, state })).await
     }
 
-    /// A node that died before it was upgraded does not keep the others from taking it out.
+    /// Raises the format while ignoring the silent ones among `nodes`, so that a node that died before its upgrade can
+    /// still be removed.
     async fn raise_format_without(&self, nodes: &[NodeId], map: &ClusterMap) -> Result<(), Error> {
         let (common, older) = {
             let liveness = self.shared.liveness.lock();
@@ -388,17 +396,18 @@ impl Control {
         self.propose(Kind::RaiseFormat(raise)).await.map(|_| ())
     }
 
-    /// How the nodes of the map look from here, where the meta group is led.
+    /// The liveness of every node in the map, as the meta leader sees it.
     ///
     /// # Errors
-    /// If it is not led here.
+    /// If this node is not the meta leader.
     pub fn nodes(&self) -> Result<BTreeMap<NodeId, ObservedLiveness>, Error> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         Ok(self.shared.liveness.lock().seen(&map, Instant::now()))
     }
 
-    /// How this map differs from its desired state. `None` where the meta group is not led, or only since a moment.
+    /// How `map` differs from its desired state. `None` unless this node is the meta leader and has led long enough to
+    /// judge liveness.
     pub fn review(&self, map: &ClusterMap) -> Option<admin::Review> {
         self.check_leads().ok().filter(|()| self.shared.group.can_propose())?;
         let now = Instant::now();
@@ -423,13 +432,13 @@ impl ControlContext {
         self.propose_once(kind, Bytes::new()).await
     }
 
-    /// The same with a request id, if it is not empty.
+    /// Proposes a command. A non-empty `request` id makes retries idempotent.
     async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<Applied, Error> {
         let format = self.machine.map().borrow().format.0;
         let command = Command { time_ms: clock::wall_ms(), kind: Some(kind), format, request };
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<meridian_raft::Reply, ProposeError>| {
-            // The proposer may have gone away.
+            // The proposer may have been cancelled.
             let _ = sender.send(result);
         });
         self.group.propose(command.encode_to_vec().into(), done);
@@ -444,7 +453,7 @@ impl ControlContext {
         }
     }
 
-    /// Writes down what the users of databases have used, and forgets databases of which nothing is left.
+    /// Records the usage of databases and tokens when due, and removes dropped databases whose data is fully freed.
     async fn account(&self) {
         let map = Arc::clone(&self.machine.map().borrow());
         if map.format < DATABASES {
@@ -454,7 +463,7 @@ impl ControlContext {
             let mut loads = self.loads.lock();
             let due = |usage: &Usage| loads.due(usage, Instant::now(), clock::wall_ms());
             let processes = self.machine.with_usage(due);
-            self.machine.with_usage(|usage| loads.uses.keep_news(usage.uses()));
+            self.machine.with_usage(|usage| loads.uses.retain_newer_than(usage.uses()));
             loads.uses.prune(&map);
             let is_due = map.format >= Format::ACCESS && loads.are_uses_due(Instant::now());
             (processes, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))
@@ -463,17 +472,18 @@ impl ControlContext {
             .then_some(Kind::RecordUsage(RecordUsage { processes, uses }));
         let forget = gone.into_iter().map(|id| Kind::ForgetDatabase(ForgetDatabase { database: id.0 }));
         for kind in record.into_iter().chain(forget) {
-            // The next reports say the same again.
+            // No retry is needed: the next reports carry the same data.
             if let Err(error) = self.propose(kind).await {
-                tracing::debug!(%error, "what databases use was not written down");
+                tracing::debug!(%error, "database usage was not recorded");
             }
         }
     }
 
-    /// Writes down what is new among the records.
+    /// Proposes those group records that would change the map.
     pub(crate) async fn record(&self, mut groups: Vec<GroupRecord>) -> Result<(), Error> {
         let map = Arc::clone(&self.machine.map().borrow());
-        // What the map does not hold yet, nobody has to know of; nor what was said before a node was taken out.
+        // Skip records that name a shard or node missing from the map: it is either not applied here yet, or was
+        // removed after the report.
         groups.retain(|group| {
             let mut members = group.voters.iter().chain(&group.learners);
             members.all(|node| map.nodes.contains_key(&NodeId(*node)))

@@ -1,5 +1,5 @@
-//! The state and the planner together: any order of commands, faults and steps ends in the desired state or in blockers, and
-//! the remedy of a blocker removes it.
+//! Property test of the state machine together with the planner: any sequence of commands, faults and steps ends in
+//! the desired state or in blockers, and the remedy of a blocker removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use proptest::{collection::vec, prelude::*};
 
 use crate::{
     liveness::LiveNodes,
-    plan::{self, Blocker, Cause, NextStep, Problem, SlotStep, Stalls, Step, Subject, NodeTrouble},
+    plan::{self, Blocker, Cause, NextStep, NodeTrouble, Problem, SlotStep, Stalls, Step, Subject},
     state::State,
 };
 
@@ -39,9 +39,9 @@ enum ClusterEvent {
     Mend(usize),
     /// A node is lost for good, and `recover` runs.
     Recover(usize),
-    /// Targets refuse moves, or do so no longer.
+    /// Turns the rejection of migrations by their target shards on or off.
     Refuse(bool),
-    /// One of the steps that are due.
+    /// Takes one of the steps that are due.
     Step(usize),
 }
 
@@ -60,7 +60,12 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
             },
         )
     };
-    let troubles = [NodeTrouble::WrongClock, NodeTrouble::DiskFull, NodeTrouble::DiskFullForLong, NodeTrouble::Unreachable];
+    let troubles = [
+        NodeTrouble::WrongClock,
+        NodeTrouble::DiskFull,
+        NodeTrouble::DiskFullForLong,
+        NodeTrouble::Unreachable,
+    ];
     let faults =
         [vec![NodeFault::Silent, NodeFault::Lost], troubles.map(NodeFault::Reported).to_vec()].concat();
     let states = vec![NodeState::Active, NodeState::Drained, NodeState::Leaving];
@@ -162,7 +167,8 @@ impl ClusterModel {
         plan::review(&self.present().view(self.map(), &BTreeMap::new()), &Stalls::default()).blockers
     }
 
-    /// The commands that the driver, elections and moves would lead to now. The meta group itself is taken to work.
+    /// The commands that the driver, elections and migrations would propose now. Assumes that the meta group is
+    /// available.
     fn due(&self) -> Vec<Kind> {
         let (map, present, busy) = (self.map(), self.present(), BTreeMap::new());
         let view = present.view(map, &busy);
@@ -260,7 +266,7 @@ impl ClusterModel {
         panic!("the steps do not end: {:?}\n{:#?}", self.due(), self.map().shards);
     }
 
-    /// As `meridian recover` with these nodes.
+    /// Simulates `meridian recover` with these lost nodes.
     fn recover(&mut self, lost: &[NodeId]) {
         let state = meta::NodeState::Lost.into();
         if !self.apply(Kind::SetNodeState(meta::SetNodeState { nodes: numbers(lost.iter().copied()), state }))
@@ -273,7 +279,7 @@ impl ClusterModel {
                 continue;
             }
             let survivor = info.replicas.keys().copied().find(|node| !self.map().is_decommissioned(*node));
-            // The meta group always has one here.
+            // In this model the meta group always has a survivor.
             let any = self
                 .map()
                 .nodes
@@ -347,7 +353,7 @@ impl ClusterModel {
         }
     }
 
-    /// How a shard falls short of a placement, without asking the planner.
+    /// The requirement of a placement that a shard misses, computed independently of the planner.
     fn shortfall(&self, shard: ShardId, placement: &Placement) -> Option<&'static str> {
         let (map, info) = (self.map(), &self.map().shards[&shard]);
         let region = |node: NodeId| &map.nodes[&node].region;
@@ -378,7 +384,7 @@ impl ClusterModel {
             && database.moving.is_none()
     }
 
-    /// Every desired state is kept, and is reached or has a blocker.
+    /// Asserts that every desired state is preserved, and is either reached or explained by a blocker.
     fn check(&self) {
         let (map, blockers) = (self.map(), self.blockers());
         let is_blocked = |subject| blockers.iter().any(|blocker| blocker.subject == subject);
@@ -411,7 +417,7 @@ impl ClusterModel {
         }
     }
 
-    /// Does what the remedy of a blocker says.
+    /// Applies the remedy that a blocker recommends.
     fn remedy(&mut self, Blocker { subject, problem }: Blocker) {
         match problem {
             Problem::NoQuorum(causes) => causes.into_iter().for_each(|cause| self.remove(cause)),
@@ -511,7 +517,8 @@ proptest! {
             world.settle();
             world.check();
             prop_assert_eq!(&State::decode(&world.state.encode()).unwrap(), &world.state);
-            // The others may have to wait for it: a lost shard is replaced once the move from it is over.
+            // Data loss is remedied last: a lost shard is replaced only once the migration from it has ended, which
+            // other blockers may hold up.
             let Some(blocker) = world.blockers().into_iter().min_by_key(|blocker| blocker.problem == Problem::DataLost) else {
                 return Ok(());
             };
@@ -538,7 +545,7 @@ fn an_alter_is_atomic_checks_the_revision_and_is_answered_alike_when_repeated() 
             request: bytes_of_u128(request),
             ..Default::default()
         };
-        // Through a snapshot: the retry may reach a leader that has restored one.
+        // Round-trip through a snapshot: the retry may reach a leader that has restored one.
         world.state = State::decode(&world.state.encode()).unwrap();
         let answer = world.state.apply(command).map(|applied| applied.epoch).ok();
         (answer, world.map().database_named("default").unwrap().1.limits.connections)

@@ -1,8 +1,8 @@
-//! Takes the steps that the planner names, while this replica leads the meta group.
+//! Executes the planner's steps while this replica is the meta leader.
 //!
-//! Wakes at events only: the map has changed, a node came or fell silent, a step is done. Steps of different shards run
-//! side by side, one at a time for every shard. A step that failed is planned anew after a pause that grows. Another
-//! leader of the meta group may repeat what this one has begun; every step allows that.
+//! The driver wakes only on events: a map change, a change of liveness, a finished step or a deadline. Steps of
+//! different shards run concurrently, at most one per shard. A failed step is planned again after an exponential
+//! backoff. All steps are idempotent, because the next meta leader may repeat them.
 
 mod handover;
 mod migration_backoff;
@@ -35,21 +35,20 @@ use handover::MetaHandover;
 use migration_backoff::RefusedMigrations;
 pub(crate) use stalls::OverdueShards;
 
-/// Steps under way at once; more would only wait for the same disks.
+/// The limit on concurrent steps; more would only wait for the same disks.
 const STEPS_IN_FLIGHT_MAX: usize = 32;
-/// Pause after a failed step: first, and at most.
+/// The backoff after a failed step: initial and maximum delay.
 const STEP_BACKOFF: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(10));
 /// The delay before the driver plans again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// For so long a shard stays that no database uses any more: processes with an old map send commands there, and are told where
-/// their slots are.
+/// How long an unused shard is kept, so that processes with a stale map that still send commands there get a redirect.
 const UNUSED_SHARD_GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// How long a leader that was moved may take to report before the shard is planned anew.
+/// After a leadership transfer, how long to wait for the new leader's report before the shard is planned again.
 const LEADER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A step that fails after so long has run out of time while it made progress.
+/// A step that fails after running this long is assumed to have timed out while making progress.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Drives in every term in which this replica leads.
+/// Runs the driver in every term in which this replica leads.
 pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
     let mut leadership = shared.group.leadership();
     let mut handover = MetaHandover::default();
@@ -84,12 +83,12 @@ struct PlanDriver<'a> {
     shared: &'a ControlContext,
     leaders: Arc<dyn Leaders>,
     term: u64,
-    /// Shards that are not to be planned now.
+    /// Shards with a step in flight, just finished or in backoff.
     shards: BTreeMap<ShardId, PendingStep>,
     jobs: JoinSet<FinishedStep>,
-    /// Nodes that are being asked whether they are where they say.
+    /// Probes of advertised addresses that are in flight.
     asked: JoinSet<(NodeId, Result<(), String>)>,
-    /// Those whose loss was logged.
+    /// Lost nodes that have already been logged.
     lost: BTreeSet<NodeId>,
     /// Shards that no database uses, and since when.
     unused: BTreeMap<ShardId, Instant>,
@@ -97,15 +96,15 @@ struct PlanDriver<'a> {
     handover: &'a mut MetaHandover,
 }
 
-/// A shard for which a step is under way or was taken lately.
+/// The state of a shard's running or most recent step.
 struct PendingStep {
     running: bool,
-    /// Who will lead when the step is done, where it is about that.
+    /// The target, if the step is a leadership transfer.
     moving_to: Option<NodeId>,
     until: Instant,
     /// `None` unless the last step has failed.
     backoff: Option<Backoff>,
-    /// Why the last attempt has failed, unless it has only run out of time.
+    /// Why the last attempt failed; `None` if it only timed out during a catch-up.
     error: Option<String>,
 }
 
@@ -115,7 +114,7 @@ struct FinishedStep {
 }
 
 impl PlanDriver<'_> {
-    /// Returns when the term is over; `None` if the group is closed.
+    /// Drives until the term ends. Returns `None` if the group is closed.
     async fn lead(mut self, leadership: &mut watch::Receiver<meridian_raft::Leadership>) -> Option<()> {
         let mut map = self.shared.machine.map();
         loop {
@@ -129,7 +128,7 @@ impl PlanDriver<'_> {
             let wake_at = match self.step().await {
                 Ok(wake_at) => wake_at,
                 Err(error) => {
-                    tracing::info!(%error, "a step of the control plane was not written down");
+                    tracing::info!(%error, "a step of the control plane was not recorded");
                     Some(Instant::now() + RETRY_DELAY)
                 }
             };
@@ -144,7 +143,7 @@ impl PlanDriver<'_> {
         }
     }
 
-    /// Starts what is to be done next. Returns when to look again if nothing happens before.
+    /// Plans and starts the next steps. Returns when to plan again if no event comes first.
     async fn step(&mut self) -> Result<Option<Instant>, Error> {
         let now = Instant::now();
         let map = Arc::clone(&self.shared.machine.map().borrow());
@@ -152,7 +151,8 @@ impl PlanDriver<'_> {
         let present = self.check(&map, now);
         let handover = self.handover.check(self.shared, now).await;
         if !self.shared.group.can_propose() {
-            // This leader is handing over or cut off: it could record no outcome, and would take the same steps again.
+            // This leader is transferring leadership or has lost its quorum: it could record no outcome, and would
+            // repeat the same steps.
             return Ok(Some(now + RETRY_DELAY));
         }
         self.shards.retain(|shard, pending| {
@@ -207,7 +207,7 @@ impl PlanDriver<'_> {
             }
         }
         if !foundings.is_empty() {
-            tracing::info!(shards = foundings.len(), "founding shards");
+            tracing::info!(shards = foundings.len(), "bootstrapping shards");
             self.shared.propose(Kind::FoundShards(FoundShards { placings: foundings })).await?;
         }
         if !placings.is_empty() {
@@ -217,8 +217,9 @@ impl PlanDriver<'_> {
         Ok(())
     }
 
-    /// Goes on with what is wished of databases: makes their shards, and moves slots there once those have their replicas: what they
-    /// take over is acknowledged from then on. Returns when a refused move is retried.
+    /// Moves databases towards their desired state: creates their shards, and migrates slots to a shard once it has
+    /// its replicas, because it acknowledges writes from then on. Returns when the next rejected migration may be
+    /// retried.
     async fn move_databases(
         &mut self,
         view: &View<'_>,
@@ -229,7 +230,7 @@ impl PlanDriver<'_> {
         for id in view.map.databases.keys().filter(|id| !backoffs.contains_key(id)) {
             let kind = match plan::next_move(view, shards, *id) {
                 NextStep::Step(SlotStep::Move { to, runs }) => {
-                    // The map says whose they are.
+                    // The shard is a placeholder: the state machine looks up the owner in the map.
                     let runs = runs_of(&runs, ShardId::META);
                     Kind::BeginMove(BeginMove { database: id.0, to: to.0, runs })
                 }
@@ -239,7 +240,7 @@ impl PlanDriver<'_> {
                 NextStep::Done | NextStep::Waiting(_) | NextStep::Blocked(_) => continue,
             };
             match self.shared.propose(kind).await {
-                // It was dropped meanwhile, or moves already, or there are too many shards.
+                // Rejected if the database was dropped meanwhile or is already migrating, or at the shard limit.
                 Ok(_) | Err(Error::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -247,8 +248,8 @@ impl PlanDriver<'_> {
         Ok(backoffs.into_values().min())
     }
 
-    /// Has a database leave a shard that has had too much to do for too long, one at a time in the whole cluster. When the next one
-    /// may have to.
+    /// Migrates one database off a shard that has been overloaded for too long, one at a time in the whole cluster.
+    /// Returns when the next shard becomes due.
     async fn relieve_shards(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, Error> {
         let Some(after) = self.shared.rebalance_after else { return Ok(None) };
         let is_moving = |database: &Database| {
@@ -257,17 +258,17 @@ impl PlanDriver<'_> {
         if view.map.format < Format::CONSISTENCY
             || view.map.databases.values().any(|database| is_moving(database))
         {
-            // The map changes when that is over.
+            // No timer is needed: the end of the migration changes the map.
             return Ok(None);
         }
         let lasting = self.shared.loads.lock().overload.take_lasting(after, now);
         for (shard, excess) in lasting {
             let has_copy =
                 |node| view.map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(node));
-            if !excess.goes_with_a_database(view.present.iter().map(has_copy)) {
+            if !excess.is_relieved_by_migration(view.present.iter().map(has_copy)) {
                 continue;
             }
-            let leaving = self.shared.loads.lock().who_leaves(view.map, shard, excess);
+            let leaving = self.shared.loads.lock().choose_database_to_migrate(view.map, shard, excess);
             let Some(id) = leaving else {
                 tracing::warn!(
                     %shard,
@@ -280,15 +281,14 @@ impl PlanDriver<'_> {
             let add = AddShard { database: id.0, founders: Vec::new(), leaves: shard.0 };
             match self.shared.propose(Kind::AddShard(add)).await {
                 Ok(_) => break,
-                Err(Error::Refused(why)) => tracing::warn!(%shard, %why, "it stays overloaded"),
+                Err(Error::Refused(why)) => tracing::warn!(%shard, %why, "the shard stays overloaded"),
                 Err(error) => return Err(error),
             }
         }
         Ok(self.shared.loads.lock().overload.next_at(after))
     }
 
-    /// Takes shards out of the map that no database uses any more, once nobody can still look for slots there. When the next one
-    /// may go.
+    /// Removes unused shards from the map after their grace period. Returns when the next grace period ends.
     async fn remove_shards(&mut self, map: &ClusterMap, now: Instant) -> Result<Option<Instant>, Error> {
         if map.format < Format::REGIONS {
             return Ok(None);
@@ -302,7 +302,7 @@ impl PlanDriver<'_> {
         let over = self.unused.iter().filter(|(_, since)| is_over(since));
         let shards: Vec<u32> = over.map(|(shard, _)| shard.0).collect();
         if !shards.is_empty() {
-            tracing::info!(?shards, "taking shards out of the map that no database uses");
+            tracing::info!(?shards, "removing unused shards from the map");
             self.shared.propose(Kind::RemoveShards(RemoveShards { shards })).await?;
         }
         Ok(self
@@ -313,7 +313,8 @@ impl PlanDriver<'_> {
             .min())
     }
 
-    /// What can be counted on now. Whoever has just come is asked whether it can be reached.
+    /// Returns the current liveness of the nodes, starts the probes that are due, and logs nodes that were lost or
+    /// came back.
     fn check(&mut self, map: &ClusterMap, now: Instant) -> LiveNodes {
         let mut liveness = self.shared.liveness.lock();
         liveness.note_members(map, now);
@@ -324,10 +325,10 @@ impl PlanDriver<'_> {
         let present = liveness.present(map, now);
         for node in present.lost.difference(&self.lost) {
             let address = map.nodes.get(node).map_or("", |node| &node.address);
-            tracing::warn!(%node, address, "a node was silent for too long: others take over what it holds, if they can");
+            tracing::warn!(%node, address, "a node was silent for too long: its replicas are replaced on other nodes where possible");
         }
         for node in self.lost.difference(&present.lost) {
-            tracing::info!(%node, "a node that was silent for too long is back, or was taken out");
+            tracing::info!(%node, "a node that was silent for too long is back, or was removed");
         }
         self.lost.clone_from(&present.lost);
         present
@@ -340,12 +341,12 @@ impl PlanDriver<'_> {
             tracing::warn!(
                 %node,
                 reason,
-                "a node that has reported lately cannot be reached at the address that it advertises: it counts for nothing"
+                "a node that has reported lately cannot be reached at the address that it advertises: it is treated as down"
             );
         }
     }
 
-    /// Takes those nodes out of the cluster that are to leave and hold nothing any more.
+    /// Removes leaving and lost nodes from the cluster once they hold no replicas.
     async fn take_out(&self, map: &ClusterMap) -> Result<(), Error> {
         let holds = |node: &NodeId| map.shards.values().any(|shard| shard.replicas.contains_key(node));
         let leaves = |node: &&NodeInfo| matches!(node.state, NodeState::Leaving | NodeState::Lost);
@@ -356,10 +357,11 @@ impl PlanDriver<'_> {
         Ok(())
     }
 
-    /// Lets everybody write what everybody reads by now.
+    /// Raises the cluster's format to the newest one that all nodes can read.
     async fn raise_format(&self, map: &ClusterMap) -> Result<(), Error> {
         let common = self.shared.liveness.lock().common_format(map);
-        // The two shards of a move number its changes by one format. A move with a shard that is gone never goes on.
+        // Not during a migration: both shards must number its changes by the same format. A migration with a lost
+        // shard never continues, so it does not count.
         let is_gone = |shard| {
             map.shards
                 .get(&shard)
@@ -373,7 +375,7 @@ impl PlanDriver<'_> {
         tracing::info!(from = %map.format, to = %common, "all nodes read a newer format");
         let raise = RaiseFormat { format: common.0, epoch: map.epoch.0 };
         match self.shared.propose(Kind::RaiseFormat(raise)).await {
-            // It is decided anew by the new map.
+            // The map change wakes the driver, which decides again.
             Ok(_) | Err(Error::Refused(Refused::MapChanged)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -391,7 +393,7 @@ impl PlanDriver<'_> {
         self.jobs.spawn(async move { FinishedStep { shard, result: asked.await } });
     }
 
-    /// Takes over the outcome of a step, and of all others that are done by now.
+    /// Records the outcome of a step, together with those of all other finished steps.
     async fn finished(&mut self, first: Result<FinishedStep, tokio::task::JoinError>) {
         let mut outcomes = Vec::new();
         let mut next = Some(first);
@@ -426,13 +428,13 @@ fn check_recorded(
         return Ok(());
     }
     Err(match recorded {
-        Ok(()) => format!("the map does not show what its leader of term {} has done", record.term),
-        Err(error) => format!("the outcome of its step was not written down: {error}"),
+        Ok(()) => format!("the map does not reflect the change made by its leader in term {}", record.term),
+        Err(error) => format!("the outcome of its step was not recorded: {error}"),
     })
 }
 
 impl PendingStep {
-    /// Notes the end of the step, and when the shard is planned anew.
+    /// Ends the step and sets when the shard may be planned again.
     fn end(&mut self, shard: ShardId, outcome: Result<(), String>, now: Instant) {
         self.running = false;
         let Err(error) = outcome else {
@@ -448,9 +450,9 @@ impl PendingStep {
         let is_first_failure = self.backoff.is_none();
         let pause = self.backoff.get_or_insert(STEP_BACKOFF).next_delay();
         self.until = now + pause;
-        // Said once: what cannot be done now is tried again and again.
+        // Log only the first failure at info level: a step that cannot succeed is retried indefinitely.
         if is_first_failure {
-            tracing::info!(%shard, error, "a step failed and will be planned anew");
+            tracing::info!(%shard, error, "a step failed and will be retried");
         } else {
             tracing::debug!(%shard, error, ?pause, "a step failed again");
         }
@@ -491,7 +493,7 @@ mod tests {
         pending.end(shard, check_recorded(&map, &record(4, vec![1, 2]), &Ok(())), now);
         assert!(jittered(2 * RETRY_DELAY).contains(&pending.until));
         assert!(pending.error.is_some(), "it becomes a blocker if it lasts");
-        // A report was faster.
+        // A node's report has recorded the outcome first.
         pending.end(shard, check_recorded(&map, &record(5, vec![1]), &refused), now);
         assert_eq!((pending.backoff, pending.error), (None, None));
     }

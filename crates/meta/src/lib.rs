@@ -1,11 +1,11 @@
-//! The control plane: which nodes there are, which shards, and which replica of which shard stands where.
+//! The control plane: tracks the nodes and shards of the cluster and decides where each replica is placed.
 //!
-//! [`state`] is what the meta group replicates, a pure function of its log; [`machine`] puts it under Raft. [`plan`]
-//! compares the map with how it should be and names the next steps, pure as well; the driver takes them while this node
-//! leads the meta group. [`control`] is the handle to all of it.
+//! [`state`] is the state that the meta group replicates, a pure function of its log; [`machine`] connects it to Raft.
+//! [`plan`], also pure, compares the map with the desired state and returns the next steps; the driver executes them
+//! while this node is the meta leader. [`control`] is the entry point to all of it.
 //!
-//! The map is a promise and a memory at once: it says which replicas a node has to open, and holds the roles and leaders
-//! that Raft groups last told of. Raft decides about membership; the map follows it.
+//! The map both prescribes and records: it says which replicas a node has to open, and holds the roles and leaders
+//! that the Raft groups last reported. Raft decides membership; the map follows it.
 
 mod clocks;
 pub mod control;

@@ -1,4 +1,4 @@
-//! Which nodes can be counted on, from what they report.
+//! Tracks the liveness and health of nodes on the meta leader, from their reports and from probes of their addresses.
 
 mod disks;
 
@@ -13,85 +13,86 @@ use meridian_topology::{ClusterMap, DatabaseId, Epoch, Format, NodeId, NodeInfo,
 use crate::plan::{LoggedVoters, NodeTrouble, View};
 use disks::SlowDiskDetector;
 
-/// A node that has not reported for so long is not counted on; three reports may be lost.
+/// A node that has not reported for this long counts as silent. That spans three report intervals.
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_millis(3500);
 
-/// How often a node that reports is asked at its address whether it is there, and how often one that was not.
+/// The interval between probes of a reporting node's advertised address, and the shorter one after a failed probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const UNREACHABLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// After so many failed calls in a row, a node that was reached before is unreachable; after one more it hands over.
+/// After this many consecutive failed probes, a previously reachable node is unreachable; after one more it gives up
+/// its leaderships.
 const FAILED_PROBES_MAX: u32 = 2;
 
-/// What this replica of meta has heard of the nodes.
+/// The latest report and probe result of each node, as received by this meta replica.
 #[derive(Default)]
 pub(crate) struct Liveness {
     nodes: BTreeMap<NodeId, NodeContact>,
     /// When each node was first seen in the map: it cannot have been silent for longer.
     members_since: BTreeMap<NodeId, Instant>,
     disks: SlowDiskDetector,
-    /// Since when it leads the meta group: nobody can have been silent towards it for longer.
+    /// When this replica last became the meta leader. Silence counts from then at the earliest.
     leads_since: Option<Instant>,
-    /// After such a silence others take over what a node holds.
+    /// A node's replicas are replaced after it has been silent for this long; `None`: never.
     replace_after: Option<Duration>,
 }
 
-/// What a node said last, and when.
+/// A node's last heartbeat, its arrival time, and the results of probes.
 struct NodeContact {
     at: Instant,
     heartbeat: NodeHeartbeat,
-    /// Whether it is there where it says that it is; `None`: not known yet.
+    /// Whether the node answers at its advertised address; `None` until the first probe has finished.
     reached: Option<bool>,
     probed_at: Option<Instant>,
-    /// Calls in a row that have failed.
+    /// Consecutive failed probes.
     failed_calls: u32,
     /// Since when its disk is full.
     full_since: Option<Instant>,
-    /// When it was last heard while it could be reached.
+    /// The time of the last report while the node was reachable.
     counted_at: Option<Instant>,
 }
 
-/// What a node says of itself.
+/// The status that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeHeartbeat {
-    /// The number of its start.
+    /// Increases with every start of the node.
     pub(crate) generation: u64,
-    /// The newest format that it reads.
+    /// The newest format that the node can read.
     pub(crate) format: Format,
     pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
     pub(crate) wrong_clock: bool,
-    /// The map that it carries out.
+    /// The epoch of the map that the node has put into effect.
     pub(crate) epoch: Epoch,
-    /// The shards of which it has a replica open.
+    /// The shards of which the node has a replica open.
     pub(crate) open: Vec<u32>,
-    /// The shards whose replica there has lost what it had confirmed.
+    /// The shards whose replica on the node has lost data that it had acknowledged.
     pub(crate) forgetful: Vec<u32>,
-    /// The shards whose replica there has stopped by an error.
+    /// The shards whose replica on the node has stopped on an error.
     pub(crate) stopped: Vec<u32>,
-    /// The sets of voters in its logs that differ from the map.
+    /// Voter sets in the node's Raft logs that differ from the map.
     pub(crate) logged_voters: Vec<(ShardId, BTreeSet<NodeId>)>,
-    /// Moves whose steps keep failing there, with the last error.
+    /// Migrations whose steps keep failing on the node, each with the last error.
     pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
 }
 
-/// What can be counted on.
+/// The liveness of nodes and replicas at one moment, as input for the planner.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LiveNodes {
-    /// Nodes that are alive, can be reached, and stay.
+    /// Nodes that report, are reachable, and are not stopping.
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) troubles: BTreeMap<NodeId, NodeTrouble>,
     pub(crate) stopped: BTreeSet<(NodeId, ShardId)>,
     pub(crate) logged_voters: LoggedVoters,
     pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
-    /// Replicas that they have open, and close only if a later map no longer places them there.
+    /// Replicas that are open on live nodes and will be closed only if a later map removes them.
     pub(crate) open: BTreeSet<(NodeId, ShardId)>,
-    /// Replicas that have lost what they had confirmed.
+    /// Replicas that have lost data that they had acknowledged.
     pub(crate) forgetful: BTreeSet<(NodeId, ShardId)>,
-    /// Nodes that were silent for so long that others are to take over what they hold.
+    /// Nodes that have been silent for so long that their replicas are to be replaced.
     pub(crate) lost: BTreeSet<NodeId>,
     /// Nodes whose disk is much slower than those of the others.
     pub(crate) slow: BTreeSet<NodeId>,
-    /// When any of this changes if nobody reports.
+    /// The earliest time at which any of this changes, or a probe is due, without a new report.
     pub(crate) until: Option<Instant>,
 }
 
@@ -108,14 +109,14 @@ impl LiveNodes {
     }
 }
 
-/// How a node looks to the leader of the meta group.
+/// A node's liveness as the meta leader sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ObservedLiveness {
-    /// How long it has not been heard of; zero while it reports.
+    /// The time since the node's last report, at most since this leader's election; zero while it reports.
     pub silent_for: Duration,
-    /// It reports, but nobody answers at the address that it advertises.
+    /// The node reports, but does not answer at its advertised address.
     pub unreached: bool,
-    /// It was silent for so long that others take over what it holds.
+    /// The node has been silent for so long that its replicas are to be replaced.
     pub lost: bool,
 }
 
@@ -124,18 +125,18 @@ impl Liveness {
         Liveness { replace_after, ..Liveness::default() }
     }
 
-    /// This replica begins to lead the meta group: what it knows may be old.
+    /// Notes that this replica has become the meta leader. Earlier reports may be stale, so silence counts from now.
     pub(crate) fn begin_to_lead(&mut self, now: Instant) {
         self.leads_since = Some(now);
     }
 
-    /// Takes a report. Returns whether it says anything new.
+    /// Records a heartbeat. Returns whether it differs from the previous one or ends a silence.
     pub(crate) fn note(&mut self, node: NodeId, heartbeat: NodeHeartbeat, now: Instant) -> bool {
         let before = self.nodes.remove(&node);
         let same = before
             .as_ref()
             .is_some_and(|contact| now < contact.at + LIVENESS_TIMEOUT && contact.heartbeat == heartbeat);
-        // Started again, it may be elsewhere.
+        // A restarted node may have a new address, so earlier probes do not count.
         let known = before.filter(|contact| contact.heartbeat.generation == heartbeat.generation);
         let reached = known.as_ref().and_then(|contact| contact.reached);
         let counted_at = known.as_ref().and_then(|contact| contact.counted_at);
@@ -153,7 +154,7 @@ impl Liveness {
         !same
     }
 
-    /// Takes how long a node's log took to sync of late. Returns whether that changes who is [slow](LiveNodes::slow).
+    /// Records a node's recent log sync latency. Returns whether the set of [slow](LiveNodes::slow) nodes has changed.
     pub(crate) fn note_sync(&mut self, node: NodeId, sync: Duration, now: Instant) -> bool {
         self.disks.note(node, sync, now)
     }
@@ -166,7 +167,7 @@ impl Liveness {
         }
     }
 
-    /// The nodes that are to be asked now at the address that they advertise.
+    /// Returns the nodes that are due for a probe, and marks them as probed.
     pub(crate) fn nodes_to_probe(&mut self, map: &ClusterMap, now: Instant) -> Vec<NodeId> {
         let mut nodes = Vec::new();
         for (node, contact) in &mut self.nodes {
@@ -181,7 +182,7 @@ impl Liveness {
         nodes
     }
 
-    /// Notes whether a node was there. Returns whether that is news.
+    /// Records the result of a probe. Returns whether the node's reachability has changed.
     pub(crate) fn note_reached(&mut self, node: NodeId, reached: bool) -> bool {
         let Some(contact) = self.nodes.get_mut(&node) else { return false };
         if reached {
@@ -192,7 +193,8 @@ impl Liveness {
         contact.reached.replace(reached) != Some(reached)
     }
 
-    /// Whether a node is to hand over because it cannot be called. If most cannot, the fault is rather the caller's.
+    /// Whether a node must give up its leaderships because probes keep failing. False if most probes fail, since the
+    /// fault is then more likely this leader's.
     pub(crate) fn is_unreachable(&self, node: NodeId, now: Instant) -> bool {
         let reporting = self.nodes.values().filter(|contact| contact.is_there(now));
         let (failed, reached): (Vec<&NodeContact>, Vec<&NodeContact>) =
@@ -201,7 +203,7 @@ impl Liveness {
             && self.nodes.get(&node).is_some_and(|contact| contact.failed_calls > FAILED_PROBES_MAX)
     }
 
-    /// Whether this leader can tell the silent nodes from those that it has not heard of yet.
+    /// Whether this leader has led long enough to tell silent nodes from those whose first report is still to come.
     pub(crate) fn has_judged(&self, map: &ClusterMap, now: Instant) -> bool {
         let is_known = |node| {
             self.nodes.get(node).is_some_and(|contact| contact.is_there(now) && contact.reached.is_some())
@@ -210,12 +212,12 @@ impl Liveness {
             .is_some_and(|since| now >= since + LIVENESS_TIMEOUT || map.nodes.keys().all(is_known))
     }
 
-    /// Whether a node reports, wherever it is.
+    /// Whether a node has reported recently, reachable or not.
     pub(crate) fn is_reporting(&self, node: NodeId, now: Instant) -> bool {
         self.nodes.get(&node).is_some_and(|contact| contact.is_there(now))
     }
 
-    /// The newest format that all nodes of the map read, but for those that are declared lost.
+    /// The newest format that all nodes in the map can read, except those declared lost.
     pub(crate) fn common_format(&self, map: &ClusterMap) -> Format {
         let nodes = map.nodes.values().filter(|node| !map.is_decommissioned(node.id));
         nodes.map(|node| self.format(node)).min().unwrap_or_default()
@@ -230,13 +232,14 @@ impl Liveness {
 
     fn format(&self, node: &NodeInfo) -> Format {
         match self.nodes.get(&node.id) {
-            // The map lacks the format where an earlier version led meta when the node announced itself.
+            // Prefer the report: the map lacks the format if an earlier version led the meta group when the node
+            // announced itself.
             Some(contact) if contact.heartbeat.generation >= node.generation => contact.heartbeat.format,
             _ => node.format,
         }
     }
 
-    /// What can be counted on to carry out this map.
+    /// The nodes and replicas of `map` that the planner can rely on now.
     pub(crate) fn present(&self, map: &ClusterMap, now: Instant) -> LiveNodes {
         let mut present = LiveNodes::default();
         let mut until = Vec::new();
@@ -261,9 +264,9 @@ impl Liveness {
             }
             present.stalled_moves.extend(heartbeat.stalled_moves.clone());
             present.nodes.insert(*node);
-            // A node from which a replica was taken and to which it was given back may not have heard of either, and is
-            // to remove it yet: what that replica acknowledged would be lost. A voter had heard before it got its vote, and
-            // counts even if its full disk keeps it from saving later maps.
+            // If a replica was removed from a node and placed there again, the node may have seen neither map and
+            // still delete it, losing the entries that it acknowledged. A voter saw its placement before it was
+            // promoted, so it counts even if a full disk keeps it from saving later maps.
             let stays = |shard: &ShardId| {
                 let info = map.shards.get(shard);
                 info.is_some_and(|info| {
@@ -281,11 +284,11 @@ impl Liveness {
         present
     }
 
-    /// Who was silent for too long, and when the next one will have been.
+    /// The nodes that have been silent for too long, and when the next one will be.
     ///
-    /// Silence counts from the beginning of this leader's term at the earliest, and only while more than half of the nodes
-    /// are heard: a leader that is cut off with a few of them must not take the others for lost. A node that is silent and
-    /// holds nothing, because it was replaced, is none of those who are missed.
+    /// Silence counts from the start of this leader's term at the earliest, and only while more than half of the nodes
+    /// report: a leader that is partitioned with a minority must not declare the others lost. A silent node without
+    /// replicas, because it was replaced, is left out of that count.
     fn lost(&self, map: &ClusterMap, now: Instant) -> (BTreeSet<NodeId>, Option<Instant>) {
         let (Some(since), Some(after)) = (self.leads_since, self.replace_after) else {
             return (BTreeSet::new(), None);
@@ -309,7 +312,7 @@ impl Liveness {
         (lost.into_iter().map(|(node, _)| node).collect(), waited_for.into_iter().map(|(_, at)| at).min())
     }
 
-    /// How the nodes of the map look.
+    /// The liveness of every node in the map.
     pub(crate) fn seen(&self, map: &ClusterMap, now: Instant) -> BTreeMap<NodeId, ObservedLiveness> {
         let (lost, _) = self.lost(map, now);
         let seen = |node: &NodeId| {
@@ -329,7 +332,7 @@ impl NodeContact {
         now < self.at + LIVENESS_TIMEOUT
     }
 
-    /// Its worst fault. `is_overdue`: a full disk has lasted for `replace_after`.
+    /// The node's worst fault. `is_overdue`: its disk has been full for `replace_after`.
     fn trouble(&self, is_overdue: bool) -> Option<NodeTrouble> {
         match self.heartbeat {
             _ if self.reached == Some(false) => Some(NodeTrouble::Unreachable),
@@ -339,7 +342,7 @@ impl NodeContact {
         }
     }
 
-    /// When it is to be asked again; `None`: at once.
+    /// When the next probe is due; `None`: immediately.
     fn ask_at(&self) -> Option<Instant> {
         let pause = if self.failed_calls > 0 { UNREACHABLE_PROBE_INTERVAL } else { PROBE_INTERVAL };
         self.probed_at.map(|at| at + pause)

@@ -1,4 +1,4 @@
-//! What databases use, as the leader of the meta group hears it from the nodes.
+//! Aggregates the usage of databases on the meta leader, from the nodes' reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,27 +13,27 @@ use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, Limits, ShardId};
 
 use crate::{
-    overload::{OverloadCause, OverloadTracker, ShardLoadReport, who_leaves},
+    overload::{OverloadCause, OverloadTracker, ShardLoadReport, choose_database_to_migrate},
     state::{Usage, UsageCounters, UserLastUse},
 };
 
-/// A process that was not heard for so long has ended.
+/// A process that has not reported for this long is assumed to have exited.
 const PROCESS_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often what was counted is written down: so much of it may be lost when processes die.
+/// How often usage counters are written to the meta log. A crash can lose up to this much of them.
 const USAGE_RECORD_INTERVAL: Duration = Duration::from_secs(10);
-/// Rates are measured over so long at least.
+/// The shortest window over which rates are measured.
 const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The latest usage reports of all processes and shards. Kept in memory on the meta leader.
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseLoads {
     processes: BTreeMap<u64, ReportedUsage>,
-    /// By database and shard.
+    /// Key counts and sizes, by database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
     recorded_at: Option<Instant>,
     uses_recorded_at: Option<Instant>,
     pub(crate) overload: OverloadTracker,
-    /// Those that are not recorded yet.
+    /// Last uses of users that are not yet in the replicated state.
     pub(crate) uses: UserLastUse,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct DatabaseLoads {
 struct ReportedUsage {
     reported_at: Instant,
     served: ServedDatabases,
-    /// What it had counted when rates were last measured.
+    /// The time and the command counts, by database, of the last rate measurement.
     measured: (Instant, BTreeMap<u32, u64>),
     /// Commands per second, by database.
     rates: BTreeMap<u32, u64>,
@@ -53,7 +53,7 @@ fn commands(served: &ServedDatabases) -> BTreeMap<u32, u64> {
 }
 
 impl DatabaseLoads {
-    /// Takes what a node reports. Returns whether a shard has begun to have too much to do.
+    /// Records the usage in a node's report. Returns whether a shard has just become overloaded.
     pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) -> bool {
         self.processes.retain(|_, process| now < process.reported_at + PROCESS_REPORT_TIMEOUT);
         for served in &report.served {
@@ -98,8 +98,8 @@ impl DatabaseLoads {
         is_news
     }
 
-    /// The database that is to leave a shard which has too much of something; `None` if that would not help.
-    pub(crate) fn who_leaves(
+    /// Chooses the database to migrate off an overloaded shard; `None` if no migration would help.
+    pub(crate) fn choose_database_to_migrate(
         &self,
         map: &ClusterMap,
         shard: ShardId,
@@ -115,10 +115,10 @@ impl DatabaseLoads {
             }
             OverloadCause::Data => self.held.get(&(id.0, shard.0)).map_or(0, |held| held.memory_bytes),
         };
-        who_leaves(&databases.map(|(id, _)| (*id, part(*id))).collect())
+        choose_database_to_migrate(&databases.map(|(id, _)| (*id, part(*id))).collect())
     }
 
-    /// What is to be written down now, if it is time for that.
+    /// The usage counters to write to the meta log now; empty until the next recording is due.
     pub(crate) fn due(&mut self, usage: &Usage, now: Instant, now_ms: u64) -> Vec<ProcessUsage> {
         if self.recorded_at.is_some_and(|at| now < at + USAGE_RECORD_INTERVAL) {
             return Vec::new();
@@ -131,7 +131,7 @@ impl DatabaseLoads {
         due
     }
 
-    /// Whether it is time to write down the uses of tokens.
+    /// Whether it is time to record the last uses of tokens. If so, restarts the interval.
     pub(crate) fn are_uses_due(&mut self, now: Instant) -> bool {
         let is_due = self.uses_recorded_at.is_none_or(|at| now >= at + USAGE_RECORD_INTERVAL);
         if is_due {
@@ -144,13 +144,13 @@ impl DatabaseLoads {
         self.processes.values().filter_map(|process| process.served.usage.clone()).collect()
     }
 
-    /// Dropped databases whose shards hold nothing of them any more.
+    /// Dropped databases whose data all of their shards have freed.
     pub(crate) fn gone(&mut self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
         self.held.retain(|(database, _), _| map.databases.contains_key(&DatabaseId(*database)));
         let is_gone = |id: DatabaseId, shard: u32| {
             map.is_abandoned(ShardId(shard)) || self.held.get(&(id.0, shard)).is_some_and(|held| held.gone)
         };
-        // One that is on its way is freed where it ends.
+        // A migrating database is freed on the shard where it ends up, so wait for the migration.
         let dropped =
             map.databases.iter().filter(|(_, database)| database.dropped && database.moving.is_none());
         let gone = dropped
@@ -158,7 +158,7 @@ impl DatabaseLoads {
         gone.map(|(id, _)| *id).collect()
     }
 
-    /// What databases use; only those with limits if `limited`.
+    /// The usage of each database; with `limited`, only of those that have limits.
     pub(crate) fn of(
         &self,
         map: &ClusterMap,
@@ -170,7 +170,7 @@ impl DatabaseLoads {
         let databases =
             map.databases.iter().filter(|(_, database)| !limited || database.limits != Limits::default());
         let load = |id: DatabaseId| {
-            // A shard from which it has moved says nothing of it any more.
+            // Ignore stale figures from shards that the database has left.
             let shards = map.databases.get(&id).map(|database| database.slots.shards()).unwrap_or_default();
             let held = self.held.range((id.0, 0)..=(id.0, u32::MAX));
             let held = || {
@@ -227,7 +227,7 @@ mod tests {
         };
         let (mut loads, usage, start) = (DatabaseLoads::default(), Usage::default(), Instant::now());
         loads.note(&report(1, 100), start);
-        // Two nodes may tell of the same process.
+        // Two nodes may report the same process.
         loads.note(&report(1, 100), start);
         loads.note(&report(2, 50), start);
         loads.note(&report(1, 1100), start + Duration::from_secs(1));

@@ -18,17 +18,17 @@ use tokio::sync::watch;
 
 use crate::state::{Applied, Refused, State, Usage};
 
-/// What a command answers to its proposer.
+/// The result of a command, returned to its proposer.
 pub type Answer = Result<Applied, Refused>;
 
-/// A snapshot of the map is larger than this only if it is none.
+/// A larger snapshot of the map is rejected as corrupt.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
 /// A replica of the control plane's state.
 #[derive(Debug)]
 pub struct Machine {
     state: Mutex<State>,
-    /// The last entry that was applied; 0 after a restore. Written under the lock of the state.
+    /// The index of the last applied entry; 0 after a restore. Written under the lock of `state`.
     index: AtomicU64,
     map: watch::Sender<Arc<ClusterMap>>,
 }
@@ -42,7 +42,7 @@ impl Default for Machine {
 }
 
 impl Machine {
-    /// The map as this replica knows it, as it changes. Starts at epoch 0 and passes through what is replayed.
+    /// Subscribes to this replica's map. It starts at epoch 0 and goes through past epochs while the log is replayed.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.subscribe()
     }
@@ -59,7 +59,7 @@ impl Machine {
         self.state.lock().answered(request)
     }
 
-    /// Looks at what the users of databases have used.
+    /// Calls `look` with the recorded usage of databases.
     pub(crate) fn with_usage<R>(&self, look: impl FnOnce(&Usage) -> R) -> R {
         look(self.state.lock().usage())
     }
@@ -74,7 +74,8 @@ impl StateMachine for Machine {
     fn apply(&self, index: u64, payload: &Bytes) -> Reply {
         let command = match Command::decode(payload.clone()) {
             Ok(command) if command.kind.is_some() => command,
-            // Every replica would have to skip it alike, and none can know that: stop before replicas differ.
+            // Skipping the entry is safe only if all replicas skip it, which this one cannot know: stop before they
+            // diverge.
             Ok(unknown) => panic!(
                 "meta: entry {index} holds an unknown command of format {}; this version reads at most format {}",
                 Format::from(unknown.format),
@@ -123,7 +124,7 @@ impl StateMachine for Machine {
     }
 }
 
-/// The state is small: one chunk.
+/// A snapshot in a single chunk, since the state is small.
 struct SingleChunkSnapshot(Option<Vec<u8>>);
 
 impl SnapshotSource for SingleChunkSnapshot {

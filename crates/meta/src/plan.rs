@@ -1,17 +1,19 @@
-//! For every difference between the actual and the desired state, names the next step or the blocker ([`NextStep`]). Pure.
+//! The placement planner: for every difference between the actual and the desired state, returns the next step or the
+//! blocker ([`Next`]). Pure.
 //!
-//! Every shard is to have as many voters as its placement or the cluster's replication asks for and the nodes allow: an odd
-//! number, or two on two nodes. Where they are follows from the placement; without one they are spread over as many regions
-//! as possible, then zones, then evenly over nodes. Regions that the placement names for reads get a replica without a vote.
-//! Leaders are at home, and spread evenly over the voters there. A shard takes one step at a time: be founded, make room for a replica,
-//! change the voters, move the leader. Each step is one that a failed or repeated attempt does not hurt, and the steps end:
+//! Every shard gets as many voters as its placement or the cluster's replication factor asks for and the nodes allow:
+//! an odd number, or two on two nodes. The placement decides where they are; without one they are spread over as many
+//! regions as possible, then zones, then evenly over nodes. Each read region of the placement gets a learner. Leaders
+//! are in the home region, spread evenly over the voters there. A shard takes one step at a time: bootstrap, place a
+//! replica, change the voters, or transfer leadership. Every step is safe to fail or repeat, and planning terminates:
 //! nothing moves unless the result is strictly better.
 //!
-//! Voters are not taken away because they are silent. Which nodes are lost, others decide (`presence`); those are replaced.
+//! A voter is not removed just for being silent. The `liveness` module decides which nodes are lost, and those are
+//! replaced.
 //!
-//! **No step takes a shard out of service.** From the moment a change of voters is begun, a group needs a majority of the new
-//! ones for everything, the way back included. So it is begun only where that majority is alive and has its replicas open:
-//! whoever is to be replaced stays until somebody else can take its place.
+//! **No step takes a shard out of service.** Once a membership change has begun, the group needs a majority of the new
+//! voters for everything, including a rollback. So a change begins only if that majority is alive and has its replicas
+//! open: a voter that is to be replaced stays until another node can take its place.
 
 mod balance;
 mod blockers;
@@ -25,51 +27,50 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
-pub use blockers::{Blocker, Cause, Problem, Subject, ways_out_of_loss};
+pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
 pub use migration::next_move;
 pub use review::{Review, Stalls, review};
 pub use slots::{SlotStep, next_slots};
 pub use spread::voters_among;
 
-/// What the planner sees.
+/// The planner's input: the map and the liveness of nodes and replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    /// The map, with the roles and leaders that were last heard of.
+    /// The map, with the last reported roles and leaders.
     pub map: &'a ClusterMap,
-    /// Nodes that report, can be called, and are not stopping. They are asked for steps, and count for quorums.
+    /// Nodes that report, are reachable, and are not stopping. Only they execute steps and count for quorums.
     pub present: &'a BTreeSet<NodeId>,
     /// Nodes that report and have a fault.
     pub troubles: &'a BTreeMap<NodeId, NodeTrouble>,
-    /// Replicas that have stopped by an error.
+    /// Replicas that have stopped on an error.
     pub stopped: &'a BTreeSet<(NodeId, ShardId)>,
-    /// Replicas that do not lead with a quorum, and whose logs name other voters than the map.
+    /// The voter sets of replicas whose logs disagree with the map, except leaders that have a quorum.
     pub logged_voters: &'a LoggedVoters,
-    /// Replicas that are open, where they were placed.
+    /// Placed replicas that their nodes have opened.
     pub open: &'a BTreeSet<(NodeId, ShardId)>,
-    /// Replicas that have lost what they had confirmed: they vote for nobody until their group has gone on without them.
+    /// Replicas that have lost acknowledged data. They grant no votes until their group has removed them.
     pub forgetful: &'a BTreeSet<(NodeId, ShardId)>,
-    /// Nodes that were silent for so long that others are to take over what they hold.
+    /// Nodes that have been silent for so long that their replicas are to be replaced.
     pub lost: &'a BTreeSet<NodeId>,
     /// Nodes whose disk is much slower than those of the others.
     pub slow: &'a BTreeSet<NodeId>,
-    /// Shards for which a step is under way, or has failed a moment ago. A shard whose leader is being moved has the
-    /// node that will lead it.
+    /// Shards with a step in flight or in backoff. The value is the target, if the step is a leadership transfer.
     pub busy: &'a BTreeMap<ShardId, Option<NodeId>>,
 }
 
-/// For a replica, the sets of voters of which it needs a majority each: two during a change of voters.
+/// For each replica, the voter sets in each of which it needs a majority: two during joint consensus.
 pub type LoggedVoters = BTreeMap<(NodeId, ShardId), Vec<BTreeSet<NodeId>>>;
 
-/// The fault of a node that reports. None of them is given leaders.
+/// A fault of a node that still reports. A node with any of them is given no leaderships.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeTrouble {
-    /// It keeps its replicas, and gets new ones.
+    /// The wall clock is wrong. The node keeps its replicas and can get new ones.
     WrongClock,
-    /// It keeps its replicas, and gets no new ones.
+    /// The disk is full. The node keeps its replicas but gets no new ones.
     DiskFull,
-    /// Since `replace_after`: other nodes take over its replicas.
+    /// The disk has been full for `replace_after`: other nodes take over the replicas.
     DiskFullForLong,
-    /// It cannot be called at its address, and is not present.
+    /// The node does not answer at its advertised address, and does not count as present.
     Unreachable,
 }
 
@@ -79,17 +80,18 @@ impl View<'_> {
     }
 
     fn may_get_replicas(&self, node: NodeId) -> bool {
-        self.present.contains(&node) && matches!(self.troubles.get(&node), None | Some(NodeTrouble::WrongClock))
+        self.present.contains(&node)
+            && matches!(self.troubles.get(&node), None | Some(NodeTrouble::WrongClock))
     }
 
-    /// Why a node's replica is no working copy, if it is none.
+    /// Why a node's replica of the shard is unavailable; `None` if it works.
     fn fault(&self, node: NodeId, shard: ShardId) -> Option<Cause> {
         let has_stopped = self.stopped.contains(&(node, shard)) || self.forgetful.contains(&(node, shard));
         (has_stopped || !self.present.contains(&node))
             .then(|| self.unfit(node).unwrap_or(Cause::Stopped(node)))
     }
 
-    /// Why a node gets no replicas, if it gets none.
+    /// Why a node cannot take new replicas; `None` if it can.
     fn unfit(&self, node: NodeId) -> Option<Cause> {
         match self.troubles.get(&node) {
             Some(NodeTrouble::Unreachable) => Some(Cause::Unreachable(node)),
@@ -99,12 +101,12 @@ impl View<'_> {
         }
     }
 
-    /// The voters of a shard that work.
+    /// The working voters of a shard.
     fn copies(&self, shard: ShardId) -> impl Iterator<Item = NodeId> + Clone {
         self.map.shards[&shard].voters().filter(move |node| self.fault(*node, shard).is_none())
     }
 
-    /// Why a shard does not have `wanted` working voters: one of them, a node that could be one, or the size of the cluster.
+    /// Why a shard has fewer than `wanted` working voters: a faulty voter, a faulty candidate, or too few nodes.
     fn shortage(&self, shard: ShardId, wanted: usize) -> Cause {
         let active = || self.map.nodes.keys().copied().filter(|node| self.map.is_active(*node));
         let of_voter = self.map.shards[&shard].voters().find_map(|node| self.fault(node, shard));
@@ -114,7 +116,7 @@ impl View<'_> {
             .unwrap_or_else(|| Cause::TooFewNodes(wanted.saturating_sub(active().count()).max(1)))
     }
 
-    /// Whether a majority of these nodes can agree on something in the shard now.
+    /// Whether a majority of `voters` has a working, open replica of the shard, and so can form a quorum now.
     fn can_decide(&self, shard: ShardId, voters: &BTreeSet<NodeId>) -> bool {
         let alive = |node: &&NodeId| {
             let replica = (**node, shard);
@@ -123,54 +125,54 @@ impl View<'_> {
         voters.iter().filter(alive).count() > voters.len() / 2
     }
 
-    /// Whether a node is in the region where the shard's leader is to be.
+    /// Whether a node is in the shard's home region, where its leader belongs.
     fn is_at_home(&self, shard: ShardId, node: NodeId) -> bool {
         let home = self.map.shards.get(&shard).and_then(|info| info.placement.home.as_ref());
         home.is_some() && self.map.nodes.get(&node).map(|node| &node.region) == home
     }
 }
 
-/// A step.
+/// One action that brings a shard closer to its desired state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Meta writes down the first voters of a shard.
+    /// Record the initial voters of a shard in the map, so that they bootstrap it.
     Found {
         /// The shard, which has no replicas.
         shard: ShardId,
-        /// A majority of them is present.
+        /// The initial voters, of which a majority is present.
         voters: BTreeSet<NodeId>,
     },
-    /// Meta writes down that these nodes are to open a replica of the shard.
+    /// Record in the map that these nodes must open a replica of the shard.
     Place {
         /// The shard.
         shard: ShardId,
-        /// Who is to open one.
+        /// The nodes that get a replica.
         nodes: Vec<NodeId>,
     },
-    /// The shard's leader makes exactly these nodes the voters of the group.
+    /// Ask the shard's leader for a membership change to exactly these voters and learners.
     ChangeVoters {
         /// The shard.
         shard: ShardId,
-        /// Whom to ask.
+        /// The current leader, which executes the step.
         leader: NodeId,
         /// The voters, all of which have a replica.
         voters: BTreeSet<NodeId>,
-        /// Those that follow without a vote, for reads.
+        /// The learners that serve follower reads.
         readers: BTreeSet<NodeId>,
     },
-    /// The shard's leader hands the leadership over.
+    /// Ask the shard's leader for a leadership transfer.
     MoveLeader {
         /// The shard.
         shard: ShardId,
-        /// Whom to ask.
+        /// The current leader, which executes the step.
         leader: NodeId,
-        /// Who is to lead.
+        /// The new leader.
         target: NodeId,
     },
 }
 
 impl Step {
-    /// The shard that it is about.
+    /// The shard that the step applies to.
     pub fn shard(&self) -> ShardId {
         match self {
             Step::Found { shard, .. }
@@ -181,32 +183,32 @@ impl Step {
     }
 }
 
-/// Who is to have a replica of a shard.
+/// The desired members of a shard's group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// They vote.
+    /// The voters.
     pub voters: BTreeSet<NodeId>,
-    /// They follow without a vote, for reads.
+    /// The learners that serve follower reads.
     pub readers: BTreeSet<NodeId>,
 }
 
-/// The way from the actual state of a shard or a database to its desired one.
+/// The planner's verdict on a shard or a database: how it gets closer to its desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep<S> {
     /// No step would improve it.
     Done,
     /// This step comes next.
     Step(S),
-    /// An event is due by itself, which the text names.
+    /// Progress depends on an event that needs no intervention, named by the text.
     Waiting(&'static str),
-    /// It needs an operator.
+    /// Progress needs an operator.
     Blocked(Problem),
 }
 
-/// The way ahead of every shard.
+/// The planner's verdict on every shard.
 pub type Assessment = BTreeMap<ShardId, NextStep<Step>>;
 
-/// Compares the members of every shard with those that it is to have.
+/// Compares the actual members of every shard with the desired ones.
 pub fn assess(view: &View<'_>) -> Assessment {
     let wanted = spread::wanted(view);
     let next = |shard: ShardId| match wanted.get(&shard) {
@@ -221,17 +223,19 @@ pub fn plan(view: &View<'_>) -> Vec<Step> {
     steps(view, &assess(view))
 }
 
-/// The steps of an assessment for shards that are not busy, and moves of leaders.
+/// The steps of an assessment for shards that are not busy, plus the leadership transfers that balance leaders.
 pub fn steps(view: &View<'_>, assessment: &Assessment) -> Vec<Step> {
     let due = assessment.iter().filter_map(|(shard, next)| match next {
         NextStep::Step(step) if !view.busy.contains_key(shard) => Some(step.clone()),
         _ => None,
     });
-    let unsettled = assessment.iter().filter(|(_, next)| matches!(next, NextStep::Step(_) | NextStep::Waiting(_)));
+    let unsettled =
+        assessment.iter().filter(|(_, next)| matches!(next, NextStep::Step(_) | NextStep::Waiting(_)));
     due.chain(balance::leaders(view, &unsettled.map(|(shard, _)| *shard).collect())).collect()
 }
 
-/// Looks at a map where nothing is under way and these nodes have all replicas open that were placed on them.
+/// Calls `look` with a view in which no step is in flight and the `present` nodes are healthy and have all their
+/// replicas open.
 pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnOnce(&View<'_>) -> R) -> R {
     let replicas =
         map.shards.iter().flat_map(|(shard, info)| info.replicas.keys().map(|node| (*node, *shard)));
@@ -249,12 +253,13 @@ pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnO
     })
 }
 
-/// Whether nothing is left to do where every node is present and every replica open.
-pub fn is_carried_out(map: &ClusterMap) -> bool {
+/// Whether no step is left, assuming that every node is present and every replica open.
+pub fn is_converged(map: &ClusterMap) -> bool {
     with_view(map, &map.nodes.keys().copied().collect(), |view| plan(view).is_empty())
 }
 
-/// The nodes on which so many new shards with a placement begin in format 4: at home, if there is one, and the least loaded.
+/// The nodes that bootstrap `count` new shards in format 4: the least loaded ones, in the placement's home region if
+/// it has any.
 pub fn founders(view: &View<'_>, placement: &Placement, count: u32) -> Vec<NodeId> {
     let held =
         |node: &NodeId| view.map.shards.values().filter(|info| info.replicas.contains_key(node)).count();
@@ -270,7 +275,7 @@ pub fn founders(view: &View<'_>, placement: &Placement, count: u32) -> Vec<NodeI
     nodes
 }
 
-/// Who is to have replicas of every shard.
+/// The desired members of every shard.
 pub fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
     spread::wanted(view)
 }
@@ -290,7 +295,7 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<
     if info.replicas.is_empty() {
         return bootstrap::next(view, shard, wanted);
     }
-    // Every first voter may bootstrap the group, so all maps until its first leader have to name the same ones.
+    // Any initial voter may bootstrap the group, so all maps up to its first leader must name the same voters.
     let is_founded = info.leader_term > 0;
     let missing = wanted.voters.union(&wanted.readers).filter(|node| !info.replicas.contains_key(node));
     let missing: Vec<NodeId> = missing.copied().collect();
@@ -300,7 +305,8 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<
     match info.leader_hint.filter(|leader| is_founded && view.present.contains(leader)) {
         None => match review::quorum_problem(view, shard) {
             Some(problem) => NextStep::Blocked(problem),
-            None => bootstrap::without_room(view, shard).map_or(NextStep::Waiting("an election"), NextStep::Blocked),
+            None => bootstrap::without_room(view, shard)
+                .map_or(NextStep::Waiting("an election"), NextStep::Blocked),
         },
         Some(_) if settled(view, shard, wanted) => NextStep::Done,
         Some(leader) => change_members(view, shard, leader, wanted),
@@ -323,7 +329,7 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
     let late: BTreeSet<NodeId> =
         voters.iter().copied().filter(|node| !votes(node) && !is_open(node)).collect();
     if !late.is_empty() {
-        // A node with a fault does not keep the others from becoming copies. Its replica follows without a vote meanwhile.
+        // A faulty node does not keep the others from being promoted. Its replica is a learner meanwhile.
         voters = &voters - &late;
         readers.extend(&late);
         let grows = voters.len() > info.voters().count() && voters.contains(&leader);
@@ -333,7 +339,7 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
         }
     }
     if !voters.contains(&leader) {
-        // The leader goes last, after it has handed over.
+        // The leader is removed last, after a leadership transfer.
         let successors = voters.iter().filter(|node| view.present.contains(node) && is_open(node));
         let best = successors.min_by_key(|node| (!view.may_lead(**node), !view.is_at_home(shard, **node)));
         if let Some(target) = best.filter(|_| voters.iter().all(votes)) {

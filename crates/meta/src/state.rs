@@ -1,7 +1,7 @@
-//! The replicated state: the cluster map and what is needed to grow it.
+//! The meta group's replicated state: the cluster map, id counters, join tokens, usage and recent request ids.
 //!
-//! Pure: the state after a command is a function of the state before it and the command; time comes with the command.
-//! A command that changes the map moves the epoch by one, or further in a recovery; any other leaves the state as it was.
+//! Pure: the next state depends only on the previous state and the command, which carries the time. A command that
+//! changes the map raises the epoch by one, or by more in a recovery. A rejected command leaves the state unchanged.
 
 mod access;
 mod databases;
@@ -31,20 +31,20 @@ use requests::RecentRequests;
 pub(crate) use usage::UserLastUse;
 pub use usage::{Usage, UsageCounters};
 
-/// The newest version of the snapshot format that is read.
+/// The newest snapshot version that this build can read.
 const SNAPSHOT_VERSION: u32 = 6;
-/// The version that is written while the cluster knows no labels, allow-lists and administrators.
+/// The version written until the cluster's format supports labels, allow-lists and administrators.
 const SNAPSHOT_WITHOUT_ACCESS: u32 = 5;
-/// The version that is written while the cluster knows no placements.
+/// The version written until the cluster's format supports placements.
 const SNAPSHOT_WITHOUT_PLACEMENTS: u32 = 4;
-/// The version that is written while the cluster has one database only.
+/// The version written until the cluster's format supports multiple databases.
 const SNAPSHOT_OF_ONE_DATABASE: u32 = 3;
-/// The version that is written while the cluster has its first format: a program that knows no other reads it too.
+/// The version written in the first format, so that builds that support only that format can read it.
 const SNAPSHOT_OF_FIRST_FORMAT: u32 = 2;
-/// The same while no user was changed, for a program that knows of no users.
+/// The version written in the first format while there are no users, for builds that do not support users.
 const SNAPSHOT_WITHOUT_USERS: u32 = 1;
 
-/// What meta's log has made.
+/// The state that results from applying the meta log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     map: ClusterMap,
@@ -57,90 +57,90 @@ pub struct State {
     requests: RecentRequests,
 }
 
-/// What a command has done.
+/// The result of an accepted command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The epoch after it.
+    /// The epoch after the command.
     pub epoch: Epoch,
-    /// Whether the map is another than before.
+    /// Whether the command changed the map.
     pub changed: bool,
-    /// The node that it was about, where it was about one.
+    /// The node that the command added or announced, if any.
     pub node: Option<NodeId>,
 }
 
-/// Why a command has changed nothing.
+/// Why a command was rejected. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// There is a cluster already.
+    /// The cluster is already initialised.
     #[error("the cluster is already initialised")]
     AlreadyInitialised,
-    /// There is none yet.
+    /// The cluster is not initialised yet.
     #[error("the cluster is not initialised")]
     NotInitialised,
-    /// It names a node that the cluster does not have.
+    /// The command names a node that is not in the map.
     #[error("the cluster has no node {0}")]
     UnknownNode(NodeId),
-    /// It names a shard that the cluster does not have.
+    /// The command names a shard that is not in the map.
     #[error("the cluster has no shard {0}")]
     UnknownShard(ShardId),
-    /// A node whose program cannot read what the others write.
+    /// The node's version cannot read the format that the cluster writes.
     #[error(
         "the cluster writes format {cluster}, but version {version} of this node reads at most format {node}: start it with a \
          later version"
     )]
     OlderFormat {
-        /// The cluster's.
+        /// The cluster's format.
         cluster: Format,
-        /// The newest that the node reads.
+        /// The newest format that the node can read.
         node: Format,
-        /// The version of its program.
+        /// The node's software version.
         version: String,
     },
-    /// It names a node that has left the cluster for ever.
+    /// The command names a node that was permanently removed.
     #[error("node {0} was taken out of the cluster for ever")]
     Removed(NodeId),
-    /// A node that still has replicas cannot be taken out.
+    /// A node that still has replicas cannot be removed.
     #[error("node {0} still has replicas")]
     HoldsReplicas(NodeId),
-    /// Nobody would be left to hold the data.
+    /// No active node would remain to hold the data.
     #[error("no node would be left to hold the data")]
-    NobodyLeft,
-    /// Another shard would cost the nodes too much.
+    NoActiveNodeLeft,
+    /// The cluster is at the shard limit for its number of nodes.
     #[error(
         "the cluster has {there} shards and can have {most} with its nodes: use a placement that another database has, \
          without shards of its own, or add nodes"
     )]
     TooManyShards {
-        /// Data shards that there are.
+        /// The current number of data shards.
         there: usize,
-        /// And how many there may be.
+        /// The limit.
         most: usize,
     },
-    /// Its data cannot go elsewhere without that of others.
+    /// The database is on several shared shards, so its placement cannot change without affecting other databases.
     #[error(
         "the database \"{0}\" shares its shards with others, and there are several: say with --spread how many it is to have \
          for itself"
     )]
     SharesShard(String),
-    /// Only a shard that has lost its quorum for good is abandoned.
+    /// Only a shard that has permanently lost its quorum can be abandoned.
     #[error("shard {0} is not abandoned: most of its voters were not declared lost")]
     NotLost(ShardId),
-    /// It was decided by another map than there is now.
+    /// The command was based on an earlier epoch of the map.
     #[error("the map has changed meanwhile")]
     MapChanged,
-    /// A user cannot be changed so.
+    /// The change of users is invalid.
     #[error(transparent)]
     Users(#[from] ChangeUsersError),
-    /// A database cannot be changed so.
+    /// The change of a database is invalid.
     #[error(transparent)]
     Databases(#[from] ChangeDatabaseError),
-    /// Administrators cannot be changed so.
+    /// The change of administrators is invalid.
     #[error(transparent)]
     Administrators(#[from] AdministratorError),
-    /// A database cannot move so.
+    /// The migration is invalid.
     #[error(transparent)]
     Moves(#[from] MigrationError),
-    /// A field holds what it must not.
+    /// A field of the command is missing or invalid.
     #[error("{0}")]
     Invalid(&'static str),
 }
@@ -166,7 +166,7 @@ impl State {
         &self.map
     }
 
-    /// What the users of databases have used.
+    /// The recorded usage of databases.
     pub fn usage(&self) -> &Usage {
         &self.usage
     }
@@ -182,10 +182,10 @@ impl State {
         self.map.format >= Format::CONVERGENCE
     }
 
-    /// Executes a command.
+    /// Applies a command.
     ///
     /// # Errors
-    /// If it is refused; nothing has changed then.
+    /// If the command is rejected; the state is then unchanged.
     pub fn apply(&mut self, command: meta::Command) -> Result<Applied, Refused> {
         let mut kind = command.kind.ok_or(Refused::Invalid("the command has no kind"))?;
         let initialises = matches!(kind, Kind::Initialise(_));
@@ -223,7 +223,7 @@ impl State {
         Ok(Applied { epoch: self.map.epoch, changed, node })
     }
 
-    /// Executes a command that is not about one node.
+    /// Applies a command that returns no node id.
     fn change_map(&mut self, kind: Kind, time_ms: u64) -> Result<(), Refused> {
         match kind {
             Kind::Initialise(_) | Kind::AddNode(_) | Kind::AnnounceNode(_) | Kind::AdoptMap(_) => {}
@@ -247,7 +247,7 @@ impl State {
             Kind::ForgetDatabase(command) => self.forget_database(DatabaseId(command.database)),
             Kind::BeginMove(command) => {
                 let runs: Option<Vec<SlotRange>> = command.runs.into_iter().map(range_of).collect();
-                let runs = runs.ok_or(Refused::Invalid("a run of slots is none"))?;
+                let runs = runs.ok_or(Refused::Invalid("a slot range is invalid"))?;
                 self.map.begin_move(DatabaseId(command.database), ShardId(command.to), &runs)?;
             }
             Kind::EndMove(command) => self.end_move(&command),
@@ -272,7 +272,8 @@ impl State {
         Ok(())
     }
 
-    /// A replica is new whether it was placed, or a report that came late tells of one that was removed since.
+    /// Sets `placed_at` on shards that gained a replica, whether it was placed or a late report brought back a removed
+    /// one.
     fn note_new_replicas(&mut self, before: &ClusterMap) {
         for (id, shard) in &mut self.map.shards {
             let known = |node| before.shards.get(id).is_some_and(|shard| shard.replicas.contains_key(node));
@@ -294,7 +295,7 @@ impl State {
         }
         let cluster = u128_of_bytes(&command.cluster).ok_or(Refused::Invalid("a cluster id has 16 bytes"))?;
         let seed = u128_of_bytes(&command.hash_seed).ok_or(Refused::Invalid("a hash seed has 16 bytes"))?;
-        let node = self.take_in(command.node, &command.token)?;
+        let node = self.register_node(command.node, &command.token)?;
         self.map.format = Format::from(command.format);
         self.map.protected = command.protected;
         let alone = ShardInfo { replicas: [(node, ReplicaRole::Voter)].into(), ..ShardInfo::default() };
@@ -317,17 +318,17 @@ impl State {
     fn add_node(&mut self, command: meta::AddNode) -> Result<NodeId, Refused> {
         let token = token(&command.token)?;
         match self.tokens.get(&token) {
-            // The answer to an earlier attempt was lost. The node may have moved meanwhile.
+            // A retry after a lost response. The node's address may have changed meanwhile.
             Some(known) => {
                 let known = *known;
                 let node = command.node.map(|node| meta::Node { id: known.0, ..node });
                 self.announce_node(meta::AnnounceNode { node })
             }
-            None => self.take_in(command.node, &command.token),
+            None => self.register_node(command.node, &command.token),
         }
     }
 
-    fn take_in(&mut self, node: Option<meta::Node>, token_bytes: &[u8]) -> Result<NodeId, Refused> {
+    fn register_node(&mut self, node: Option<meta::Node>, token_bytes: &[u8]) -> Result<NodeId, Refused> {
         let token = token(token_bytes)?;
         let mut node = NodeInfo::from(node.ok_or(Refused::Invalid("the command names no node"))?);
         self.check_format(&node)?;
@@ -349,8 +350,8 @@ impl State {
         }
         node.state = known.state;
         if node.generation == known.generation {
-            // A replica that was restored from a snapshot of the first format does not know it, and would take for a change
-            // what is none to the others.
+            // Keep the stored format: a replica restored from a first-format snapshot lacks it, and would see a change
+            // where the other replicas see none.
             node.format = known.format;
         }
         self.check_format(&node)?;
@@ -372,7 +373,7 @@ impl State {
         }
         self.map.format = self.map.format.max(Format(command.format));
         for node in self.map.nodes.values_mut() {
-            // Where an earlier version led meta when the node announced it, the map lacks it.
+            // The map lacks a node's format if an earlier version led the meta group when the node announced itself.
             node.format = node.format.max(self.map.format);
         }
         Ok(())
@@ -393,7 +394,8 @@ impl State {
         Ok(())
     }
 
-    /// A shard is founded once: every map in which it has replicas and no leader yet names the same voters.
+    /// Sets the initial voters, once per shard: every map in which it has replicas but no leader yet names the same
+    /// voters.
     fn found_shards(&mut self, command: &meta::FoundShards) -> Result<(), Refused> {
         for placing in &command.placings {
             self.check(placing.shard, &placing.nodes)?;
@@ -432,7 +434,7 @@ impl State {
         unknown.map_or(Ok(()), |node| Err(Refused::UnknownNode(NodeId(*node))))
     }
 
-    /// The state as a snapshot.
+    /// Encodes the state as a snapshot, in the version that the cluster's format allows.
     pub fn encode(&self) -> Vec<u8> {
         let token =
             |(token, node): (&u128, &NodeId)| meta::NodeToken { token: bytes_of_u128(*token), node: node.0 };
@@ -459,10 +461,10 @@ impl State {
         snapshot.encode_to_vec()
     }
 
-    /// The state that [`State::encode`] wrote.
+    /// Decodes a snapshot that [`State::encode`] wrote.
     ///
     /// # Errors
-    /// If the bytes are no snapshot, or one of a later version.
+    /// If the bytes are not a valid snapshot, or have an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<State, DecodeError> {
         let snapshot = meta::Snapshot::decode(bytes)?;
         if !(SNAPSHOT_WITHOUT_USERS..=SNAPSHOT_VERSION).contains(&snapshot.version) {
@@ -486,7 +488,7 @@ impl State {
     }
 }
 
-/// Takes over what a leader says of its group, unless a later leader is known.
+/// Applies a leader's report on its group, unless the map has a later term or the shard is abandoned.
 fn record(shard: &mut ShardInfo, group: &meta::GroupRecord) {
     if group.term < shard.leader_term || shard.abandoned {
         return;
@@ -497,14 +499,14 @@ fn record(shard: &mut ShardInfo, group: &meta::GroupRecord) {
         let stays = |node: &NodeId| group.voters.contains(&node.0) || group.learners.contains(&node.0);
         shard.replicas.retain(|node, _| stays(node));
     }
-    // A replica that is placed and not yet of the group waits.
+    // A placed replica that has not joined the group yet keeps the role of a placed one.
     let placed = shard.role_of_placed();
     shard.replicas.values_mut().for_each(|role| *role = placed);
     shard.replicas.extend(group.learners.iter().map(|node| (NodeId(*node), ReplicaRole::Learner)));
     shard.replicas.extend(group.voters.iter().map(|node| (NodeId(*node), ReplicaRole::Voter)));
 }
 
-/// Whether a leader's word on its group is news.
+/// Whether a leader's report on its group would change the map.
 pub(crate) fn would_change(shard: &ShardInfo, group: &meta::GroupRecord) -> bool {
     let mut after = shard.clone();
     record(&mut after, group);
@@ -515,16 +517,16 @@ fn token(bytes: &[u8]) -> Result<u128, Refused> {
     u128_of_bytes(bytes).ok_or(Refused::Invalid("a token has 16 bytes"))
 }
 
-/// Bytes are no snapshot of this version.
+/// Why a snapshot of the state cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// They are no message.
+    /// The bytes are not a valid protobuf message.
     #[error("the snapshot of the cluster map is unreadable: {0}")]
     Message(#[from] prost::DecodeError),
     /// A field is invalid.
     #[error("the snapshot of the cluster map is unreadable: {0}")]
     Field(#[from] convert::Error),
-    /// Another version wrote them.
+    /// The snapshot version is unsupported.
     #[error(
         "the snapshot of the cluster map has format {0}, this program reads those up to {SNAPSHOT_VERSION}"
     )]

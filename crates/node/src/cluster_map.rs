@@ -1,4 +1,5 @@
-//! The cluster map of this process: the current copy, its file, and the ways by which a newer one arrives.
+//! Keeps this process's copy of the cluster map: in memory, on disk, and up to date through streaming and long
+//! polling.
 
 pub(crate) mod current;
 pub(crate) mod file;

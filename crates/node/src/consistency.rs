@@ -1,9 +1,10 @@
-//! Compares the replicas of the shards that this node leads, and has those rebuilt that differ.
+//! Detects diverged replicas of the shards that this node leads, and has them fenced and rebuilt.
 //!
-//! Every second the leader compares [rolling hashes](hashes). A [full check](check) compares digests: daily, after an upgrade,
-//! when a replica is new, when hashes differ, and when an administrator asks. Its [verdict](judge) goes into the shard's log, so
-//! it fences replicas wherever they are, and the next leader goes on with a [rebuild]. The [meta group](meta) has no
-//! verdict. A replica that does not answer is *not compared*, never equal.
+//! Every second the leader compares [rolling hashes](hashes). A [full check](check) compares digests of the data:
+//! daily, after an upgrade, when a replica is new, when hashes differ, and on an administrator's request. The
+//! [verdict](judge) is written to the shard's log, so it fences replicas (no reads, no leadership) on every node, and
+//! a [rebuild] continues after a failover. The [meta group](meta) has no verdict. A replica that does not respond
+//! counts as *not compared*, never as equal.
 
 mod check;
 mod digests;
@@ -44,13 +45,13 @@ use salvage::SalvageFolder;
 
 /// How often rolling hashes are compared.
 const HASH_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The meta group is compared, and stray keys are looked for, once in so many polls.
+/// The meta group is compared, and shards are checked for stray keys, once per this many polls.
 const POLLS_PER_META_CHECK: u64 = 10;
-/// How long a node may take to answer.
+/// Timeout of RPCs to other nodes.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Routine checks that a node leads at once.
+/// The maximum number of routine checks that a node runs concurrently.
 const ROUTINE_CHECKS_MAX: usize = 2;
-/// Backoff after a step that has failed: first, and at most.
+/// Backoff after a failed step: initial and maximum delay.
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
 /// Runs the consistency checks of a node.
@@ -60,7 +61,7 @@ pub struct Checker {
     shards: Arc<Shards>,
     current_map: Arc<CurrentMap>,
     peers: Arc<PeerClients>,
-    /// Leads nowhere without a control plane.
+    /// Never upgrades on a node without a control plane.
     local_replicas: Weak<LocalReplicas>,
     salvage: SalvageFolder,
     audit: Audit,
@@ -68,25 +69,25 @@ pub struct Checker {
     routine: Semaphore,
 }
 
-/// The local state of the checks of one shard, besides its verdict.
+/// This node's in-memory state for the checks of one shard. The verdict is in the shard's replicated state.
 #[derive(Default)]
 struct ShardChecks {
-    /// Held by the check or step that is under way.
+    /// Held by the running check or step.
     turn: tokio::sync::Mutex<()>,
-    /// Ends a routine check: a more urgent one waits for the turn.
+    /// Cancels a routine check when an urgent step waits for `turn`.
     preempt: Notify,
     progress: Mutex<CheckProgress>,
 }
 
 #[derive(Default)]
 struct CheckProgress {
-    /// The term in which `equal` was found.
+    /// The Raft term for which `equal` is valid.
     term: u64,
-    /// Up to where the hash of each replica is that of the leader.
+    /// For each replica, the log index up to which its hash matches the leader's.
     equal: BTreeMap<NodeId, u64>,
-    /// How often replicas were found to differ.
+    /// How many times a replica was found to have diverged.
     mismatches: u64,
-    /// The kinds of steps that have a task.
+    /// The kinds of step that have a running task.
     busy: BTreeSet<CheckStepKind>,
     /// `None` unless the last step has failed.
     backoff: Option<Backoff>,
@@ -94,7 +95,7 @@ struct CheckProgress {
     meta: meta::MetaComparison,
 }
 
-/// One task of each kind runs for a shard at a time.
+/// At most one task of each kind runs per shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CheckStepKind {
     Urgent,
@@ -104,9 +105,9 @@ enum CheckStepKind {
 
 /// The next task of the leader of a shard.
 enum CheckStep {
-    /// It is fenced itself.
+    /// The leader itself is fenced and must transfer leadership.
     HandOver,
-    /// The hashes of these replicas differ, each at that index.
+    /// These replicas' hashes differ from the leader's, each at the given log index.
     Trace(BTreeMap<NodeId, u64>),
     Rebuild(PolledHashes),
     Check,
@@ -134,7 +135,8 @@ impl Checker {
         })
     }
 
-    /// For a node without a control plane, whose map never changes. It fences replicas, and cannot have them rebuilt.
+    /// Creates a checker for a node without a control plane, whose map never changes. It can fence replicas but not
+    /// rebuild them.
     pub fn standalone(
         node: NodeId,
         shards: Arc<Shards>,
@@ -157,7 +159,7 @@ impl Checker {
         })
     }
 
-    /// Checks the shards that this node leads. Does not end by itself.
+    /// Checks the shards that this node leads. Never returns.
     pub async fn run(self: Arc<Self>) {
         let mut interval = tokio::time::interval(HASH_POLL_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -191,7 +193,8 @@ impl Checker {
         }
     }
 
-    /// Has a task take a step, unless one of its kind is under way or has just failed.
+    /// Spawns a task for `step`, unless one of its kind is running, or the step is not urgent and the shard is backing
+    /// off after a failure.
     fn begin(self: &Arc<Self>, tasks: &mut JoinSet<()>, shard: &Arc<Shard>, step: CheckStep) {
         let kind = match step {
             CheckStep::HandOver | CheckStep::Trace(_) | CheckStep::Rebuild(_) => CheckStepKind::Urgent,
@@ -286,7 +289,7 @@ impl Checker {
         })
     }
 
-    /// The paths of the files that hold stray keys, and keys in which replicas differed.
+    /// The paths of the salvage files, which hold stray keys and keys on which replicas diverged.
     pub(crate) fn salvage_files(&self) -> Vec<String> {
         self.salvage.files()
     }
@@ -322,9 +325,9 @@ fn members(status: &GroupStatus) -> BTreeSet<NodeId> {
     status.voters.union(&status.learners).copied().collect()
 }
 
-/// The leader, and the members that follow it closely.
+/// The leader, and the members that are responsive and caught up.
 fn following(status: &GroupStatus, leader: NodeId) -> BTreeSet<NodeId> {
-    /// A replica that lacks more entries is catching up.
+    /// A replica that lags by more entries is still catching up.
     const LAG_ENTRIES_MAX: u64 = 10_000;
     let follows = |node: &NodeId| {
         status.silent_for.get(node).is_some_and(|silence| *silence < RPC_TIMEOUT)

@@ -1,4 +1,5 @@
-//! Faults on request, for `meridian drill`: only in processes that allow them, and none lasts for ever.
+//! Injects faults for `meridian drill`. Only processes that allow drills accept them, and every fault has a time
+//! limit.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -11,39 +12,39 @@ use tonic::Status;
 
 use crate::{member::Member, node::NodeProcess};
 
-/// No fault lasts longer.
+/// The maximum duration of a fault.
 const FAULT_DURATION_MAX: Duration = Duration::from_secs(600);
 
-/// How a node can be broken.
+/// The hooks through which faults are injected into a node.
 #[derive(Clone)]
-pub struct Breakable {
-    /// The connections to other processes, and theirs to this one.
+pub struct FaultHooks {
+    /// Cuts connections between this process and others, in both directions.
     pub cuts: Partitions,
-    /// The disk that the node's directory is on.
+    /// The disk of the node's data directory, which can be slowed down.
     pub disk: Arc<SlowDisk>,
-    /// Ends the node and starts it again. If it is to end like a process that is killed, everybody else has lost it when this
-    /// returns, if it does.
+    /// Stops the node and starts it again. For a simulated kill, all its connections are broken by the time this
+    /// returns, if it returns at all.
     pub stop: Arc<dyn Fn(StopOrder) + Send + Sync>,
-    /// It is allowed by a setting, of which administrators are warned.
+    /// Whether drills are allowed by the `drills` setting, which administrators are warned about.
     pub by_setting: bool,
 }
 
-impl fmt::Debug for Breakable {
+impl fmt::Debug for FaultHooks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Breakable").field("by_setting", &self.by_setting).finish_non_exhaustive()
+        f.debug_struct("FaultHooks").field("by_setting", &self.by_setting).finish_non_exhaustive()
     }
 }
 
-/// How a node is to end.
+/// How a drill stops a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StopOrder {
-    /// It hands over what it leads, and its clients finish.
+    /// Whether the node transfers its leaderships and lets its clients finish.
     pub graceful: bool,
-    /// How long it is to be down.
+    /// How long the node stays down.
     pub pause: Duration,
 }
 
-/// Faults that are to end by themselves.
+/// The active faults, each of which expires on its own.
 #[derive(Debug, Default)]
 pub(crate) struct InjectedFaults {
     cut: Mutex<Option<FaultGuard>>,
@@ -62,7 +63,7 @@ impl FaultGuard {
         let ends = Arc::clone(&end);
         let timer = tokio::spawn(async move {
             tokio::time::sleep(lasts).await;
-            tracing::warn!("a fault for a drill is over");
+            tracing::warn!("a drill fault has expired");
             ends();
         });
         FaultGuard { end, timer: timer.abort_handle() }
@@ -83,18 +84,18 @@ impl fmt::Debug for FaultGuard {
 }
 
 impl InjectedFaults {
-    /// Ends all of them.
+    /// Ends all active faults.
     pub(crate) fn heal(&self) {
         self.cut.lock().take();
         self.slow.lock().take();
     }
 }
 
-/// How this process can be broken.
+/// Returns the fault injection hooks of this process.
 ///
 /// # Errors
-/// If it does not allow that, or another node is meant.
-pub(crate) fn allowed(process: &NodeProcess, here: NodeId, meant: u64) -> Result<&Breakable, Status> {
+/// If the process does not allow drills, or the request is for another node.
+pub(crate) fn allowed(process: &NodeProcess, here: NodeId, meant: u64) -> Result<&FaultHooks, Status> {
     if meant != here.0 {
         return Err(Status::failed_precondition(format!("node {meant} was meant, and this is node {here}")));
     }
@@ -105,10 +106,10 @@ pub(crate) fn allowed(process: &NodeProcess, here: NodeId, meant: u64) -> Result
     })
 }
 
-/// How long a fault is to last.
+/// Converts the requested duration of a fault, in milliseconds.
 ///
 /// # Errors
-/// If that is too long.
+/// If it exceeds `FAULT_DURATION_MAX`.
 pub(crate) fn duration(for_ms: u64) -> Result<Duration, Status> {
     let lasts = Duration::from_millis(for_ms);
     if lasts > FAULT_DURATION_MAX {
@@ -120,7 +121,7 @@ pub(crate) fn duration(for_ms: u64) -> Result<Duration, Status> {
     Ok(lasts)
 }
 
-/// What the audit log says of a fault.
+/// The command and the names under which a fault is recorded in the audit log.
 pub(crate) fn describe(fault: &Fault, node: NodeId) -> (&'static str, Vec<String>) {
     let command = match fault {
         Fault::Stop(stop) if stop.graceful => "drill restart",
@@ -131,13 +132,13 @@ pub(crate) fn describe(fault: &Fault, node: NodeId) -> (&'static str, Vec<String
     (command, vec![format!("node {node}")])
 }
 
-/// Breaks the node.
+/// Injects `fault` for the duration `lasts`.
 ///
 /// # Errors
-/// If another node is named that is not known here.
+/// If the fault names a node that is not in this node's map.
 pub(crate) fn begin(
     member: &Member,
-    breakable: &Breakable,
+    breakable: &FaultHooks,
     faults: &InjectedFaults,
     fault: &Fault,
     lasts: Duration,
@@ -152,7 +153,7 @@ pub(crate) fn begin(
             };
             let addresses = from.nodes.iter().map(address).collect::<Result<BTreeSet<_>, _>>()?;
             let mut cut = faults.cut.lock();
-            // The earlier fault ends first.
+            // Drop the previous guard first, or it would undo the new fault.
             cut.take();
             breakable.cuts.cut_off(addresses);
             let cuts = breakable.cuts.clone();

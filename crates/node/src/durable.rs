@@ -1,7 +1,7 @@
-//! Small files that are replaced as a whole: the cached map, the token of a node that joins.
+//! Reads and atomically replaces small files, such as the cached cluster map and the join token.
 //!
-//! A file holds a CRC-32 of its contents and the contents. It is written under another name, synced and renamed, so that
-//! after a crash it holds the old contents or the new.
+//! A file holds a CRC-32 followed by the contents. It is written under a temporary name, synced and renamed, so after
+//! a crash it holds either the old or the new contents.
 
 use std::{io, path::Path};
 

@@ -1,7 +1,8 @@
-//! Which keys of a database are used most, for `HOTKEYS`: by the time that shards take for them, by bytes, by calls.
+//! Tracks the most used keys of a database for `HOTKEYS`, by execution time, bytes and calls.
 //!
-//! Every node counts what it executes itself: reads wherever they are answered, writes where the shard is led. So the reports of
-//! all nodes together have every command once. A node that has restarted does not count until the next `HOTKEYS START`.
+//! Each node counts the commands that it executes: reads wherever they are served, writes on the shard's leader. So
+//! the reports of all nodes together include every command once. A restarted node counts nothing until the next
+//! `HOTKEYS START`.
 
 mod call;
 
@@ -31,14 +32,14 @@ use tokio::sync::watch;
 
 use call::CommandUsage;
 
-/// With more keys than this, or more bytes of keys, those are forgotten that are used least. The most used ones stay among them.
+/// Beyond this many keys, or bytes of keys, the least used keys are evicted. The most used ones are kept.
 const KEYS_MAX: usize = 16 << 10;
 const KEY_BYTES_MAX: usize = 16 << 20;
 
-/// What a node has counted, by database.
+/// A node's hot key counters, by database.
 #[derive(Debug, Default)]
 pub(crate) struct HotKeys {
-    /// Whether anything is counted: looked at for every batch of commands.
+    /// Whether any database is being tracked. Checked without a lock for every batch of commands.
     counts: AtomicBool,
     databases: Mutex<BTreeMap<DatabaseId, HotKeyCounts>>,
 }
@@ -49,7 +50,7 @@ struct HotKeyCounts {
     since: Instant,
     started_ms: u64,
     cpu_before: [Duration; 2],
-    /// What it was when this ended.
+    /// The time and the process's CPU times when tracking stopped.
     ended: Option<(Instant, [Duration; 2])>,
     all: KeyUsage,
     selected: KeyUsage,
@@ -87,7 +88,7 @@ impl KeyUsage {
 type IsMeasureEnabled = fn(&HotKeysWanted) -> bool;
 type UsageMeasure = fn(&KeyUsage) -> u64;
 
-/// What keys are compared by.
+/// The metrics by which keys are ranked.
 const MEASURES: [(IsMeasureEnabled, UsageMeasure); 3] = [
     (|wanted| wanted.cpu, |used| used.nanos),
     (|wanted| wanted.net, |used| used.bytes),
@@ -95,7 +96,7 @@ const MEASURES: [(IsMeasureEnabled, UsageMeasure); 3] = [
 ];
 
 impl HotKeys {
-    /// Carries an order out, and reports what was counted before that.
+    /// Executes a `HOTKEYS` subcommand, and returns the report from before it took effect.
     pub(crate) fn order(&self, request: HotKeysRequest) -> HotKeysResponse {
         let (database, order) = (DatabaseId(request.database), request.order());
         let mut databases = self.databases.lock();
@@ -117,7 +118,7 @@ impl HotKeys {
         HotKeysResponse { report }
     }
 
-    /// What is to be counted of a database now.
+    /// The sampling settings of a database, if it is being tracked now.
     fn wanted(&self, database: DatabaseId) -> Option<Arc<HotKeysSampling>> {
         if !self.counts.load(Ordering::Relaxed) {
             return None;
@@ -171,7 +172,7 @@ impl HotKeyCounts {
         }
     }
 
-    /// Keeps a quarter at most for each thing that is wanted.
+    /// Evicts keys, keeping at most the top quarter for each enabled metric.
     fn forget_rare(&mut self) {
         let mut ahead: Vec<(UsageMeasure, u64)> = Vec::new();
         for (_, measure) in MEASURES.iter().filter(|(is_wanted, _)| is_wanted(&self.wanted.asked)) {
@@ -204,8 +205,8 @@ impl HotKeyCounts {
         }
     }
 
-    /// The keys that may be among the first of the whole cluster. One whose shard has moved meanwhile was counted by two nodes, so
-    /// each tells of some more.
+    /// The candidates for the cluster-wide top keys. Each node reports more than were requested, because a key's
+    /// counts are split between two nodes if its shard moved meanwhile.
     fn ahead(&self) -> Vec<HotKey> {
         let count = self.wanted.asked.count as usize * 4;
         let mut ahead = BTreeMap::new();
@@ -220,7 +221,7 @@ impl HotKeyCounts {
     }
 }
 
-/// The part of a replica.
+/// Feeds the commands that one replica executes into the node's counters.
 pub(crate) struct HotKeysObserver {
     pub(crate) hot_keys: Arc<HotKeys>,
     pub(crate) node: NodeId,
@@ -249,7 +250,7 @@ struct ObservedBatch<'a> {
     hot_keys: &'a HotKeys,
     database: DatabaseId,
     wanted: Arc<HotKeysSampling>,
-    /// When the command before was done.
+    /// When the previous command finished.
     last: Instant,
     used: Vec<CommandUsage>,
 }

@@ -1,8 +1,8 @@
-//! A node: the replicas it hosts and the services by which proxies and other nodes reach them.
+//! Implements a node: the replicas that it hosts, and the services through which proxies and other nodes reach them.
 //!
-//! [`shard`] turns commands into log entries and replies, [`exec`] is the gRPC face of it. Around them: [`Node`] takes a
-//! process from an empty directory into a cluster and down again; a [`Member`] follows the map, opens and closes replicas
-//! as it says, announces where it is and reports what it leads. A [`MapWatcher`] only follows the map.
+//! [`shard`] turns commands into log entries and replies, and [`exec`] exposes it over gRPC. [`Node`] takes a process
+//! from an empty directory into a cluster, and shuts it down. A [`Member`] follows the cluster map, opens and closes
+//! replicas accordingly, announces its address and sends heartbeats. A [`Follower`] only follows the map.
 
 mod cluster_map;
 mod consistency;
@@ -20,15 +20,15 @@ mod tasks;
 
 pub use cluster_map::watcher::MapWatcher;
 pub use consistency::Checker;
-pub use drills::{Breakable, StopOrder};
+pub use drills::{FaultHooks, StopOrder};
 pub use grpc::access::Secrets;
 pub use grpc::exec;
-pub use health::clock::{NodeClock, ClockStanding};
+pub use health::clock::{ClockStanding, NodeClock};
 pub use health::status::Observer;
 pub use member::{ClientListeners, Member};
 pub use meridian_storage::Latency;
 pub use node::{InitError, LogLimits, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER, StartError};
-pub use shard::{Shard, Shards, WritePart};
+pub use shard::{Shard, Shards, WriteStage};
 
 /// The version of the program.
 const VERSION: &str = env!("CARGO_PKG_VERSION");

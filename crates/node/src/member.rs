@@ -1,4 +1,5 @@
-//! A process that belongs to a cluster: its replicas, what it knows, and the tasks that keep both up to date.
+//! Runs a process that has joined a cluster: its replicas, its cluster map, and the background tasks that keep both up
+//! to date.
 
 mod announce;
 mod handover;
@@ -42,22 +43,23 @@ use crate::{
     },
     migration,
     node::{LogLimits, NodeOptions, StartError},
-    shard::{Shards, WritePart},
+    shard::{Shards, WriteStage},
     tasks::MemberTasks,
 };
 pub use announce::ClientListeners;
 
-/// Where a directory has its log, and its snapshots.
+/// The folders for the log and the snapshots, inside the data directory.
 const LOG_FOLDER: &str = "log";
 const SNAPSHOTS_FOLDER: &str = "snapshots";
-/// How often a node that is not fit to lead hands leaderships over: where nobody is fit they go round, no faster than this.
+/// How often a node that is unfit to lead transfers its leaderships. If no node is fit, this limits how fast they
+/// circulate.
 pub(crate) const HAND_OVER_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A process's part in its cluster.
+/// The state of a process as a member of its cluster.
 pub struct Member {
-    /// The node that it is.
+    /// This node's id.
     pub id: NodeId,
-    /// The cluster that it belongs to.
+    /// The id of its cluster.
     pub cluster: ClusterId,
     /// Its replicas of data shards.
     pub shards: Arc<Shards>,
@@ -70,37 +72,38 @@ pub struct Member {
     pub(crate) raft: Arc<Host>,
     pub(crate) log: Log,
     pub(crate) draining: watch::Sender<bool>,
-    /// It is asked to stop, and will not lead any more.
+    /// Set once the node is asked to stop; it will not lead again.
     pub(crate) stopping: AtomicBool,
-    /// The disk was full or has failed, and replicas have stopped because of that.
+    /// Cancelled when the node needs a restart, because a full or failed disk has stopped its log or replicas.
     pub(crate) to_restart: CancellationToken,
-    /// What this node writes by now.
+    /// The format that this node currently writes.
     pub(crate) format: WrittenFormat,
-    /// Says which other cluster the node that was reached at a given address belongs to.
+    /// Set to the reason why this process cannot stay in the cluster: a seed belongs to another cluster, the node was
+    /// removed, or the cluster's format is too new.
     stranger: watch::Sender<Option<String>>,
     generation: u64,
-    /// See [`NodeInfo::secret`].
+    /// The fingerprint of the cluster secret, published as [`NodeInfo::secret`].
     secret: u32,
-    /// The proxies without a node that it hears of.
+    /// The standalone proxies that poll this node.
     pub(crate) proxies: ProxyRegistry,
-    /// Where it serves clients, once it does.
+    /// The addresses of this process's client listeners, once they are open.
     client_listeners: watch::Sender<Option<ClientListeners>>,
 }
 
 impl Member {
-    /// The shards whose replicas belong here and cannot be opened. The log says why.
+    /// The shards whose replicas are placed here but failed to open. The reasons are logged.
     pub fn unopened(&self) -> Vec<ShardId> {
         self.local_replicas.unopened.lock().iter().copied().collect()
     }
 
-    /// How long the parts of writes have taken on this node since it was started.
-    pub fn write_parts(&self) -> Vec<WritePart> {
+    /// The latencies of the stages of a write on this node, since it started.
+    pub fn write_parts(&self) -> Vec<WriteStage> {
         let in_log = ["log", "sync"].into_iter().zip(self.log.times());
         let in_log = in_log.map(|(name, times)| (name, times.latency(), times.sum()));
         self.shards.write_parts().into_iter().chain(in_log).collect()
     }
 
-    /// Opens what the directory holds and starts to take part.
+    /// Opens the data directory's storage, and starts the member's background tasks.
     pub(crate) async fn start(
         options: &NodeOptions,
         cluster: ClusterId,
@@ -179,7 +182,7 @@ impl Member {
             peers: Arc::clone(&self.peers),
             generation: self.generation,
             draining: self.draining.subscribe(),
-            dismissed: self.stranger.clone(),
+            decommissioned: self.stranger.clone(),
             reported: Default::default(),
         };
         self.tasks.spawn("hosting", Arc::clone(&self.local_replicas).run(found, saved));
@@ -197,13 +200,14 @@ impl Member {
         self.tasks.spawn("moves", migration::run(Arc::downgrade(self)));
         self.tasks.spawn("consistency", Arc::clone(&self.checker).run());
         let member = Arc::clone(self);
-        self.tasks.spawn("dismissal", async move {
+        self.tasks.spawn("decommission", async move {
             let reason = decommission::watch(Arc::clone(&member)).await;
             member.stranger.send_replace(Some(reason));
         });
     }
 
-    /// Writes what the map says that every node reads, once the directory is closed to versions that do not.
+    /// Starts the task that adopts the map's format, each time after marking the directory as unreadable for older
+    /// versions.
     pub(crate) fn follow_format(self: &Arc<Member>, directory: Arc<Mutex<Option<DataDir>>>) {
         let follow = format::follow(self.current_map.watch(), directory, self.format.clone());
         let member = Arc::clone(self);
@@ -215,41 +219,41 @@ impl Member {
         });
     }
 
-    /// The map and its changes.
+    /// Subscribes to the map.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.current_map.watch()
     }
 
-    /// Returns when the map is at least as new as that of the cluster at the start of this process, unless the cluster does not
-    /// tell it within a moment.
+    /// Waits until the map is at least as new as the cluster's was when this process started, but at most for
+    /// `FRESH_MAP_TIMEOUT`.
     pub async fn fresh_map(&self) {
         self.current_map.fresh(FRESH_MAP_TIMEOUT).await;
     }
 
-    /// The shards that this node leads and is ready to serve, meta among them, and the terms in which it does.
+    /// Subscribes to the shards that this node leads and is ready to serve, including meta, each with its term.
     pub fn leading(&self) -> watch::Receiver<BTreeMap<ShardId, u64>> {
         self.local_replicas.leading.subscribe()
     }
 
-    /// Waits until this process turns out to have no place in its cluster, and says why: an address that it was given is
-    /// another cluster's, or the others write what this version cannot read.
+    /// Waits until this process cannot stay in its cluster, and returns the reason: a seed address belongs to another
+    /// cluster, the node was removed, or the cluster writes a format that this version cannot read.
     pub async fn incompatibility(&self) -> String {
         let mut stranger = self.stranger.subscribe();
         let met = stranger.wait_for(Option::is_some).await.map(|met| met.clone());
         met.ok().flatten().expect("the sender lives as long as the member")
     }
 
-    /// Waits for a task of this member that fails by a bug, and names it.
+    /// Waits until a background task of this member fails because of a bug, and returns its name.
     pub async fn failed(&self) -> &'static str {
         self.tasks.failed().await
     }
 
-    /// Waits until this node can only go on by being started again: its disk has failed, or was full and has room again.
+    /// Waits until this node needs a restart: its disk has failed, or was full and has free space again.
     pub async fn to_restart(&self) {
         self.to_restart.cancelled().await;
     }
 
-    /// Has slots of a database go to another shard, if this node leads the meta group.
+    /// Starts the migration of slots of a database to another shard. This node must be the meta leader.
     ///
     /// # Errors
     /// See [`Control::move_slots`].
@@ -263,7 +267,8 @@ impl Member {
         control.move_slots(name, to, runs).await.map(drop)
     }
 
-    /// Has a database stay where it is, if this node leads the meta group and it has not arrived elsewhere.
+    /// Cancels the migration of a database, unless the target has already taken over. This node must be the meta
+    /// leader.
     ///
     /// # Errors
     /// See [`Control::give_up_move`].
@@ -277,7 +282,8 @@ impl Member {
         self.local_replicas.control.borrow().clone()
     }
 
-    /// Who leads the meta group, as far as this node knows. A replica that was placed here again begins with an old vote.
+    /// The meta leader, according to the local replica or the map, whichever has the later term. A replica that was
+    /// placed here again starts with an outdated vote.
     pub(crate) fn meta_leader(&self) -> Option<NodeId> {
         let here = self.local_replicas.group(ShardId::META).map(|group| *group.leadership().borrow());
         let here = here.and_then(|here| Some((here.term, here.leader?)));
@@ -287,7 +293,8 @@ impl Member {
         here.max(in_map).map(|(_, leader)| leader)
     }
 
-    /// How the cluster differs from its desired state, if this node leads the meta group and has heard of the others.
+    /// How the cluster differs from its desired state, if this node is the meta leader and has heard from the other
+    /// nodes.
     pub fn review(&self) -> Option<Review> {
         let control = self.control()?;
         let map = Arc::clone(&control.map().borrow());
@@ -298,9 +305,10 @@ impl Member {
         *self.draining.borrow()
     }
 
-    /// Hands all leaderships over, as far as others can take them. From here on the node is given none.
+    /// Transfers all leaderships that other nodes can take. From now on this node is assigned none.
     pub async fn hand_over(&self) {
-        // The driver gives no leader back to a node that says so; whether it hears it in time does not matter.
+        // The meta leader assigns no leaderships to a draining node. There is no need to wait until it has heard of
+        // this.
         self.stopping.store(true, Ordering::Release);
         self.draining.send_replace(true);
         self.raft.hand_over().await;
@@ -312,15 +320,15 @@ impl Member {
         self.raft.halt().await;
         self.local_replicas.leave_all();
         if let Err(error) = self.log.close().await {
-            tracing::error!(%error, "the log was not closed well");
+            tracing::error!(%error, "the log was not closed cleanly");
         }
     }
 }
 
-/// Notes in the map that this node has started, and returns the number of the start.
+/// Updates this node's entry in `map` for a new process start, and returns the new generation.
 fn begin_generation(options: &NodeOptions, id: NodeId, map: &mut ClusterMap) -> u64 {
     let last = map.nodes.get(&id).map_or(0, |node| node.generation);
-    // Clocks may run back; starts do not.
+    // Generations must increase even if the wall clock goes back.
     let generation = clock::wall_ms().max(last + 1);
     if let Some(node) = map.nodes.get_mut(&id) {
         *node = NodeInfo { id, state: node.state, ..options.describe(generation) };
@@ -348,14 +356,14 @@ fn start_raft(
     })
 }
 
-/// Opens the log and the snapshots. Damage is refused where the saved map knows of no other copy.
+/// Opens the log and the snapshots. Damage is an error if the saved map shows no other copy of the data.
 async fn open_storage(
     options: &NodeOptions,
     map: &ClusterMap,
     id: NodeId,
 ) -> Result<(Log, Snapshots), StartError> {
     let (disk, data) = (Arc::clone(&options.disk), options.data.clone());
-    // Earlier versions, to which a node may go back until format 5, do not write down which segments there are.
+    // Before format 5 a node may be downgraded to a version that does not record which segments exist.
     let is_only_copy =
         map.format >= Format::CONSISTENCY && map.shards.values().any(|info| info.voters().eq([id]));
     let log_options = LogOptions { is_only_copy, ..log_options(options.limits) };
@@ -368,7 +376,7 @@ async fn open_storage(
     opened.await.map_err(StartError::Storage)
 }
 
-/// Takes the map from the replica of meta here while there is one that is up to date, otherwise from others.
+/// Follows the map through the local meta replica while that is up to date, and through other nodes otherwise.
 async fn follow_map(member: Arc<Member>, seeds: Vec<String>) {
     let mut control = member.local_replicas.control.subscribe();
     loop {
@@ -381,13 +389,13 @@ async fn follow_map(member: Arc<Member>, seeds: Vec<String>) {
     }
 }
 
-/// Follows other nodes until the replica of meta here, if there is one, has caught up. Does not return.
+/// Streams the map from other nodes until the local meta replica, if any, has caught up. Never returns.
 async fn follow_others(member: &Member, here: Option<&Control>, seeds: &[String]) {
     let epoch = member.current_map.map().epoch;
     let caught_up = async {
         let Some(control) = here else { return std::future::pending().await };
         let current = |map: &Arc<ClusterMap>| map.epoch >= epoch && map.epoch > Epoch(0);
-        // The replica is closed: this is called again without it.
+        // Fails only if the replica is closed; the caller then starts over without it.
         let _ = control.map().wait_for(current).await;
     };
     tokio::select! {
@@ -397,7 +405,7 @@ async fn follow_others(member: &Member, here: Option<&Control>, seeds: &[String]
     std::future::pending().await
 }
 
-/// Follows the replica of meta here. Returns when it is closed.
+/// Follows the map of the local meta replica. Returns when that replica is closed.
 async fn follow_here(current_map: &CurrentMap, here: Option<&Control>) {
     let Some(control) = here else { return std::future::pending().await };
     let mut maps = control.map();
@@ -410,8 +418,9 @@ async fn follow_here(current_map: &CurrentMap, here: Option<&Control>) {
     }
 }
 
-/// Several completions of one sync run together as one task of the runtime: one wake across threads, and what they set off
-/// runs there without more. A single one wakes whom it has to by itself.
+/// Builds the log's options. Multiple completions of one fsync run together in one runtime task, which costs a single
+/// cross-thread wakeup; the tasks that they wake need no further one. A single completion runs inline and wakes its
+/// waiter directly.
 fn log_options(limits: LogLimits) -> LogOptions {
     let runtime = tokio::runtime::Handle::current();
     let runner = move |completions: Completions| {
@@ -429,7 +438,8 @@ fn log_options(limits: LogLimits) -> LogOptions {
     }
 }
 
-/// Opens the file in which replicas note the entry that they apply, and names those in which the last process has ended.
+/// Opens the file in which replicas record the entry that they are applying, and logs the entries during which the
+/// previous process died.
 fn open_marks(options: &NodeOptions) -> Applying {
     match Applying::open(&*options.disk, &options.data.join("applying")) {
         Ok((applying, interrupted)) => {

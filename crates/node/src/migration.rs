@@ -1,11 +1,12 @@
-//! Takes slots of databases over from other shards: all of a database, or runs of them.
+//! Drives the migration of a database's slots, all of them or some ranges, from a source shard to a target shard.
 //!
-//! The leader of the shard that is to have the slots drives the move. What is to be done next follows from that shard's log
-//! and the cluster map alone, so another leader goes on where this one was lost, and so does this one after whatever has
-//! failed. The leader of the other shard only answers ([`service`]); it may change at any moment too.
+//! The target shard's leader drives the migration. The next step follows only from that shard's log and the cluster
+//! map, so the migration resumes after a failover or any other failure. The source shard's leader only responds
+//! ([`service`]), and may also change at any time.
 //!
-//! Before the other shard has closed the slots, the move may be given up. From then on only the log of this one decides: it
-//! *opens* the slots or *refuses* them, whichever comes first, and the other serves them again only after a refusal.
+//! Until the source has closed the slots, the migration can be cancelled. From then on only the target's log decides:
+//! it *opens* the slots or *refuses* them, whichever comes first, and the source serves them again only after a
+//! refusal.
 
 mod source_client;
 
@@ -19,7 +20,7 @@ use meridian_engine::{ImportState, MoveOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::{Backoff, clock::Instant};
-use meridian_topology::{ClusterMap, DatabaseId, Format, SlotMigration, ShardId, slot_count};
+use meridian_topology::{ClusterMap, DatabaseId, Format, ShardId, SlotMigration, slot_count};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -30,20 +31,21 @@ use crate::{
 };
 use source_client::SourceClient;
 
-/// Pause after a step that failed: first, and at most. While a database is closed nobody serves it.
+/// Backoff after a failed step: initial and maximum delay. Kept short, because closed slots are unavailable.
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
-/// How often what a shard has to free is tried again.
+/// How often the cleanup after a migration is retried.
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A copy takes no more of disks and networks.
+/// Rate limit of the copy, which bounds its use of disks and network.
 const COPY_BYTES_PER_SECOND: u64 = 32 << 20;
-/// The other shard is told to forget changes whenever so many have arrived.
+/// The target acknowledges changes in batches of this many, so that the source can discard them.
 const CHANGES_PER_ACK: u64 = 20_000;
-/// So often the other shard may have too many changes left to close the database.
+/// The migration is cancelled after this many attempts to close the slots found too many changes left.
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
-/// A move whose steps have failed for so long is reported as stalled.
+/// A migration whose steps have been failing for this long is reported as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
-/// Takes over what the map says, and frees what was handed over, as long as there is the member.
+/// Runs the migrations that the map assigns to shards led by this node, and frees slots that have moved away. Ends
+/// with the member.
 pub(crate) async fn run(member: Weak<Member>) {
     let Some((mut maps, mut leading)) = member
         .upgrade()
@@ -84,7 +86,8 @@ pub(crate) async fn run(member: Weak<Member>) {
     }
 }
 
-/// Has a shard serve its slots at the versions that the meta group has decided. Returns whether all of that is `done`.
+/// Reopens a shard's slots at the versions that the meta group has decided, and records them in `done`. Returns
+/// whether all are reopened.
 async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, DatabaseId, u64)>) -> bool {
     let mut is_done = true;
     for (id, database) in &map.databases {
@@ -103,24 +106,25 @@ async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, D
     is_done
 }
 
-/// A move, as the leader of the shard that is to have the database sees it.
+/// The state of a migration on the target shard's leader.
 struct MigrationTarget {
     member: Arc<Member>,
     shard: Arc<Shard>,
     database: DatabaseId,
     in_flight: SlotMigration,
-    /// The shard has other slots of the database.
+    /// Whether the target already has other slots of the database.
     joins: bool,
     source: SourceClient,
-    /// Up to where the other shard was told that its changes have arrived; `None`: it was told nothing by this leader.
+    /// The last change acknowledged to the source; `None` if this leader has yet to send a `Lend` request, or must
+    /// repeat it.
     acked: Option<u64>,
-    /// How often it had too much left to close the database.
+    /// How many attempts to close the slots found too many changes left.
     closes: u32,
     /// Why this leader has refused the slots; empty if it has not.
     refusal: &'static str,
 }
 
-/// Goes on with a move until it is over for the cluster map, or another node leads the shard.
+/// Drives a migration until the cluster map shows it as finished, or this node no longer leads the target shard.
 async fn run_migration(
     member: Weak<Member>,
     shard: Arc<Shard>,
@@ -131,7 +135,7 @@ async fn run_migration(
     let Some(member) = member.upgrade() else { return };
     let (version, from, to) = (in_flight.version, in_flight.from, in_flight.to);
     let slots = slot_count(&in_flight.runs);
-    tracing::info!(%database, version, %from, %to, slots, "taking slots of a database over");
+    tracing::info!(%database, version, %from, %to, slots, "migrating slots of a database to this shard");
     let stopped = member.tasks.stopped();
     let source = SourceClient::new(&member, from);
     let mut target = MigrationTarget {
@@ -173,7 +177,8 @@ async fn run_migration(
 }
 
 impl MigrationTarget {
-    /// Whether this leader has something to do with the move still. Takes over whether it was given up.
+    /// Whether the migration is still in the map and this node still leads the target. Also picks up a cancellation
+    /// from the map.
     fn is_active(&mut self) -> bool {
         let map = self.member.current_map.map();
         let known = map.databases.get(&self.database).and_then(|database| database.moving.as_ref());
@@ -191,19 +196,21 @@ impl MigrationTarget {
         }
     }
 
-    /// Whether this node has reached `maxmemory`. A new shard may not know that setting yet, so all replicas are asked.
+    /// Whether this node has reached `maxmemory`. A new shard may not have that setting yet, so all local replicas are
+    /// checked.
     fn is_memory_full(&self) -> bool {
         self.member.shards.all().iter().any(|shard| shard.has_no_room())
     }
 
-    /// Does what is to be done next.
+    /// Takes the next step, as determined by the target shard's state.
     async fn step(&mut self) -> Result<(), Status> {
         let SlotMigration { version, from, ref runs, given_up, .. } = self.in_flight;
         let (runs, joins) = (runs.clone(), self.joins);
         match self.shard.arrival(self.database, version) {
             ImportState::Unknown if !given_up && !self.is_memory_full() => {
                 let expected = self.order(MoveOrder::Expect { version, from, runs, joins }).await;
-                // Stray keys may be in the way. They are removed in a format that does not come while this move lasts.
+                // Stray keys may block the migration. Removing them needs a newer format, which the cluster will not
+                // adopt during a migration, so cancel it.
                 let is_refused =
                     expected.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
                 self.in_flight.given_up |= is_refused && self.member.format.get() < Format::CONSISTENCY;
@@ -232,7 +239,7 @@ impl MigrationTarget {
         self.shard.order(self.database, order).await.map_err(service::status)
     }
 
-    /// Copies on, and takes the database over when hardly anything is left.
+    /// Copies the next chunk, and cuts over to the target once almost nothing is left.
     async fn copy(&mut self, position: Vec<u8>, have: u64, is_whole: bool) -> Result<(), Status> {
         let begun = Instant::now();
         if self.acked.is_none_or(|acked| have >= acked + CHANGES_PER_ACK) {
@@ -242,7 +249,8 @@ impl MigrationTarget {
         let read = match self.source.ask(request).await {
             Ok(read) => read,
             Err(status) => {
-                // Another leader may not have heard of the move yet.
+                // The source may have a new leader that does not know of the migration yet, so repeat the `Lend`
+                // request.
                 self.acked = None;
                 return Err(status);
             }
@@ -267,7 +275,8 @@ impl MigrationTarget {
         Ok(())
     }
 
-    /// Has the other shard serve the database no more, and serves it here. Not if too much has changed meanwhile.
+    /// Cuts over: closes the slots at the source and opens them here. Returns `false` if too many changes are left to
+    /// copy.
     async fn close(&mut self, have: u64) -> Result<bool, Status> {
         let begun = Instant::now();
         let version = self.in_flight.version;
@@ -290,17 +299,17 @@ impl MigrationTarget {
         Ok(true)
     }
 
-    /// Has the cluster map say what this shard's log has decided.
+    /// Records in the cluster map the outcome that this shard's log has decided.
     async fn end(&self, arrived: bool) -> Result<(), Status> {
         let refusal = self.refusal.to_owned();
         service::end(&self.member, EndRequest { r#move: Some(self.moving()), arrived, refusal }).await?;
-        // The map comes by itself; until then there is nothing to do.
+        // There is nothing left to do but wait for the updated map.
         let mut maps = self.member.current_map.watch();
         let (database, version) = (self.database, self.in_flight.version);
         let is_over = |map: &Arc<ClusterMap>| {
             map.databases.get(&database).is_none_or(|database| database.version >= version)
         };
         let heard = tokio::time::timeout(CLEANUP_RETRY_DELAY, maps.wait_for(is_over)).await;
-        heard.map(drop).map_err(|_| Status::unavailable("the map does not say so yet"))
+        heard.map(drop).map_err(|_| Status::unavailable("the map does not show the end of the move yet"))
     }
 }

@@ -1,8 +1,8 @@
-//! A process that stores data: from an empty directory to a member of a cluster, and down again.
+//! Starts and stops a storage node, and takes it from an empty data directory to membership in a cluster.
 //!
-//! A directory belongs to one node of one cluster for ever. A process whose directory belongs to none waits to be
-//! initialised or joins through the addresses it was given; from then on its directory says who it is. Several such
-//! processes fit into one process of the machine: nothing here is global.
+//! A data directory belongs permanently to one node of one cluster. A process with an unclaimed directory waits to be
+//! initialised, or joins through its seed addresses; from then on the directory holds its identity. Nothing here is
+//! global, so one OS process can run several nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +44,7 @@ use tonic::{Status, service::Routes};
 use crate::{
     Secrets, VERSION,
     cluster_map::{current::CurrentMap, file::MapFile},
-    drills::{Breakable, InjectedFaults},
+    drills::{FaultHooks, InjectedFaults},
     durable,
     grpc::{
         admin::AdminHandler,
@@ -65,18 +65,18 @@ const TOKEN_FILE: &str = "token";
 const ADMIN_PREFIX: &str = "/meridian.admin.v1.AdminService/";
 /// Path prefix of the service that executes commands.
 const EXEC_PREFIX: &str = "/meridian.exec.v1.ExecService/";
-/// Pause between attempts to join: first, and at most.
+/// Backoff between attempts to join: initial and maximum delay.
 const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(400));
-/// How long the cluster may take to take a node in.
+/// Timeout of a join RPC.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new meta group may take to elect its only voter.
 const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long requests that are under way may take to end at a shutdown.
+/// How long in-flight requests may take to finish at shutdown.
 const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What a node is made of.
+/// The configuration of a node.
 pub struct NodeOptions {
-    /// Its directory.
+    /// The data directory.
     pub data: PathBuf,
     /// The disk that the directory is on.
     pub disk: Arc<dyn Disk>,
@@ -84,49 +84,50 @@ pub struct NodeOptions {
     pub address: String,
     /// `host:port` at which clients reach the proxy of this process; empty if it has none.
     pub client_address: String,
-    /// Where it stands.
+    /// The region that the node is in.
     pub region: Region,
     /// Failure domain inside the region.
     pub zone: Zone,
-    /// Addresses of nodes of the cluster that it belongs to or is to join.
+    /// Seed addresses: nodes of the cluster that this node belongs to or should join.
     pub join: Vec<String>,
-    /// The times of failure detection.
+    /// The timeouts and intervals for failure detection.
     pub timing: Timing,
-    /// How it reaches others.
+    /// Opens connections to other processes.
     pub dialer: Dialer,
     /// The TLS configuration for clients. The node only reports when it expires.
     pub client_tls: Option<Arc<tls::Credentials>>,
     /// The cluster secrets that it accepts; `dialer` sends the first of them.
     pub secrets: Secrets,
-    /// What its log may take.
+    /// The size limits of the write-ahead log.
     pub limits: LogLimits,
-    /// Entries that are not applied, by shard and index; the same on every node.
+    /// Log entries to skip instead of applying them, by shard and index. Must be the same on every node.
     pub skipped: BTreeSet<(ShardId, u64)>,
-    /// How long log entries may wait for followers that no majority needs; zero: not at all.
+    /// How long log entries may be delayed for followers that are not needed for a quorum; zero disables the delay.
     pub surplus_delay: Duration,
-    /// For how long a node may be silent before others take over what it holds; `None`: for ever.
+    /// How long a node may be silent before its replicas are replaced; `None` means never.
     pub replace_after: Option<Duration>,
-    /// For how long a shard may have too much to do before one of its databases moves to a shard of its own; `None`: for ever.
+    /// How long a shard may be overloaded before one of its databases is migrated to a shard of its own; `None` means
+    /// never.
     pub rebalance_after: Option<Duration>,
-    /// Has what administrators do.
+    /// The audit log, which records administrators' actions.
     pub audit: Audit,
-    /// With it, drills may break the node.
-    pub drills: Option<Breakable>,
+    /// Hooks for fault injection; `None` disallows drills.
+    pub drills: Option<FaultHooks>,
 }
 
-/// For how long a node may be silent before others take over what it holds, unless told otherwise.
+/// The default of `NodeOptions::replace_after`.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
 /// The default of [`NodeOptions::rebalance_after`].
 pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
-/// What the log of a node may take.
+/// The size limits of a node's write-ahead log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     /// Size of a segment file, once the log has grown.
     pub segment_bytes: u64,
-    /// Written entries that stay in memory, over all replicas.
+    /// Bytes of written entries that are cached in memory, for all replicas together.
     pub cache_bytes: u64,
-    /// Log that a replica gathers before it writes a snapshot.
+    /// Bytes of log that a replica accumulates before it writes a snapshot.
     pub snapshot_log_bytes: u64,
 }
 
@@ -142,7 +143,7 @@ impl Default for LogLimits {
 }
 
 impl NodeOptions {
-    /// The node as the map is to know it, without its id.
+    /// This node's entry for the cluster map, without its id.
     pub(crate) fn describe(&self, generation: u64) -> NodeInfo {
         NodeInfo {
             id: NodeId::default(),
@@ -154,14 +155,14 @@ impl NodeOptions {
             generation,
             format: Format::NEWEST,
             state: NodeState::Active,
-            // They are announced when clients can connect.
+            // Listeners are announced later, once they accept clients.
             listeners: BTreeMap::new(),
             secret: self.secrets.fingerprint(),
         }
     }
 }
 
-/// Why a node does not start.
+/// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Its directory cannot be used.
@@ -170,21 +171,21 @@ pub enum StartError {
     /// A file in its directory cannot be used.
     #[error(transparent)]
     Disk(io::Error),
-    /// It is being stopped.
+    /// The process is stopping.
     #[error("the process is stopping")]
     Stopping,
 }
 
-/// Why a process does not become the first node of a new cluster.
+/// Why a process failed to create a new cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// It belongs to a cluster already, or a node that it is to join does.
+    /// This process, or a node in its `join` list, already belongs to a cluster.
     #[error("the cluster {0} exists already")]
     Member(ClusterId),
-    /// Whether the nodes that it is to join have a cluster cannot be told yet. Asking again later may help.
+    /// It is not known yet whether the nodes in `join` have a cluster. A later retry may succeed.
     #[error("{0}")]
     Undecided(String),
-    /// The cluster was not made.
+    /// Creating the cluster failed.
     #[error("{0}")]
     Refused(String),
     /// The directory cannot be used.
@@ -196,17 +197,17 @@ pub enum InitError {
 pub(crate) struct NodeProcess {
     pub(crate) options: NodeOptions,
     pub(crate) started: Instant,
-    /// Other machines can connect to its listener.
+    /// Whether other machines can connect to the listener, that is, it is not bound to loopback.
     pub(crate) is_reachable: bool,
     pub(crate) member: watch::Sender<Option<Arc<Member>>>,
-    /// Given up when the process stops, so that another may have it.
+    /// Released when the process stops, so that another process can open it.
     directory: Arc<Mutex<Option<DataDir>>>,
-    /// Not the gate itself, which holds this process.
+    /// Only the cell, not the router: that holds this process, and would form a reference cycle.
     door: MemberRoutesCell,
     pub(crate) faults: InjectedFaults,
     /// Held while the process becomes a member.
     becoming: tokio::sync::Mutex<()>,
-    /// Shown to others while this process makes a new cluster.
+    /// A random number, published in the status while this process is creating a cluster.
     pub(crate) bootstrap_guard: Mutex<Option<u128>>,
 }
 
@@ -218,10 +219,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the directory and serves on `listener`. Must be called in a runtime.
+    /// Opens the data directory and serves on `listener`. Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// If the directory cannot be used: it is another process's, another cluster's, or damaged.
+    /// If the directory cannot be used: it is locked by another process, belongs to another cluster, or is damaged.
     pub fn start(
         options: NodeOptions,
         listener: TcpListener,
@@ -267,11 +268,11 @@ impl Node {
         .boxed()
     }
 
-    /// Makes a new cluster with this process as its first node. Asking again after a failure is safe, and so is asking
-    /// several processes that name each other in `join`: one of them makes the cluster.
+    /// Creates a new cluster with this process as its first node. It is safe to retry after a failure, and to call
+    /// this on several processes that list each other in `join`: only one of them creates the cluster.
     ///
     /// # Errors
-    /// If there is a cluster already, or too few of the nodes in `join` answer to know.
+    /// If a cluster exists already, or too few of the nodes in `join` respond to rule that out.
     pub fn init(
         &self,
         shards: u32,
@@ -283,24 +284,24 @@ impl Node {
             .boxed()
     }
 
-    /// The process's part in a cluster, once it has one.
+    /// Waits until the process is a member of a cluster.
     pub async fn member(&self) -> Arc<Member> {
         let mut member = self.process.member.subscribe();
         let found = member.wait_for(Option::is_some).await.map(|member| member.clone());
         found.ok().flatten().expect("the process outlives the wait and is waited for until it is a member")
     }
 
-    /// The process's part in a cluster, if it has one by now.
+    /// The process's cluster membership, if it has one yet.
     pub fn member_now(&self) -> Option<Arc<Member>> {
         self.process.member.borrow().clone()
     }
 
-    /// For those who want to know how it is.
+    /// A weak handle for monitoring the node.
     pub fn observer(&self) -> Observer {
         Observer(Arc::downgrade(&self.process))
     }
 
-    /// Hands over what it leads, lets requests end, and stops.
+    /// Transfers the node's leaderships, lets in-flight requests finish, and stops.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         async move {
             if let Some(member) = self.member_now() {
@@ -311,18 +312,18 @@ impl Node {
         .boxed()
     }
 
-    /// Stops without handing anything over: for when the whole cluster stops.
+    /// Stops without transferring leaderships, for when the whole cluster is stopping.
     pub fn halt(self) -> BoxFuture<'static, ()> {
         async move {
             self.stop.cancel();
-            // Whoever is being made a member right now becomes one first.
+            // Let a join or init in progress finish first, so that its member is halted too.
             let _becoming = self.process.becoming.lock().await;
             if let Some(member) = self.member_now() {
                 member.halt().await;
             }
             let mut server = self.server;
             if tokio::time::timeout(SHUTDOWN_DRAIN_TIMEOUT, &mut server).await.is_err() {
-                // Streams between processes have no end of their own.
+                // Streams between processes never end on their own.
                 server.abort();
             }
             self.process.directory.lock().take();
@@ -340,7 +341,7 @@ async fn serve(gate: GuardedRouter, listener: TcpListener, dialer: Dialer, stop:
 }
 
 impl NodeProcess {
-    /// See [`Node::init`]. Also returns how many of the nodes in `join` are up, this one included.
+    /// Implements [`Node::init`]. Also returns how many of the nodes in `join` are up, including this one.
     pub(crate) async fn init(
         &self,
         shards: u32,
@@ -355,7 +356,7 @@ impl NodeProcess {
                 (self.found().await?, Some(bootstrap_guard))
             }
         };
-        // A member without a map was made by an attempt that did not come to its end.
+        // A member without a map stems from an interrupted attempt, which is resumed below.
         if member.current_map.map().epoch > Epoch(0) {
             return Err(InitError::Member(member.cluster));
         }
@@ -372,7 +373,7 @@ impl NodeProcess {
             .map_err(|_| refused(&"the process stops"))?;
         let control = member.control().ok_or_else(|| refused(&"the process stops"))?;
         let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
-        // An attempt that is resumed asks nobody. Its list may name this node too.
+        // A resumed attempt has not polled the seeds, so estimate from the list, which may include this node.
         let listed = u32::try_from(self.options.join.len().max(1)).unwrap_or(u32::MAX);
         let nodes = bootstrap_guard
             .as_ref()
@@ -400,7 +401,7 @@ impl NodeProcess {
         }
     }
 
-    /// Makes this directory the first node of a cluster that has no map yet.
+    /// Claims the directory for the first node of a cluster that has no map yet, and starts its member.
     async fn found(&self) -> Result<Arc<Member>, InitError> {
         let (cluster, node) = match self.identity() {
             Some(identity) => identity,
@@ -410,13 +411,13 @@ impl NodeProcess {
         Ok(self.become_member(cluster, node).await?)
     }
 
-    /// Whose directory it is, if it is anybody's.
+    /// The cluster and node that the directory belongs to, if it is claimed.
     fn identity(&self) -> Option<(ClusterId, NodeId)> {
         let identity = self.directory.lock().as_ref()?.identity()?;
         Some((ClusterId(identity.cluster), NodeId(identity.node)))
     }
 
-    /// Makes the directory that of this node.
+    /// Claims the directory for this node of `cluster`.
     fn claim(&self, cluster: ClusterId, node: NodeId) -> Result<(), StartError> {
         let wanted = Identity { cluster: cluster.0, node: node.0 };
         match &mut *self.directory.lock() {
@@ -429,7 +430,7 @@ impl NodeProcess {
         let member = Member::start(&self.options, cluster, node).await?;
         member.follow_format(Arc::clone(&self.directory));
         if member.current_map.map().epoch == Epoch(0) {
-            // The first node, whose map was not saved before a crash: meta's log may have it.
+            // The first node crashed before it saved a map; the meta group's log may have one.
             if let Err(error) = member.local_replicas.open_meta().await {
                 tracing::error!(%error, "the meta group's replica cannot be opened");
             }
@@ -446,7 +447,7 @@ impl NodeProcess {
         Ok(member)
     }
 
-    /// For the log of a process that belongs to no cluster.
+    /// The log message of a process that belongs to no cluster yet.
     fn waiting_for_init(&self) -> String {
         let address = &self.options.address;
         format!(
@@ -455,14 +456,14 @@ impl NodeProcess {
         )
     }
 
-    /// Joins the cluster through any of the addresses, for as long as it takes, unless the process makes one itself.
+    /// Retries joining through the seed addresses until that succeeds, or this process creates a cluster itself.
     async fn join(&self) {
         let peers =
             PeerClients::new(Arc::new(CurrentMap::new(ClusterMap::default())), self.options.dialer.clone());
         let mut backoff = JOIN_BACKOFF;
         let mut last_logged = String::new();
         let mut is_first_round = true;
-        // One for all attempts: with another generation each of them would change the map.
+        // Use one generation for all attempts, or each of them would change the map.
         let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
         loop {
             for address in &self.options.join {
@@ -472,7 +473,7 @@ impl NodeProcess {
                 }
                 match self.join_through(&peers, address, node.clone()).await {
                     Ok(()) => return,
-                    // Said once for every reason: the others may take a while to start.
+                    // Log only when the reason changes: the other nodes may take a while to start.
                     Err(status) if status.message() != last_logged => {
                         status.message().clone_into(&mut last_logged);
                         tracing::info!(address, reason = status.message(), "not joined yet");
@@ -490,7 +491,7 @@ impl NodeProcess {
     async fn join_through(&self, peers: &PeerClients, address: &str, node: meta::Node) -> Result<(), Status> {
         let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
         if let Some((cluster, node)) = self.identity() {
-            // Taken in already; only the rest has failed.
+            // An earlier attempt was admitted already, but failed to start the member.
             let became = self.become_member(cluster, node).await;
             return became.map(|_| ()).map_err(|error| internal(&error));
         }
@@ -500,7 +501,7 @@ impl NodeProcess {
         let map = answer.map.ok_or_else(|| internal(&"the answer holds no map"))?;
         let map = ClusterMap::try_from(map).map_err(|error| internal(&error))?;
         let (cluster, node) = (map.cluster, NodeId(answer.node));
-        // The map first: a directory with an identity always knows its cluster.
+        // Save the map first, so that a directory with an identity always has its cluster's map.
         let cache = MapFile::new(Arc::clone(&self.options.disk), self.options.data.clone());
         cache.save(&map).map_err(|error| internal(&error))?;
         self.claim(cluster, node).map_err(|error| internal(&error))?;
@@ -508,7 +509,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Drawn once for the directory: however often it asks, it becomes one node.
+    /// The join token, generated once per directory. It makes joining idempotent: retries yield the same node.
     fn token(&self) -> io::Result<u128> {
         let (disk, data) = (&*self.options.disk, &self.options.data);
         if let Some(token) = durable::read(disk, data, TOKEN_FILE)?.and_then(|bytes| u128_of_bytes(&bytes)) {

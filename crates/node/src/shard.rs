@@ -1,10 +1,9 @@
-//! One replica of a shard, as proxies see it: commands go in, replies come out.
+//! Executes proxies' commands on one replica of a shard.
 //!
-//! Writes wait in a bounded queue until the [`proposer`] packs all that has gathered into one log entry. Reads skip the
-//! log: the leader answers them from the applied state while its lease holds. What cannot be answered that way (the
-//! lease is in doubt, or a key falls due between the last entry and now) goes through the log as well, behind what was
-//! queued before it, so that the order in which a proxy sends is the order in which commands are executed. Reads that take
-//! long have a thread of their own.
+//! Writes wait in a bounded queue until the [`proposer`] packs them into a log entry. Reads bypass the log: the leader
+//! serves them from the applied state while it holds its lease. If the lease is in doubt, or a key has expired since
+//! the last entry, a read goes through the log too, behind the commands queued before it. So commands execute in the
+//! order in which a proxy sent them. Long reads run on a thread of their own.
 
 mod blocked_clients;
 mod clock;
@@ -45,7 +44,10 @@ use meridian_raft::{Group, Leadership};
 use meridian_router::{
     CrossSlotWarnings, ServedUsage, ShardStatistics,
     limits::PART_BYTES,
-    local::{Batch, FollowerReadReply, Outcome, LocalReadReply, Replica, Replicas, ReadPoint, BatchTicket, Tracker, ReadBound},
+    local::{
+        Batch, BatchTicket, FollowerReadReply, LocalReadReply, Outcome, ReadBound, ReadPoint, Replica,
+        Replicas, Tracker,
+    },
     pubsub::Hub,
 };
 use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
@@ -53,13 +55,13 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::{grpc::exec, health::clock::NodeClock, hot_keys::HotKeys};
-pub use load::WritePart;
+pub use load::WriteStage;
 pub use memory::NodeMemory;
 use proposer::Proposer;
 use state::ReadAttempt;
 pub use state::ShardState;
 
-/// There is room for whatever comes.
+/// The value of the log space limits when there is no limit.
 const UNLIMITED_ROOM: u64 = u64::MAX;
 
 /// A replica with its Raft group and its queue.
@@ -71,15 +73,16 @@ pub struct Shard {
     leadership: watch::Receiver<Leadership>,
     proposer: Arc<Proposer>,
     hub: Arc<Hub>,
-    /// Bytes of commands that the log takes until it is looked at again.
+    /// Bytes of commands that the log accepts until its free space is next polled.
     room: AtomicU64,
-    /// When that is used up: bytes of one batch that it takes still, if its commands need no more memory.
+    /// Once `room` is used up: the largest batch still accepted, in bytes, provided that its commands need no more
+    /// memory.
     reserve: AtomicU64,
-    /// What takes more than this is refused at once.
+    /// While space is limited, a batch of more bytes fails instead of being retried.
     largest: AtomicU64,
-    /// A read that takes long has met what can only be answered in the log: the next one goes there.
+    /// Set when a long read turned out to need the log, so that the next long read is queued instead.
     needs_tick: Arc<AtomicBool>,
-    /// That of the entries that it proposes.
+    /// The format of the entries that this replica proposes.
     format: WrittenFormat,
 }
 
@@ -95,8 +98,8 @@ impl Shard {
         self.state.is_memory_full()
     }
 
-    /// Puts a queue in front of a replica of `node`. Its task ends when the last handle is dropped. Entries are written in
-    /// `format`, as it rises.
+    /// Starts the proposal queue and background tasks for a replica on `node`. They end when the last handle is
+    /// dropped. Entries are written in `format`, following its upgrades.
     pub fn start(
         id: ShardId,
         node: NodeId,
@@ -128,7 +131,7 @@ impl Shard {
             needs_tick: Arc::default(),
             format,
         });
-        // Before anybody reads it.
+        // Apply any fence before the replica serves its first read.
         shard.obey_verdict();
         tokio::spawn(consistency::obey_verdicts(Arc::downgrade(&shard)));
         tokio::spawn(tracking::while_leading(Arc::downgrade(&shard)));
@@ -137,7 +140,7 @@ impl Shard {
         shard
     }
 
-    /// Its number.
+    /// The shard's id.
     pub fn id(&self) -> ShardId {
         self.id
     }
@@ -147,7 +150,7 @@ impl Shard {
         &self.group
     }
 
-    /// What the applied state holds.
+    /// Statistics of the applied state.
     pub fn stats(&self) -> Stats {
         self.state.stats()
     }
@@ -162,31 +165,31 @@ impl Shard {
         self.state.clock().now_ms()
     }
 
-    /// Bytes of data on its node, that of all replicas there.
+    /// Bytes of data in all replicas on this node.
     pub fn node_data_bytes(&self) -> usize {
         self.state.memory().node().bytes()
     }
 
-    /// The most that these have been since the process started.
+    /// The peak of `node_data_bytes` since the process started.
     pub fn node_data_bytes_peak(&self) -> usize {
         self.state.memory().node().peak()
     }
 
-    /// Large values that were freed in the background since the replica started, and those that are not yet.
+    /// The number of large values freed in the background since the replica started, and the number still pending.
     pub fn freed_values(&self) -> (u64, u64) {
         self.state.freed_values()
     }
 
-    /// Bytes of data that it holds.
+    /// Bytes of data in this replica.
     pub fn data_bytes(&self) -> usize {
         self.state.memory().bytes()
     }
 
-    /// Says what the log has room for: so many bytes until this is called again, and more only in batches of `reserve` bytes
-    /// whose commands need no more memory. `None`: there is room for everything.
+    /// Limits writes to the log's free space: `room` bytes until the next call, and beyond that only batches of up to
+    /// `reserve` bytes whose commands need no more memory. `None` lifts the limit.
     ///
-    /// What finds no room waits, as another node may soon lead or a snapshot make some, unless it takes more than `largest`:
-    /// that is refused.
+    /// A batch that does not fit gets `Busy` and is retried, since another node may soon lead or a snapshot may free
+    /// space. If it exceeds `largest` bytes, it gets `DiskFull` instead.
     pub fn limit_log_space(&self, room: Option<u64>, reserve: u64, largest: u64) {
         self.reserve.store(reserve, Ordering::Relaxed);
         self.largest.store(largest, Ordering::Relaxed);
@@ -199,7 +202,7 @@ impl Shard {
         }
         let bytes = commands.len() as u64;
         let fits = bytes <= self.largest.load(Ordering::Relaxed);
-        // The last batch may take more than is left of the share.
+        // The last batch admitted may exceed the remaining room.
         let take = |room: u64| (room > 0 && fits).then(|| room.saturating_sub(bytes));
         if self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
             || bytes <= self.reserve.load(Ordering::Relaxed) && wire::commands(commands).all(needs_no_memory)
@@ -209,7 +212,8 @@ impl Shard {
         Err(if fits { Outcome::Busy } else { Outcome::DiskFull })
     }
 
-    /// Ends the scripts or functions that run without writing here, whether or not this node leads. Whether there are any.
+    /// Kills the read-only scripts or functions of `database` that run on this replica, whether or not it leads.
+    /// Returns whether there were any.
     pub fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
         self.state.scripts().running().kill(database, functions)
     }
@@ -220,7 +224,8 @@ impl Shard {
     }
 }
 
-/// Whether a command frees memory, or takes none at least. Of scripts and transactions nobody knows before they run.
+/// Whether a command frees memory, or at least needs none. For scripts and transactions that is unknown until they
+/// run.
 fn needs_no_memory(command: EngineCommand) -> bool {
     let spec = command.spec();
     !spec.flags.contains(Flags::DENYOOM)
@@ -243,7 +248,7 @@ impl Replica for Shard {
         let start = replies.len();
         let answer =
             match self.state.read(database, slot_version, Moment::Now(clock.now_ms()), commands, replies) {
-                // A paused process may wake up here: what was read counts only if the lease still holds.
+                // Check the lease again: the process may have been paused during the read.
                 ReadAttempt::Answered(Ok(looked)) if self.group.can_read() => {
                     notifications::publish(&self.hub, &looked.effects);
                     LocalReadReply::Done
@@ -251,7 +256,8 @@ impl Replica for Shard {
                 ReadAttempt::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => {
                     LocalReadReply::Malformed
                 }
-                // Where else the database is served, the log tells in the order in which commands came.
+                // A read of migrated slots is queued too, so that the log redirects commands in their order of
+                // arrival.
                 ReadAttempt::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved))
                 | ReadAttempt::Busy
                 | ReadAttempt::Learns => LocalReadReply::Queue,
@@ -272,7 +278,8 @@ impl Replica for Shard {
         if !self.state.clock().is_known() {
             return self.enqueue(batch);
         }
-        // Taken before anything that comes later is queued: so that does not see an older state than this does.
+        // Take the lock before any later command is queued, so that no later command sees an older state than this
+        // read.
         let Some(turn) = self.state.read_aside() else { return self.enqueue(batch) };
         tokio::spawn(long_read::LongRead::new(self, batch, turn).run());
         Ok(())
@@ -306,7 +313,8 @@ impl Replica for Shard {
             return Err(Outcome::NotLeader(leader));
         }
         if batch.commands.len() > PART_BYTES {
-            // Only proxies that do not know the limit send it; of all outcomes they know, only this one makes them give up.
+            // Only older proxies, which do not know the limit, send this. `DiskFull` is the only outcome known to them
+            // that stops their retries.
             tracing::warn!(bytes = batch.commands.len(), "refused: too large for an entry of the log");
             return Err(Outcome::DiskFull);
         }
@@ -323,14 +331,14 @@ impl Replica for Shard {
         }
         let (origin, group) = ((session, sequence), self.group.clone());
         let checked = move |outcome| match outcome {
-            // A replica that is behind knows nothing of a waiter that the others have.
+            // A replica without the lease may be stale, and miss a blocked client that the leader has.
             Outcome::WaiterUnknown if !group.can_read() => Outcome::NotLeader(None),
             outcome => outcome,
         };
         if let Some(asked) = self.state.await_reply_soon(origin, &ticket) {
             return asked.map_err(checked);
         }
-        // Whoever asks has locks of its own, which others need meanwhile.
+        // Wait for the engine on another thread: the caller holds locks that other tasks need meanwhile.
         let state = Arc::clone(&self.state);
         tokio::task::spawn_blocking(move || {
             if let Err(outcome) = state.await_reply(origin, &ticket) {
@@ -342,7 +350,7 @@ impl Replica for Shard {
 
     fn track(&self, tracker: Arc<dyn Tracker>) -> Result<(), Option<NodeId>> {
         self.state.trackers().add(Arc::clone(&tracker));
-        // Asked afterwards: whoever stops leading from here on ends it.
+        // Check after adding, so that any later loss of leadership ends the subscription.
         self.leads().inspect_err(|_| self.state.trackers().remove(&tracker))
     }
 
@@ -359,7 +367,8 @@ impl Replica for Shard {
     }
 
     fn leads(&self) -> Result<(), Option<NodeId>> {
-        // A leader that is cut off refuses proposals: whoever came back to it at once would go in circles.
+        // A partitioned leader refuses proposals. Do not name it as the leader, or the proxy would retry here in a
+        // tight loop.
         if self.group.can_propose() {
             return Ok(());
         }
@@ -396,22 +405,22 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// What their data takes.
+    /// The memory used by the data of all replicas.
     pub fn memory(&self) -> &Arc<NodeMemory> {
         &self.memory
     }
 
-    /// What this node writes by now.
+    /// The format that this node currently writes.
     pub fn format(&self) -> &WrittenFormat {
         &self.format
     }
 
-    /// The cluster's time, by which they go.
+    /// The cluster time, which the shards' clocks follow.
     pub fn clock(&self) -> &Arc<NodeClock> {
         &self.clock
     }
 
-    /// What is used most of the keys here.
+    /// This node's hot key counters.
     pub(crate) fn hot_keys(&self) -> &Arc<HotKeys> {
         &self.hot_keys
     }
@@ -426,12 +435,12 @@ impl Shards {
         self.shards.write().insert(shard.id(), shard);
     }
 
-    /// Takes a replica out.
+    /// Removes a replica.
     pub fn remove(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.shards.write().remove(&shard)
     }
 
-    /// See [`Shard::end_scripts`]: on all replicas.
+    /// Calls [`Shard::end_scripts`] on all replicas.
     pub fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
         self.all().iter().filter(|shard| shard.end_scripts(database, functions)).count() > 0
     }

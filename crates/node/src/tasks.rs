@@ -1,10 +1,10 @@
-//! The tasks of a member, which end with it. None of them may end by itself: if one does, by a bug, the process is told,
-//! and stops rather than to live on half.
+//! Supervises a member's background tasks, which stop with it. If one panics, the process is notified and shuts down
+//! rather than run half broken.
 
 use tokio::{sync::watch, task::AbortHandle};
 use tokio_util::sync::CancellationToken;
 
-/// Starts tasks and stops them all.
+/// Spawns a member's tasks, and stops them together.
 #[derive(Clone)]
 pub(crate) struct MemberTasks {
     stopped: CancellationToken,
@@ -30,7 +30,7 @@ impl MemberTasks {
             if let Err(error) = running.await
                 && error.is_panic()
             {
-                tracing::error!(task = name, "a task has failed by a bug");
+                tracing::error!(task = name, "a background task has panicked");
                 failed.send_replace(Some(name));
             }
         });
@@ -46,7 +46,7 @@ impl MemberTasks {
         self.stopped.clone().cancelled_owned()
     }
 
-    /// Waits for a task that fails, and names it.
+    /// Waits until a task panics, and returns its name.
     pub(crate) async fn failed(&self) -> &'static str {
         let mut failed = self.failed.subscribe();
         let name = failed.wait_for(Option::is_some).await.map(|name| *name);

@@ -33,7 +33,7 @@ use gate::{AdmittedCall, Refusal};
 use paused::PausedCall;
 use quota::QuotaRole;
 
-/// How far a command has come before it had to wait. Each stage includes the earlier ones.
+/// The progress that a command had made through admission when it had to wait. Each stage includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AdmissionStage {
     /// The command has not been checked yet.
@@ -44,14 +44,14 @@ pub(crate) enum AdmissionStage {
     PauseExempt,
     /// The command has its record in the audit log, or needs none.
     Audited,
-    /// All earlier commands of the connection are answered.
+    /// All earlier commands of the connection have been answered.
     Settled,
 }
 
 /// The outcome of one attempt to admit a command.
 #[derive(Debug)]
 pub(crate) enum AdmissionDecision<'a> {
-    /// On a cluster listener the call comes with the slot of its keys.
+    /// The command may run. On a cluster listener, the slot of its keys is included.
     Admit(AdmittedCall<'a>, Option<Slot>),
     Refuse(Refusal),
     Wait(AdmissionWait),
@@ -60,18 +60,18 @@ pub(crate) enum AdmissionDecision<'a> {
 /// The event that a command waits for before the next attempt.
 #[derive(Debug)]
 pub(crate) enum AdmissionWait {
-    /// The confirmation of the users, until this deadline.
+    /// Confirmation that this process's user list is up to date. The wait fails at the given deadline.
     Revocation(Instant),
     Pause(PausedCall),
     Audit(AuditRecord),
 }
 
-/// Admission of the commands that a connection has received at once.
+/// Admission state for the commands that a connection has received together.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    /// Where the next attempt starts, or the error of a wait that has failed.
+    /// The stage at which the next attempt starts, or the error of a failed wait.
     resume: Result<AdmissionStage, ReplyError>,
-    /// The deadline for the confirmation of the users; `None` if they are confirmed.
+    /// The deadline for confirming that the user list is up to date; `None` if it is confirmed.
     unconfirmed: Option<Instant>,
 }
 
@@ -93,7 +93,7 @@ impl Admission {
         }
     }
 
-    /// Ends a wait: the next attempt is for the same command.
+    /// Ends a wait. The next attempt retries the same command from `stage`.
     pub(crate) fn resume(&mut self, stage: AdmissionStage) {
         self.resume = Ok(stage);
     }
@@ -119,12 +119,13 @@ pub(crate) struct AdmissionAttempt {
 }
 
 impl AdmissionAttempt {
-    /// Whether the connection has to read the command first: it is new, or was put back for a pause or a revocation check.
+    /// Whether the connection has to read the command from its input first. That is the case if the command is new, or
+    /// was put back to wait for a pause or a revocation check.
     pub(crate) fn reads_command(&self) -> bool {
         self.resume.as_ref().is_ok_and(|stage| *stage < AdmissionStage::Audited)
     }
 
-    /// Whether the attempt may end in a wait for which the command is put back.
+    /// Whether the attempt may end in a wait that puts the command back into the connection's input.
     pub(crate) fn may_be_put_back(&self) -> bool {
         self.is_paused || self.unconfirmed.is_some()
     }
@@ -133,7 +134,7 @@ impl AdmissionAttempt {
         matches!(self.resume, Ok(AdmissionStage::Settled))
     }
 
-    /// Runs the checks. `words` is the whole call, and `reads` its read level.
+    /// Runs the checks. `words` is the whole call, and `reads` is its read consistency level.
     #[inline]
     pub(crate) fn decide<'a>(
         self,
@@ -190,7 +191,7 @@ fn check<'a>(
     let call = gate::admit(session, words)?;
     let refuse = |error| Refusal::of(error, Some(call.command));
     let spec = call.command.spec();
-    // Most are as old as the first format.
+    // Most commands exist in format 1, so the cluster map is rarely consulted.
     if spec.format > 1 && db.process.router.map().format < Format(spec.format.into()) {
         return Err(refuse(ReplyError::command_too_early(spec)));
     }

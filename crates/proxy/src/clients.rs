@@ -1,8 +1,8 @@
-//! The registry of connections: who is connected, what they do, and how to be rid of them.
+//! The client registry: lists connections and their state, and lets other tasks unblock or kill them.
 //!
-//! A [`Client`] is what others may see of a connection. The connection's task writes it with relaxed stores, whoever
-//! lists clients reads it: a line may mix moments that lie a few microseconds apart. Killing sets a flag and wakes the
-//! task; the task closes the connection itself.
+//! A [`Client`] is the part of a connection that other tasks can see. The connection's task updates it with relaxed
+//! stores, so a line of `CLIENT LIST` may mix values that are a few microseconds apart. Killing sets a flag and wakes
+//! the task, which closes the connection itself.
 
 mod filter;
 mod ids;
@@ -35,7 +35,7 @@ pub(crate) use registry::{ClientRegistry, Registration};
 pub(crate) use remote::{OF_DATABASE, RemoteClients, words_of};
 
 bitflags! {
-    /// What is true of a connection; the letters of `flags=` in `CLIENT LIST`.
+    /// Connection state flags. Most appear as letters of `flags=` in `CLIENT LIST`.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(crate) struct ClientFlags: u32 {
         const PUBSUB = 1 << 0;
@@ -50,11 +50,11 @@ bitflags! {
         const TRACKING = 1 << 9;
         const BROKEN_REDIRECT = 1 << 10;
         const BCAST = 1 << 11;
-        /// It is changing users: should that close it, it gets the reply first.
+        /// The client is changing users. If the change revokes its own access, it gets the reply before it is closed.
         const CHANGES_USERS = 1 << 12;
-        /// Its connection is encrypted.
+        /// The connection is encrypted.
         const TLS = 1 << 13;
-        /// It has passed a check of credentials.
+        /// The client is authenticated.
         const PROVEN = 1 << 14;
     }
 }
@@ -62,13 +62,13 @@ bitflags! {
 /// Sizes of a connection's buffers, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BufferSizes {
-    /// Read and not yet executed.
+    /// Input that has been read but not yet executed.
     pub(crate) query: usize,
-    /// Room left in the buffer for requests.
+    /// Free space in the request buffer.
     pub(crate) query_free: usize,
-    /// Arguments of the command under way.
+    /// Arguments of the command in progress.
     pub(crate) argv: usize,
-    /// Room of the buffer for replies.
+    /// Capacity of the reply buffer.
     pub(crate) reply_capacity: usize,
     /// Replies not yet sent.
     pub(crate) unsent: usize,
@@ -84,7 +84,7 @@ struct AtomicBufferSizes {
     unsent: AtomicUsize,
 }
 
-/// Texts that the client has given.
+/// Names set by `CLIENT SETNAME` and `CLIENT SETINFO`.
 #[derive(Clone, Debug, Default)]
 struct ClientLabels {
     name: Vec<u8>,
@@ -92,15 +92,15 @@ struct ClientLabels {
     library_version: Vec<u8>,
 }
 
-/// What others may see of a connection.
+/// The state of a connection that is visible to other tasks.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) address: SocketAddr,
     pub(crate) local_address: SocketAddr,
-    /// The database of its user.
+    /// The database of the client's user.
     database: AtomicU32,
-    /// Its place in the count of that database.
+    /// Counts this connection towards that database's connection limit.
     place: Mutex<Option<registry::ConnectionPermit>>,
     descriptor: i32,
     created: Instant,
@@ -110,34 +110,34 @@ pub(crate) struct Client {
     db_index: AtomicU8,
     protocol: AtomicU8,
     flags: AtomicU32,
-    /// Queued commands since MULTI; -1 outside.
+    /// Number of commands queued since MULTI; -1 outside a transaction.
     queued: AtomicI64,
     queued_bytes: AtomicUsize,
     watched: AtomicUsize,
     command: AtomicU32,
     buffers: AtomicBufferSizes,
-    /// Channels, patterns, shard channels.
+    /// Number of subscribed channels, patterns and shard channels.
     subscriptions: [AtomicU32; 3],
     labels: Mutex<ClientLabels>,
     account: Mutex<Arc<Account>>,
     wake: Notify,
     waiting: Mutex<BlockState>,
     unblocked: Notify,
-    /// Who is told which keys change instead of it: 0 for itself, -1 if nobody is told.
+    /// The id of the client that receives this client's invalidation messages: 0 for itself, -1 if tracking is off.
     redirect: AtomicI64,
-    /// The way out to it.
+    /// The connection's output.
     output: OnceLock<Weak<Output>>,
 }
 
-/// Whether a client waits for another one's command, so that CLIENT UNBLOCK and CLIENT KILL can end it.
+/// The state of a blocking command, shared so that CLIENT UNBLOCK and CLIENT KILL can end it.
 #[derive(Debug, Default)]
 struct BlockState {
-    /// It has sent a command that may have to wait.
+    /// The client has sent a command that may block.
     may_wait: bool,
     waits: bool,
-    /// Who wants it to end.
+    /// Pending requests to end the command.
     wanted: VecDeque<UnblockRequest>,
-    /// Its user may not be allowed any more what it waits for.
+    /// The client's permissions may no longer cover the blocked command.
     users_changed: bool,
 }
 
@@ -150,26 +150,26 @@ impl BlockState {
     }
 }
 
-/// What may end the waiting of a client before its time.
+/// An event that may end a blocking command early.
 #[derive(Debug)]
 pub(crate) enum Interruption {
     Unblock(UnblockRequest),
-    /// Users have changed: its own is to be looked at again.
+    /// Users have changed, so the client's permissions must be checked again.
     UsersChanged,
 }
 
-/// A CLIENT UNBLOCK or a CLIENT KILL under way.
+/// A CLIENT UNBLOCK or CLIENT KILL in progress.
 #[derive(Debug)]
 pub(crate) struct UnblockRequest {
     pub(crate) how: UnblockMode,
-    /// Learns whether it has ended the command; does not if that ended otherwise.
+    /// Receives whether this request ended the command. Dropped if the command ended for another reason.
     pub(crate) reported: oneshot::Sender<bool>,
 }
 
-/// How a command that waits is ended.
+/// The way in which a blocked command is ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UnblockMode {
-    /// As if its time had run out.
+    /// As if it had timed out.
     TimeOut,
     /// With an error.
     Error,
@@ -182,7 +182,7 @@ const ENGINE_COMMAND: u32 = 1 << 16;
 const PROXY_COMMAND: u32 = 2 << 16;
 
 impl Client {
-    /// The database of its user.
+    /// The database of the client's user.
     pub(crate) fn database(&self) -> DatabaseId {
         DatabaseId(self.database.load(Ordering::Relaxed))
     }
@@ -193,29 +193,30 @@ impl Client {
         self.touched_ms.store(u64::try_from(since).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Whether it speaks RESP over a connection of its own; others have come over HTTP.
+    /// Whether the client speaks RESP over its own socket, as opposed to HTTP.
     pub(crate) fn has_socket(&self) -> bool {
         self.descriptor >= 0
     }
 
-    /// How long it has been connected.
+    /// Time since the client connected.
     pub(crate) fn age(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.created)
     }
 
-    /// How long the client has sent nothing and taken nothing.
+    /// Time since the client last sent a request or consumed output.
     pub(crate) fn idle(&self, now: Instant) -> Duration {
         let touched = self.created + Duration::from_millis(self.touched_ms.load(Ordering::Relaxed));
         let taken = self.output().and_then(|output| output.last_taken());
         now.saturating_duration_since(taken.map_or(touched, |taken| taken.max(touched)))
     }
 
-    /// Whether something is to be sent to it that is not made yet: a reply that takes long does not make it idle.
+    /// Whether a reply is still being produced. A client that waits for a slow reply is not idle.
     fn awaits_reply(&self) -> bool {
         self.is_served.load(Ordering::Relaxed) || self.output().is_some_and(|output| output.unfinished() > 0)
     }
 
-    /// A reply to it is being made, outside of the batches of its output: it is not idle until the result is dropped.
+    /// Marks that a reply is being produced outside the output's batches. The client is not idle until the guard is
+    /// dropped.
     pub(crate) fn serve(self: &Arc<Client>) -> ServingGuard {
         self.is_served.store(true, Ordering::Relaxed);
         ServingGuard(Arc::clone(self))
@@ -268,19 +269,19 @@ impl Client {
         }
     }
 
-    /// How many commands are queued since MULTI and how many bytes they take; none outside.
+    /// Sets the number and total bytes of the commands queued since MULTI; `None` outside a transaction.
     pub(crate) fn set_queued(&self, queued: Option<(usize, usize)>) {
         let (count, bytes) = queued.map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
         self.queued.store(count, Ordering::Relaxed);
         self.queued_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether it watches any keys.
+    /// Whether the client watches any keys.
     pub(crate) fn watches(&self) -> bool {
         self.watched.load(Ordering::Relaxed) > 0
     }
 
-    /// How many keys it watches.
+    /// Sets the number of watched keys.
     pub(crate) fn set_watched(&self, count: usize) {
         self.watched.store(count, Ordering::Relaxed);
     }
@@ -299,7 +300,7 @@ impl Client {
         own.reply_peak.fetch_max(buffers.unsent, Ordering::Relaxed);
     }
 
-    /// Replies not yet sent, and the room of the buffer for requests.
+    /// Returns the bytes of unsent replies and the capacity of the request buffer.
     pub(crate) fn memory(&self) -> (usize, usize) {
         let query =
             self.buffers.query.load(Ordering::Relaxed) + self.buffers.query_free.load(Ordering::Relaxed);
@@ -322,7 +323,7 @@ impl Client {
         self.labels.lock().library_version = version.to_vec();
     }
 
-    /// The user that it is.
+    /// The account of the client's user.
     pub(crate) fn account(&self) -> Arc<Account> {
         Arc::clone(&self.account.lock())
     }
@@ -331,25 +332,25 @@ impl Client {
         *self.account.lock() = account;
     }
 
-    /// It sends a command that may have to wait for another client's.
+    /// Notes that the client is sending a command that may block.
     pub(crate) fn begin_waiting(&self) {
         self.waiting.lock().may_wait = true;
     }
 
-    /// It does wait.
+    /// Notes that the command has actually blocked.
     pub(crate) fn set_blocked(&self) {
         self.set(ClientFlags::BLOCKED, true);
         self.waiting.lock().waits = true;
     }
 
-    /// The command is over.
+    /// Notes that the blocking command has finished.
     pub(crate) fn end_waiting(&self) {
         self.touch(Instant::now());
         self.set(ClientFlags::BLOCKED, false);
         *self.waiting.lock() = BlockState::default();
     }
 
-    /// Ends its waiting: resolves once the command is over, to whether it was this that ended it.
+    /// Asks to end the blocking command. Resolves once the command has finished, to whether this request ended it.
     pub(crate) fn unblock(&self, how: UnblockMode) -> impl Future<Output = bool> + use<> {
         let (reported, ended) = oneshot::channel();
         let mut waiting = self.waiting.lock();
@@ -360,7 +361,7 @@ impl Client {
         async { ended.await.unwrap_or(false) }
     }
 
-    /// Has it look whether its user may still have what it waits for.
+    /// Makes a blocked client recheck its permissions.
     pub(crate) fn users_changed(&self) {
         let mut waiting = self.waiting.lock();
         if waiting.waits {
@@ -369,7 +370,7 @@ impl Client {
         }
     }
 
-    /// Resolves when its waiting may have to end. Only its own task may wait here.
+    /// Resolves when the blocking command may have to end. Only the connection's own task may await this.
     pub(crate) async fn interrupted(&self) -> Interruption {
         loop {
             if let Some(interruption) = self.waiting.lock().interruption() {
@@ -379,7 +380,7 @@ impl Client {
         }
     }
 
-    /// Where it has what it is told of changed keys sent: 0 is to itself, -1 nowhere.
+    /// The id of the client that receives this client's invalidation messages: 0 for itself, -1 if tracking is off.
     pub(crate) fn redirect(&self) -> i64 {
         self.redirect.load(Ordering::Acquire)
     }
@@ -388,13 +389,13 @@ impl Client {
         self.redirect.store(id, Ordering::Release);
     }
 
-    /// The way out to it, as long as it is connected.
+    /// The connection's output, while the client is connected.
     pub(crate) fn output(&self) -> Option<Arc<Output>> {
         self.output.get()?.upgrade()
     }
 
     pub(crate) fn set_output(&self, output: &Arc<Output>) {
-        // A connection has one.
+        // Set only once per connection.
         drop(self.output.set(Arc::downgrade(output)));
     }
 
@@ -403,13 +404,13 @@ impl Client {
         self.flags().intersects(ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP)
     }
 
-    /// Whether it has sent a command that may have to wait: the shard must know that it does not before it is killed, or
-    /// what is pushed behind that would be handed to nobody.
+    /// Whether the client has sent a command that may block. The command must be cancelled on the shard before the
+    /// client is killed, or an element pushed afterwards would be handed to the dead client and lost.
     pub(crate) fn may_wait(&self) -> bool {
         self.waiting.lock().may_wait
     }
 
-    /// Has the connection closed, as soon as its task sees it.
+    /// Signals the connection's task to close the connection.
     pub(crate) fn kill(&self) {
         self.set(ClientFlags::CLOSE_ASAP, true);
         self.wake.notify_one();
@@ -420,7 +421,7 @@ impl Client {
         self.flags().contains(ClientFlags::CLOSE_ASAP)
     }
 
-    /// Resolves when the connection is to be closed. Only its own task may wait here.
+    /// Resolves when the connection is to be closed. Only the connection's own task may await this.
     pub(crate) async fn killed(&self) {
         while !self.is_killed() {
             self.wake.notified().await;
@@ -428,13 +429,13 @@ impl Client {
     }
 }
 
-/// See [`Client::serve`].
+/// Keeps a client from counting as idle while it lives. Returned by [`Client::serve`].
 #[derive(Debug)]
 pub(crate) struct ServingGuard(Arc<Client>);
 
 impl Drop for ServingGuard {
     fn drop(&mut self) {
-        // It is idle from here on, not since it has sent the command.
+        // Idle time starts now, not when the command was sent.
         self.0.touch(Instant::now());
         self.0.is_served.store(false, Ordering::Relaxed);
     }

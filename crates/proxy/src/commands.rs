@@ -1,7 +1,8 @@
-//! Commands answered by the process the client is connected to.
+//! Dispatches the commands that the client's own process answers.
 //!
-//! One function per command and one exhaustive match. A handler writes its reply at once, or hands back a future where
-//! the answer needs others: the connection awaits it before it goes on, so replies keep their order.
+//! There is one function per command and one exhaustive match. A handler writes its reply at once, or returns a future
+//! if the reply depends on other tasks or nodes. The connection awaits that future before it continues, so replies
+//! stay in order.
 
 mod acl;
 mod administration;
@@ -41,34 +42,34 @@ pub(crate) use saving::SyncOptions;
 
 pub(crate) use pubsub::unsubscribe_moved;
 
-/// What a handler works with besides its arguments.
+/// The state available to a handler besides its arguments.
 pub(crate) struct HandlerContext<'a> {
     pub(crate) session: &'a mut Session,
     pub(crate) db: &'a Arc<DatabaseState>,
-    /// The way out to the client.
+    /// The connection's output.
     pub(crate) output: &'a Arc<Output>,
     /// The first word of the call, as it was sent.
     pub(crate) called: &'a [u8],
-    /// What the reply waits for.
+    /// A future that must complete before the reply is sent.
     pub(crate) late: Option<BoxFuture<'static, ()>>,
 }
 
-/// What follows from a command.
+/// The result of a handler.
 pub(crate) enum HandlerOutcome {
     /// The reply is written.
     Done,
     /// The reply is written; the connection is to be closed once it is sent.
     Close,
-    /// The reply is the result.
+    /// The future yields the reply.
     Async(Pin<Box<dyn Future<Output = Vec<u8>> + Send>>),
-    /// The result is sent even to a client that wants no replies; messages held back follow it.
+    /// The future's output is sent even if the client has turned replies off. Held-back push messages follow it.
     Push(Pin<Box<dyn Future<Output = Vec<u8>> + Send>>),
 }
 
-/// A handler that answers at once: it writes its reply, or the error is the reply.
+/// The result of a synchronous handler: either it has written its reply, or the error is the reply.
 type ImmediateHandler = Result<(), ReplyError>;
 
-/// Executes a command that was let through; `args` are the arguments after its name.
+/// Executes an admitted command; `args` are the arguments after its name.
 pub(crate) fn execute(
     context: &mut HandlerContext<'_>,
     command: ProxyCommand,
@@ -133,7 +134,7 @@ fn answer(
         C::ClusterSlotStats => return slot_stats::slot_stats(context, args),
         C::ClusterReplicas | C::ClusterSlaves => cluster::replicas(context, args, reply)?,
         C::ClusterCountFailureReports => cluster::failure_reports(context, args, reply)?,
-        // All keys are reached from here.
+        // A no-op: every process can reach all keys.
         C::Asking => {
             reply.ok();
         }
@@ -162,7 +163,9 @@ fn answer(
         C::Spublish => return Ok(pubsub::publish(context, ChannelSpace::ShardChannels, args, reply)),
         C::PubsubChannels => return pubsub::channels(context, ChannelSpace::Channels, args, reply),
         C::PubsubShardchannels => return pubsub::channels(context, ChannelSpace::ShardChannels, args, reply),
-        C::PubsubNumsub => return Ok(pubsub::subscriber_counts(context, ChannelSpace::Channels, args, reply)),
+        C::PubsubNumsub => {
+            return Ok(pubsub::subscriber_counts(context, ChannelSpace::Channels, args, reply));
+        }
         C::PubsubShardnumsub => {
             return Ok(pubsub::subscriber_counts(context, ChannelSpace::ShardChannels, args, reply));
         }
@@ -219,7 +222,7 @@ fn answer(
         | C::ClusterSetConfigEpoch
         | C::ClusterSetslot => return Err(administration::unsupported(command)),
         C::ModuleList => administration::modules(reply),
-        // No bus whose links could be shown.
+        // There is no cluster bus, so there are no links to show.
         C::ClusterLinks => {
             reply.array(0);
         }

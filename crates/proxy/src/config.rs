@@ -1,8 +1,8 @@
-//! Settings that `CONFIG GET` shows and `CONFIG SET` changes while the process runs.
+//! The process-local settings that `CONFIG GET` shows and `CONFIG SET` changes at run time.
 //!
-//! One table of what has an effect ([`table`]), and one of what has none and is there because clients and tools ask for it
-//! ([`no_effect`]). `SETTINGS.md` is made from both. A change of several is made on a copy that then replaces the settings,
-//! so it is all or nothing.
+//! One table lists the settings that have an effect ([`table`]); another lists those that exist only because clients
+//! and tools ask for them ([`no_effect`]). `docs/reference/settings.md` is generated from both. Changes are applied to
+//! a copy that then replaces the settings, so changing several is atomic.
 
 mod document;
 mod no_effect;
@@ -22,18 +22,18 @@ pub use stored::StoredSettings;
 use table::Setting;
 pub(crate) use table::yes_or_no;
 
-/// When a connection that does not read its replies is closed. 0 is no limit.
+/// The limits at which a connection that does not read its replies is closed. 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimit {
-    /// At so many unsent bytes at once.
+    /// Unsent bytes at which the connection is closed immediately.
     pub hard: usize,
-    /// At so many, if it lasts.
+    /// Unsent bytes at which it is closed after `soft_seconds`.
     pub soft: usize,
-    /// How long it must last.
+    /// How long the soft limit must be exceeded, in seconds.
     pub soft_seconds: u64,
 }
 
-/// The limits by the kind of connection.
+/// The output limits for each kind of connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputLimits {
     pub normal: OutputLimit,
@@ -41,66 +41,66 @@ pub struct OutputLimits {
     pub pubsub: OutputLimit,
 }
 
-/// What can be set.
+/// The process-local settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Connections at the same time.
+    /// Maximum number of concurrent connections.
     pub max_clients: u64,
-    /// Seconds after which a silent client is closed; 0 is never.
+    /// Seconds after which an idle client is closed; 0 means never.
     pub timeout_seconds: u64,
-    /// Seconds after which a silent peer is asked whether it is there; 0 is never.
+    /// Idle seconds before TCP keepalive probes are sent; 0 disables them.
     pub tcp_keepalive_seconds: u64,
-    /// Bytes of one argument.
+    /// Maximum size of one argument, in bytes.
     pub max_bulk: u64,
-    /// Bytes of a request under way.
+    /// Maximum size of a request being received, in bytes.
     pub query_buffer_limit: u64,
     pub output_limits: OutputLimits,
-    /// Password of the user `default` until somebody changes that user; later that which this process was told last. Empty
-    /// is none.
+    /// The initial password of the user `default`. Once that user has been changed, this is only the last password
+    /// given to this process. Empty means no password.
     pub password: String,
-    /// Whether clients of other machines are refused while the user `default` needs no password; none: as the cluster was
-    /// made.
+    /// Whether remote clients are refused while the user `default` needs no password. `None` uses the default from
+    /// when the cluster was created.
     pub protected_mode: Option<bool>,
-    /// Whether a user may use all channels before its first rule.
+    /// Whether a new user starts with access to all channels.
     pub new_users_have_channels: bool,
-    /// Refusals that are kept.
-    pub refusals_length: u64,
-    /// Calls of so many microseconds are slow; -1: none is.
+    /// Maximum number of `ACL LOG` entries.
+    pub acl_log_length: u64,
+    /// Slow log threshold in microseconds; -1 disables the slow log.
     pub slow_log_slower_than: i64,
-    /// Slow calls that are kept.
+    /// Maximum number of slow log entries.
     pub slow_log_length: u64,
-    /// Milliseconds from which latencies are noted; 0 is never.
+    /// Latency monitor threshold in milliseconds; 0 disables the monitor.
     pub latency_threshold_ms: u64,
-    /// Whether the latency of every command is counted.
+    /// Whether per-command latency histograms are recorded.
     pub latency_tracking: bool,
-    /// Shares of calls, in per cent, that INFO latencystats tells the latency of.
+    /// The percentiles that INFO latencystats reports.
     pub latency_percentiles: String,
-    /// Seconds for which a command under an idempotency key is not executed again.
+    /// Seconds during which a command with an idempotency key is not executed again.
     pub idempotency_seconds: u64,
     /// Seconds that connections get to finish when the process stops.
     pub shutdown_timeout_seconds: u64,
-    /// Keys of which it is known who has cached them; 0 is no limit.
+    /// Maximum number of keys tracked for client-side caching; 0 means unlimited.
     pub tracking_table_max_keys: u64,
-    /// What clients of listeners that forward are told of the cluster. Set when the process starts.
-    pub told_topology: AdvertisedTopology,
-    /// Where SAVE writes its file. Set when the process starts.
+    /// The topology advertised to clients of forwarding listeners. Fixed at startup.
+    pub advertised_topology: AdvertisedTopology,
+    /// The directory in which SAVE writes its file. Fixed at startup.
     pub directory: PathBuf,
-    /// Settings that change nothing.
+    /// Values of the settings that have no effect.
     pub stored: StoredSettings,
 }
 
-/// What one argument may have whatever is configured: more could not be told to a client.
+/// Hard cap on the size of an argument, regardless of configuration: a larger value could not be returned to a client.
 const BULK_MAX: u64 = 512 << 20;
-/// What a request may have whatever is configured: it becomes one entry of a log.
+/// Hard cap on the size of a request, regardless of configuration: a request must fit into one Raft log entry.
 const REQUEST_MAX: u64 = PART_BYTES as u64;
 
 impl Settings {
-    /// Bytes of one argument, as they are enforced.
+    /// The effective size limit of an argument, in bytes.
     pub(crate) fn bulk_limit(&self) -> usize {
         usize::try_from(self.max_bulk.min(BULK_MAX)).unwrap_or(usize::MAX)
     }
 
-    /// Bytes of a request under way, as they are enforced.
+    /// The effective size limit of a request, in bytes.
     pub(crate) fn request_limit(&self) -> u64 {
         self.query_buffer_limit.min(REQUEST_MAX)
     }
@@ -123,7 +123,7 @@ impl Default for Settings {
             password: String::new(),
             protected_mode: Some(true),
             new_users_have_channels: false,
-            refusals_length: 128,
+            acl_log_length: 128,
             slow_log_slower_than: 10_000,
             slow_log_length: 128,
             latency_threshold_ms: 0,
@@ -132,27 +132,27 @@ impl Default for Settings {
             idempotency_seconds: 3600,
             shutdown_timeout_seconds: 10,
             tracking_table_max_keys: 1_000_000,
-            told_topology: AdvertisedTopology::default(),
+            advertised_topology: AdvertisedTopology::default(),
             directory: PathBuf::from("."),
             stored: StoredSettings::default(),
         }
     }
 }
 
-/// Where and how clients are served.
+/// The address, ports and TLS options of the client listeners.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListenInfo {
     pub(crate) ip: IpAddr,
     /// 0 if there is no listener without TLS.
     pub(crate) port: u16,
-    /// 0 if there is none with TLS.
+    /// 0 if there is no TLS listener.
     pub(crate) tls_port: u16,
-    /// Whether clients with TLS have to show a certificate.
+    /// Whether TLS clients must present a certificate.
     pub(crate) asks_for_certificates: bool,
 }
 
 impl ListenInfo {
-    /// As a process does that is told nothing.
+    /// The values of a process that is started without options.
     pub(crate) const USUAL: ListenInfo = ListenInfo {
         ip: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
         port: 6379,
@@ -161,32 +161,32 @@ impl ListenInfo {
     };
 }
 
-/// The settings in force.
+/// Holds the current settings and applies changes to them.
 #[derive(Debug)]
 pub(crate) struct Config {
     current: RwLock<Arc<Settings>>,
     /// Held while settings are changed, so that two changes do not undo each other.
     changing: Mutex<()>,
-    /// Where clients connect to.
+    /// The addresses that clients connect to.
     listens: ListenInfo,
-    /// What shards have last told of the settings that they have.
+    /// The replicated settings as last read from a shard.
     pub(crate) of_shards: CachedShardSettings,
 }
 
-/// Names and values of the settings that shards have, as they were last told.
+/// A cache of the replicated settings, with a generation number that guards against stale updates.
 #[derive(Debug, Default)]
 pub(crate) struct CachedShardSettings(Mutex<(u64, Option<SettingValues>)>);
 
-/// Names and values.
+/// Pairs of setting name and value.
 pub(crate) type SettingValues = Vec<(String, String)>;
 
 impl CachedShardSettings {
-    /// What is known, and the mark under which a newer answer is to be kept.
+    /// Returns the current generation, under which a fresh answer is to be stored, and the cached values.
     pub(crate) fn load(&self) -> (u64, Option<SettingValues>) {
         self.0.lock().clone()
     }
 
-    /// Keeps an answer to a question that was asked at `mark`.
+    /// Caches a shard's answer, unless the cache has been invalidated since generation `mark`.
     pub(crate) fn keep(&self, mark: u64, values: &SettingValues) {
         let mut reported = self.0.lock();
         if reported.0 == mark {
@@ -194,7 +194,7 @@ impl CachedShardSettings {
         }
     }
 
-    /// Settings are changed: what was told no longer counts, nor what is being told now.
+    /// Invalidates the cached values, and any answer still in flight, after a change of settings.
     pub(crate) fn forget(&self) {
         let mut reported = self.0.lock();
         *reported = (reported.0 + 1, None);
@@ -211,7 +211,7 @@ impl Config {
         }
     }
 
-    /// The settings as they are now.
+    /// Returns a snapshot of the current settings.
     pub(crate) fn load(&self) -> Arc<Settings> {
         Arc::clone(&self.current.read())
     }
@@ -251,10 +251,10 @@ impl Config {
         Ok(())
     }
 
-    /// The settings as they would be with these.
+    /// Returns a copy of the settings with these changes, without applying them.
     ///
     /// # Errors
-    /// As Redis: the first name that is unknown, read-only, given twice, or whose value does not fit.
+    /// As in Redis, fails on the first setting that is unknown, immutable, given twice, or has an invalid value.
     pub(crate) fn changed(&self, pairs: &[(&[u8], &[u8])]) -> Result<Settings, ReplyError> {
         let mut changes: Vec<(&'static Setting, &[u8], &[u8])> = Vec::with_capacity(pairs.len());
         for (name, value) in pairs {

@@ -1,10 +1,9 @@
-//! One client's commands: gates and plans them, sends them to the shards, hands out replies in order.
+//! Executes one client's commands: admits and plans them, sends them to the shards, and returns the replies in order.
 //!
-//! How the commands come is not known here ([`requests`]); clients that speak RESP are served by [`socket`], others by
-//! way of a [`Caller`].
-//! What has come at once travels together ([`batch_builder`]); the replies are put in order and written by whoever
-//! completes them ([`output`]). The task itself reads on meanwhile, up to a bound. A command whose answer needs more
-//! than one step (WAIT, INFO, FLUSHDB over shards) waits for all before it and holds up all behind it.
+//! This module is independent of the transport ([`requests`]): [`socket`] serves RESP clients, and other clients use a
+//! [`Caller`]. Commands that arrive together form a batch ([`batch_builder`]). The task that completes a batch orders
+//! and writes its replies ([`output`]), while the connection's own task keeps reading, up to a bound. A command that
+//! takes several steps (WAIT, INFO, FLUSHDB across shards) waits for all earlier commands and delays all later ones.
 
 mod all_shards;
 mod assembly;
@@ -55,30 +54,31 @@ use output_limit::OutputGuard;
 use requests::{InputFill, Requests};
 pub(crate) use socket::run;
 
-/// Bytes that a read asks for, unless a large command is known to be coming.
+/// Size of a socket read in bytes, unless a large command is known to be arriving.
 const READ_BYTES: usize = 16 << 10;
-/// And at most.
+/// Maximum size of a socket read, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
-/// Commands are sent when so many bytes of them have gathered, although more are there.
+/// A batch is sent once it has this many bytes of commands, even if more input is available.
 const BATCH_BYTES: usize = 1 << 20;
-/// Or so many commands, fewer if the replies are expected to weigh more than this together.
+/// A batch is also sent once it has this many commands, or fewer if their replies are expected to exceed
+/// `BATCH_REPLY_BYTES`.
 const BATCH_COMMANDS: usize = 256;
 const BATCH_REPLY_BYTES: usize = 4 << 20;
 
-/// What executes the commands of one client.
+/// Executes the commands of one client.
 struct Connection {
     session: Session,
     db: Arc<DatabaseState>,
     settings: Arc<Settings>,
     builder: BatchBuilder,
-    /// The router's version that `builder` was made with.
+    /// The router version for which `builder` was created.
     version: u64,
     output: Arc<Output>,
     guard: OutputGuard,
     backlog: Backlog,
 }
 
-/// Tells when a connection has kept its thread for long enough.
+/// Detects when a connection has occupied its thread long enough and should yield.
 #[derive(Default)]
 struct TimeSlice {
     commands: u32,
@@ -87,7 +87,7 @@ struct TimeSlice {
 
 impl TimeSlice {
     const LENGTH: Duration = Duration::from_millis(5);
-    /// The clock is read once in so many commands.
+    /// The clock is read only once per this many commands.
     const STRIDE: u32 = 8;
 
     fn is_over(&mut self) -> bool {
@@ -97,35 +97,35 @@ impl TimeSlice {
     }
 }
 
-/// What came of one command.
+/// The outcome of handling one command, which tells the connection how to continue.
 enum Step {
     Taken,
-    /// The reply comes later, from something that is neither one shard's answer nor a merge of several.
+    /// The reply comes from a future, rather than from one shard's answer or a merge of several.
     Pending {
         command: Command,
         reply: BoxFuture<'static, Vec<u8>>,
-        /// It goes out even if the client wants no replies.
+        /// The reply is sent even if the client has turned replies off.
         push: bool,
-        /// The first words of the call.
+        /// The first words of the call, for the slow log.
         words: Vec<Vec<u8>>,
         /// Keys that the client may cache once it has the reply.
         reads: Vec<Bytes>,
     },
-    /// Keys are to be watched before anything else is executed.
+    /// WATCH: these keys must be registered before any later command runs.
     Watch(Vec<Vec<u8>>),
-    /// A transaction in which commands of this process stand between those of a shard.
+    /// A transaction that mixes process-local commands with commands for a shard.
     Exec(Box<PreparedTransaction>),
-    /// A command that may have to wait for another client's.
+    /// A command that may block, such as BLPOP.
     Block(Box<BlockingCall>),
     /// Admission needs the connection to wait, and then checks the same command again.
     Wait(AdmissionWait),
-    /// The client has become a user of another database.
+    /// The client has logged in as a user of another database.
     Move(DatabaseSwitch),
-    /// The command at hand has to wait for the replies to all before it; it will be looked at again.
+    /// The current command must wait for the replies to all earlier ones, and is then checked again.
     Settle,
-    /// There is no complete command.
+    /// The input holds no complete command.
     Starved,
-    /// Send what is written, then close.
+    /// Send the pending replies, then close the connection.
     Close,
 }
 
@@ -148,19 +148,20 @@ impl Connection {
         }
     }
 
-    /// Lets go of what others keep for the client.
+    /// Releases the resources that other tasks and shards hold for the client.
     fn close(&mut self) {
-        // Replies under way hold the output, but no longer the socket.
+        // In-flight batches keep the output alive, but must not keep the socket open.
         self.output.give_up();
         unwatch(self.session.take_watched(), &self.db);
     }
 
-    /// Waits until nothing is under way.
+    /// Waits until no batch is in flight.
     async fn settle(&mut self) {
         self.wait_for_batches(0).await;
     }
 
-    /// Waits until at most so many batches are under way, and sends replies meanwhile: the rest may wait for room.
+    /// Waits until at most `most` batches are in flight. Flushes replies meanwhile, because the remaining commands may
+    /// be waiting for output space.
     async fn wait_for_batches(&mut self, most: usize) {
         while self.output.unfinished() > most && !self.output.is_broken() && !self.exceeds_limit() {
             let output = &self.output;
@@ -172,7 +173,7 @@ impl Connection {
         }
     }
 
-    /// Goes on in another database. Nothing may be under way.
+    /// Switches the connection to another database. No batch may be in flight.
     fn enter(&mut self, DatabaseSwitch { to, login }: DatabaseSwitch) {
         unwatch(self.session.take_watched(), &self.db);
         self.session.enter(&to.clients, login);
@@ -210,7 +211,7 @@ impl Connection {
         exceeded
     }
 
-    /// Executes what has come; whether the connection stays open.
+    /// Executes all commands that have arrived. Returns whether the connection stays open.
     async fn execute_all(&mut self, reader: &mut impl Requests) -> bool {
         if self.version != self.db.process.router.version() {
             self.settle().await;
@@ -277,7 +278,7 @@ impl Connection {
         open
     }
 
-    /// Waits for all replies. A command about all keys must overtake nothing, and nothing may overtake it.
+    /// Waits for all replies. A whole-keyspace command must neither overtake other commands nor be overtaken.
     async fn pass_barrier(&mut self) {
         self.builder.is_barrier = false;
         self.send().await;
@@ -318,8 +319,8 @@ impl Connection {
         true
     }
 
-    /// Holds a call for as long as it must wait; whether it need not, though there is a pause. `None` if the client has gone
-    /// away meanwhile: nobody wants the call any more.
+    /// Suspends a call until the pause ends. Returns `Some(true)` at once if the call is exempt, `Some(false)` after
+    /// the pause, and `None` if the client has disconnected.
     async fn wait_for_pause(&mut self, reader: &mut impl Requests, held: PausedCall) -> Option<bool> {
         if held.only_reads(&self.db).await {
             return Some(true);
@@ -328,7 +329,7 @@ impl Connection {
         client.set(ClientFlags::BLOCKED, true);
         let db = Arc::clone(&self.db);
         let over = async move { db.pause.over(held.command).await };
-        let waited = self.unless_gone(reader, Box::pin(over)).await;
+        let waited = self.unless_disconnected(reader, Box::pin(over)).await;
         client.set(ClientFlags::BLOCKED, false);
         waited.map(|()| false)
     }
@@ -338,14 +339,14 @@ impl Connection {
         self.builder.bytes() >= BATCH_BYTES || self.builder.commands() >= light
     }
 
-    /// Waits until the batches before the newest are answered and the client takes its replies: a long pipeline of small
-    /// commands may ask for much.
+    /// Backpressure: waits until all batches but the newest are answered and the client is reading its replies. A long
+    /// pipeline of small commands can request a lot of data.
     async fn keep_up(&mut self) {
         self.wait_for_batches(1).await;
         self.wait_for_reader().await;
     }
 
-    /// Waits while the client has so many replies before it that no more are to be made. Closes it if it takes none.
+    /// Waits while the client has too many unread replies for more to be produced. Closes a client that reads none.
     async fn wait_for_reader(&mut self) {
         while !self.backlog.allows(self.output.waiting_bytes()) {
             if self.output.is_broken() || self.exceeds_limit() {
@@ -361,20 +362,21 @@ impl Connection {
         }
     }
 
-    /// Sends what has gathered; waits for room first where a shard is behind.
+    /// Sends the current batch, first waiting for capacity if a shard's link is full.
     async fn send(&mut self) {
         if let Some(link) = self.builder.full_link() {
-            // When there is none in time, the commands are answered by the link as out of time.
+            // If the link stays full, send anyway: it answers the commands with a timeout error.
             let waited = tokio::time::timeout_at(self.db.process.router.deadline(), link.room()).await;
             if waited.is_err() {
-                tracing::debug!(shard = %link.shard(), "no room in time");
+                tracing::debug!(shard = %link.shard(), "timed out waiting for capacity on the link");
             }
         }
         self.read_from_followers().await;
         self.builder.send(&mut self.session, &self.output, &self.db);
     }
 
-    /// Sends what has gathered, waits until all of it is answered, then for this reply. False if the client has gone away.
+    /// Sends the current batch, waits for all earlier replies, then awaits and writes this one. Returns false if the
+    /// connection must close.
     async fn answer_later(
         &mut self,
         reader: &mut impl Requests,
@@ -389,12 +391,12 @@ impl Connection {
         self.settle().await;
         let started = Instant::now();
         let flight = self.session.begin_flight(reads, false);
-        let Some(mut reply) = self.unless_gone(reader, reply).await else { return false };
+        let Some(mut reply) = self.unless_disconnected(reader, reply).await else { return false };
         script_report::extract(&mut reply, 0, &self.db, self.session.client());
         self.db.diagnostics.monitors.show_scripts();
         let failed = self.db.stats.reply(&reply);
         audit::outcome(&self.db, self.session.client(), command, &reply);
-        // The client has asked to wait for replicas: as with BLPOP, that time is no latency.
+        // As with BLPOP, time that the client has asked to wait does not count as latency.
         let waits = matches!(command, Command::Proxy(ProxyCommand::Wait | ProxyCommand::Waitaof));
         let took = if waits { Duration::ZERO } else { started.elapsed() };
         self.db.stats.executed(command, 1, took, u64::from(failed));
@@ -409,7 +411,7 @@ impl Connection {
             });
         }
         self.output.release();
-        // CLIENT KILL may have ended itself too.
+        // A CLIENT KILL may have included its own connection.
         !self.session.client().flags().contains(ClientFlags::CLOSE_AFTER_REPLY)
     }
 
@@ -425,9 +427,10 @@ impl Connection {
         }
     }
 
-    /// Waits for a reply and reads a little on meanwhile, to notice when the client goes away: nobody would end a
-    /// blocked command for it. A client that only says it has nothing more to send still gets other replies.
-    async fn unless_gone<T>(
+    /// Awaits a reply while reading a bounded amount of input, in order to detect a disconnect, since nothing else
+    /// would end a blocked command. Returns `None` in that case. A client that half-closes its connection while not
+    /// blocked still gets its reply.
+    async fn unless_disconnected<T>(
         &mut self,
         reader: &mut impl Requests,
         mut reply: BoxFuture<'static, T>,

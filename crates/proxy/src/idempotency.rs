@@ -1,9 +1,10 @@
-//! Commands under an idempotency key: a client that got no reply sends them again, and they are executed once.
+//! Attaches idempotency keys to commands, so that a client can retry after a lost reply and the command still executes
+//! once.
 //!
-//! The shard remembers (`ExecuteOnce` in the engine), as the client may come back through another process. Here a key is
-//! taken for the next command, put around whatever record that becomes, and refused where it would promise too much. A
-//! command that several shards execute has the key on each of them, so what one of them has done is not repeated while the
-//! others catch up.
+//! The shard stores the reply (`ExecuteOnce` in the engine), because the retry may arrive through another process.
+//! This module takes the key for the next command, wraps the command's record with it, and rejects it where the
+//! guarantee cannot be kept. A multi-shard command carries the key to each shard, so a retry executes only on the
+//! shards that have not applied it yet.
 
 use std::ops::RangeInclusive;
 
@@ -12,18 +13,19 @@ use meridian_topology::Format;
 
 use crate::{DatabaseState, session::Session};
 
-/// Bytes that a key may have.
+/// Allowed length of a key, in bytes.
 const LENGTH: RangeInclusive<usize> = 1..=255;
-/// From this format of the cluster on all replicas know such commands.
+/// The first cluster format in which all replicas support idempotency keys.
 const KNOWN: Format = Format(EngineCommand::ExecuteOnce.spec().format as u32);
 
-/// A key as the shards have it: its place in the request first, as every command of a pipeline has one of its own.
+/// A key as the shards store it: prefixed with the command's index in the request, so that each command of a pipeline
+/// has its own key.
 pub(crate) type IdempotencyKey = Box<[u8]>;
 
-/// The key of the command in that place of a request.
+/// Builds the key for the command at index `place` of a request.
 ///
 /// # Errors
-/// If it is too long or empty.
+/// Fails if `text` is empty or too long.
 pub(crate) fn key(text: &[u8], place: u32) -> Result<IdempotencyKey, ReplyError> {
     if !LENGTH.contains(&text.len()) {
         return Err(ReplyError::KEY_LENGTH);
@@ -31,20 +33,20 @@ pub(crate) fn key(text: &[u8], place: u32) -> Result<IdempotencyKey, ReplyError>
     Ok([&place.to_le_bytes()[..], text].concat().into())
 }
 
-/// What is put around a record.
+/// The idempotency key and retention time that wrap a command's record.
 #[derive(Clone, Debug)]
 pub(crate) struct IdempotencyEnvelope {
     key: IdempotencyKey,
     keep_ms: u64,
-    /// See [`wire::Once::whole`].
+    /// The fingerprint of the whole command, if the record is one shard's share of it. See [`wire::Once::whole`].
     pub(crate) whole: Option<u128>,
 }
 
 impl IdempotencyEnvelope {
-    /// For a command that writes.
+    /// Creates the envelope for a write command.
     ///
     /// # Errors
-    /// If there may be replicas that would not understand it.
+    /// Fails if the cluster format is too old, so that some replicas may not support idempotency keys.
     pub(crate) fn new(key: IdempotencyKey, db: &DatabaseState) -> Result<IdempotencyEnvelope, ReplyError> {
         if db.process.router.map().format < KNOWN {
             return Err(ReplyError::KEY_TOO_EARLY);
@@ -56,16 +58,17 @@ impl IdempotencyEnvelope {
         })
     }
 
-    /// Puts the last record, which begins at `start`, under the key.
+    /// Wraps the last record, which begins at `start`, in this envelope.
     pub(crate) fn put(&self, records: &mut Vec<u8>, start: usize) {
         wire::Once { key: &self.key, keep_ms: self.keep_ms, whole: self.whole }.put(records, start);
     }
 }
 
-/// Takes the key that the client has given for this command. Nothing for what does not write: that can be done again.
+/// Consumes the idempotency key that the client set for this command. Returns `None` if there is no key, or if the
+/// command does not write and is therefore safe to retry.
 ///
 /// # Errors
-/// If the command cannot have one.
+/// Fails if the command may block, or the cluster format is too old.
 pub(crate) fn take(
     session: &mut Session,
     db: &DatabaseState,

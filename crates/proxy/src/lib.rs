@@ -1,8 +1,9 @@
-//! What Redis clients speak to: the listener, the connections, and the commands answered without asking a shard.
+//! Serves Redis clients: listeners, connections, and the commands that are answered without a shard.
 //!
-//! A connection is one task ([`connection`]): it reads, parses all complete commands, lets each through the gates
-//! ([`admission`]), and either answers it here ([`commands`]) or hands it to the shards. What all connections share is in
-//! [`ProcessState`] (settings, the router) and in one [`DatabaseState`] per database (users, clients, channels, counters).
+//! Each connection is one task ([`connection`]). It reads from the socket, parses all complete commands, runs the
+//! admission checks on each ([`admission`]), and either answers it locally ([`commands`]) or routes it to the shards.
+//! Shared state lives in [`ProcessState`] (settings, the router) and in one [`DatabaseState`] per database (users,
+//! clients, channels, counters).
 
 mod admission;
 mod auth;

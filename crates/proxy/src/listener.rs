@@ -1,52 +1,53 @@
-//! How a client has come in, and so what it is told of the cluster.
+//! Describes the kinds of client listener, which determine the cluster topology that a client is shown.
 
-/// What a listener is to its clients.
+/// The role that a listener presents to its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ListenerKind {
-    /// One server that takes all commands and forwards those for shards that others lead.
+    /// A single server that accepts all commands and forwards them to the shard leaders.
     #[default]
     Proxy,
-    /// A node of a Redis Cluster: it sends clients to the leader of a slot by `MOVED`.
+    /// A Redis Cluster node: it redirects clients to a slot's leader with `MOVED`.
     Cluster,
-    /// The second address of a cluster listener of the same name. A node that is a master there is a replica here, of another
-    /// master whose shards it follows.
+    /// The second address of the cluster listener of the same name. A node that is a master there appears here as a
+    /// replica of another master, whose shards it follows.
     Replica,
 }
 
 /// A listener as its clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listener {
-    /// Its clients are told the addresses of the listeners of this name at the other nodes. Empty: the usual ones.
+    /// Clients are given the addresses of the other nodes' listeners of this name. Empty for the default listener.
     pub name: String,
-    /// What it is to them.
+    /// The role that the listener presents to its clients.
     pub kind: ListenerKind,
 }
 
 impl Listener {
-    /// Whether its clients know the cluster.
+    /// Whether the listener's clients are cluster-aware.
     pub(crate) fn is_cluster(&self) -> bool {
         self.kind != ListenerKind::Proxy
     }
 
-    /// The name under which the cluster map has its address.
+    /// The name under which the cluster map stores this listener's address.
     pub fn name_in_map(&self) -> String {
         if self.kind == ListenerKind::Replica { replica_listener(&self.name) } else { self.name.clone() }
     }
 }
 
-/// The name in the cluster map of the replica listener that belongs to a cluster listener. No setting can give such a name.
+/// The name in the cluster map of a cluster listener's replica listener. It cannot collide with a configured name.
 pub(crate) fn replica_listener(name: &str) -> String {
     format!("{name}/replica")
 }
 
-/// What clients of listeners that forward are answered when they ask for the nodes of a cluster.
+/// The topology that proxy listeners report when a client asks for the cluster's nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AdvertisedTopology {
-    /// One node has all slots, and the others are its replicas. So whoever asks every master counts each key once.
+    /// One node owns all slots and the others are its replicas, so a client that queries every master counts each key
+    /// once.
     #[default]
     Single,
-    /// The leaders with their slots.
+    /// The shard leaders with their slots.
     Leaders,
-    /// There is no cluster.
+    /// The server reports that it is not a cluster.
     None,
 }

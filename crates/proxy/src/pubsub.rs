@@ -1,16 +1,16 @@
-//! Channels: who in this process subscribes to what, and how a message gets to them.
+//! Keeps this process's pub/sub subscriptions and delivers messages to the subscribers.
 //!
-//! A message is handed to subscribers by whoever brings it: it is put behind what goes out to the client already, and
-//! what the socket does not take waits. A subscriber that does not read is closed at the limit for such clients
-//! (`client-output-buffer-limit pubsub`); it never holds up the publisher or another subscriber.
+//! The task that brings a message appends it to each subscriber's output; bytes that the socket does not accept are
+//! buffered. A subscriber that does not read is disconnected at `client-output-buffer-limit pubsub`, so it never
+//! blocks the publisher or another subscriber.
 //!
-//! **What PUBLISH answers**: how many subscribers in the whole cluster the message was handed to, a client once for its
-//! channel and once for every pattern of its that matches. A process that does not answer within a second counts for
-//! none. A message is handed over at most once; messages of one client on one channel keep their order.
+//! **The reply of PUBLISH** is the number of deliveries in the whole cluster: a client counts once for the channel and
+//! once for each of its matching patterns. A process that does not answer within a second counts as zero. Delivery is
+//! at most once, and the messages of one client on one channel keep their order.
 //!
-//! **What SUBSCRIBE promises**: a message that is published after its reply, at a node that can be reached, arrives.
+//! **The guarantee of SUBSCRIBE**: a message that is published after the reply, on a reachable node, is delivered.
 //!
-//! A client that publishes to itself gets the message behind the reply.
+//! A client that publishes to itself receives the message after the reply.
 
 pub(crate) mod leaders;
 mod own;
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use meridian_command::{Protocol, ReplyWriter, Steps};
 use meridian_router::{
     Router,
-    pubsub::{Deliver, HubClient, Message, ChannelSpace},
+    pubsub::{ChannelSpace, Deliver, HubClient, Message},
 };
 use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
@@ -33,10 +33,10 @@ use crate::{clients::Client, config::Config, connection::Output, stats::counters
 
 pub(crate) use own::ClientSubscriptions;
 
-/// The channels as this process sees them.
+/// The pub/sub state of one database in this process.
 #[derive(Debug)]
 pub(crate) struct PubSub {
-    /// Channels mean nothing outside of it.
+    /// Channels are scoped to this database.
     pub(crate) database: DatabaseId,
     pub(crate) table: Arc<Subscriptions>,
     pub(crate) follower: Arc<HubClient>,
@@ -44,14 +44,14 @@ pub(crate) struct PubSub {
 }
 
 impl PubSub {
-    /// The channels of the first database.
+    /// Creates the pub/sub state of the default database.
     pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<Stats>) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
         let follower = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
         PubSub::with(DatabaseId::DEFAULT, all, follower, config, stats)
     }
 
-    /// Those of another.
+    /// Creates the pub/sub state of another database in the same process.
     pub(crate) fn of(&self, database: DatabaseId, config: Arc<Config>, stats: Arc<Stats>) -> PubSub {
         PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.follower), config, stats)
     }
@@ -75,7 +75,7 @@ impl Drop for PubSub {
     }
 }
 
-/// Who subscribes to what in which database.
+/// The subscription table of each database.
 #[derive(Debug, Default)]
 struct AllSubscriptions(RwLock<HashMap<DatabaseId, Arc<Subscriptions>>>);
 
@@ -104,13 +104,13 @@ impl Deliver for AllSubscriptions {
 pub(crate) struct Subscriber {
     pub(crate) client: Arc<Client>,
     pub(crate) output: Arc<Output>,
-    /// Messages that it has published itself: they follow the reply.
+    /// Messages that the client published to itself. They are sent after the reply.
     own: Mutex<Vec<u8>>,
 }
 
 type Subscribers = BTreeMap<u64, Arc<Subscriber>>;
 
-/// Who subscribes to what.
+/// The subscribers of each channel, pattern and shard channel of one database.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     names: RwLock<SubscribedNames>,
@@ -163,7 +163,7 @@ impl Subscriptions {
         }
     }
 
-    /// What these clients subscribe to.
+    /// The subscriptions of these clients, as client id, namespace and name.
     pub(crate) fn names_of(&self, clients: &BTreeSet<u64>) -> Vec<(u64, ChannelSpace, Bytes)> {
         let table = self.names.read();
         let mut found = Vec::new();
@@ -176,13 +176,13 @@ impl Subscriptions {
         found
     }
 
-    /// How many names of a space have subscribers in this process.
+    /// The number of names in a namespace that have subscribers in this process.
     pub(crate) fn count(&self, space: ChannelSpace) -> usize {
         self.names.read().of(space).len()
     }
 }
 
-/// A message in both protocols, made when first needed.
+/// A message's RESP2 and RESP3 encodings, each built on first use.
 struct EncodedMessage<'a> {
     message: &'a Message,
     pattern: Option<&'a [u8]>,
@@ -263,7 +263,7 @@ impl Subscriptions {
                 if steps.glob(pattern, &message.channel, false) {
                     count += self.hand(subscribers, EncodedMessage::new(message, Some(pattern)), publisher);
                 } else if steps.is_exhausted() {
-                    // They may have missed the message. A closed connection tells them so.
+                    // These subscribers may have missed the message. Closing the connection tells them so.
                     tracing::info!("closed: the patterns of subscribers take too long to match");
                     subscribers.values().for_each(|subscriber| subscriber.client.kill());
                 }
@@ -272,12 +272,12 @@ impl Subscriptions {
         count
     }
 
-    /// How many clients of this process subscribe to a name.
+    /// The number of clients of this process that subscribe to a name.
     pub(crate) fn census(&self, space: ChannelSpace, channel: &[u8]) -> u64 {
         self.names.read().of(space).get(channel).map_or(0, |subscribers| subscribers.len() as u64)
     }
 
-    /// The names that they subscribe to.
+    /// All names in a namespace that clients of this process subscribe to.
     pub(crate) fn all_names(&self, space: ChannelSpace) -> Vec<Bytes> {
         self.names.read().of(space).keys().cloned().collect()
     }

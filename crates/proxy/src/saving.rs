@@ -1,11 +1,11 @@
-//! Snapshot files: SAVE and BGSAVE write them, SYNC sends them to whoever keeps them elsewhere.
+//! Produces RDB snapshots: SAVE and BGSAVE write them to a file, and SYNC streams them to a client.
 
 use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
-use meridian_router::{DatabaseExportError, DatabaseExport, DatabasePart, Router};
+use meridian_router::{DatabaseExport, DatabaseExportError, DatabasePart, Router};
 use meridian_rt::{
     blocking::offload,
     clock::{Instant, wall_micros},
@@ -17,14 +17,14 @@ use parking_lot::Mutex;
 /// The name of the file, as in Redis.
 pub(crate) const FILE: &str = "dump.rdb";
 
-/// What INFO tells of snapshot files.
+/// The snapshot status that INFO reports.
 #[derive(Clone, Debug)]
 pub(crate) struct SaveStatus {
-    /// Since when one is being written.
+    /// When the running save started, if there is one.
     pub(crate) since: Option<Instant>,
-    /// When the last one was finished, or the process has started, in seconds since 1970.
+    /// When the last save finished, or else when the process started, in Unix seconds.
     pub(crate) at_s: u64,
-    /// How long the last one took, in seconds, if there was one.
+    /// Duration of the last successful save in seconds, if there was one.
     pub(crate) took_s: Option<u64>,
     pub(crate) failed: bool,
     pub(crate) count: u64,
@@ -42,12 +42,12 @@ impl Default for SnapshotSaver {
 }
 
 impl SnapshotSaver {
-    /// What there is to tell.
+    /// The current status.
     pub(crate) fn saved(&self) -> SaveStatus {
         self.0.lock().clone()
     }
 
-    /// Begins a file, unless one is being written.
+    /// Starts a save. Returns `None` if one is already running.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<SaveInProgress> {
         let mut saved = self.0.lock();
         if saved.since.is_some() {
@@ -58,12 +58,12 @@ impl SnapshotSaver {
     }
 }
 
-/// A file that is being written. It has failed if this is dropped.
+/// A running save. Dropping it before it completes marks the save as failed.
 #[derive(Debug)]
 pub(crate) struct SaveInProgress(Arc<SnapshotSaver>);
 
 impl SaveInProgress {
-    /// Writes the first database into [`FILE`] in this directory, in place of the one that is there.
+    /// Writes the default database to [`FILE`] in `directory`, replacing any existing file.
     pub(crate) async fn write(self, router: &Router, directory: &Path) -> Result<(), String> {
         let path = directory.join(FILE);
         let written = write_file(router, &path).await;
@@ -90,27 +90,27 @@ impl Drop for SaveInProgress {
     }
 }
 
-/// A snapshot file in the making, as a Redis reads it.
+/// A snapshot of a database in Redis's RDB format, produced chunk by chunk.
 pub struct Snapshot {
     copy: DatabaseExport,
-    /// Gone once the end was given out.
+    /// `None` once the last chunk was returned.
     writer: Option<RdbWriter>,
     begun: bool,
     without_keys: bool,
-    /// How many keys were given out.
+    /// The number of keys returned so far.
     pub keys: u64,
 }
 
 impl Snapshot {
-    /// Begins to copy a database, as it is at this moment on all of its shards.
+    /// Starts a copy of the database's current state on all its shards.
     ///
     /// # Errors
-    /// If a shard has no leader for some seconds.
+    /// Fails if a shard has no leader for several seconds.
     pub async fn begin(router: &Router, database: DatabaseId) -> Result<Snapshot, DatabaseExportError> {
         Snapshot::of_shards(router, database, None).await
     }
 
-    /// The same of `only` these shards, if some are given.
+    /// Like `begin`, but restricted to the shards in `only`, if given.
     pub(crate) async fn of_shards(
         router: &Router,
         database: DatabaseId,
@@ -121,15 +121,15 @@ impl Snapshot {
         Ok(Snapshot { copy, writer, begun: false, without_keys: false, keys: 0 })
     }
 
-    /// Only libraries of functions are wanted.
-    pub(crate) fn leave_keys_out(&mut self) {
+    /// Omits the keys, so that the snapshot contains only function libraries.
+    pub(crate) fn omit_keys(&mut self) {
         self.without_keys = true;
     }
 
-    /// The next piece of the file, of about a megabyte at most; `None` behind its end.
+    /// Returns the next chunk of the file, at most about a megabyte, or `None` at the end.
     ///
     /// # Errors
-    /// If a shard's leader is lost. Then what was given out is of no use.
+    /// Fails if a shard loses its leader. The chunks returned so far are then useless.
     pub async fn next(&mut self) -> Result<Option<Bytes>, DatabaseExportError> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         if !self.begun {
@@ -147,13 +147,13 @@ impl Snapshot {
     }
 }
 
-/// Writes the first database to a file. Whoever reads the file sees the old one or the whole new one. Returns how many keys
-/// it has.
+/// Writes the default database to a file and returns the number of keys. The file is replaced atomically: readers see
+/// the old one or the complete new one.
 async fn write_file(router: &Router, path: &Path) -> Result<u64, String> {
     let partial = path.with_extension(format!("{}.partial", std::process::id()));
     let result = write_partial(router, &partial, path).await;
     if result.is_err() {
-        // It may never have been made.
+        // The temporary file may never have been created.
         let _ = offload(move || RealDisk.remove(&partial)).await;
     }
     result

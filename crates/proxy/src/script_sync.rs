@@ -1,13 +1,15 @@
-//! Scripts that one shard knows and another does not.
+//! Copies a script to a shard that lacks it from a shard that has it.
 //!
-//! SCRIPT LOAD tells all shards, but EVAL only the one that runs it; in Redis either makes a script known for good. So a
-//! call by SHA-1 that goes to a shard of which this process does not know that it has the script first asks it, and then
-//! the others, and tells it the text. Of what is known to be there nothing is asked: a script costs one question per shard
-//! and process. Such a call can still find its script gone, where it was flushed meanwhile and run elsewhere again:
-//! then the shard is told, and called once more. It is known by the shard's own words: a script may answer `NOSCRIPT` itself,
-//! and must not run twice.
+//! SCRIPT LOAD reaches all shards, but EVAL caches a script only on the shard that runs it. In Redis either makes the
+//! script available to later calls. So before a call by SHA-1 goes to a shard that is not known to have the script,
+//! this process checks that shard, then the others, and sends it the source. The result is cached, so a script costs
+//! one check per shard and process.
 //!
-//! Where a database has one shard there is nobody to ask.
+//! The script can still be missing, if it was flushed in the meantime and then run on another shard. In that case it
+//! is copied again and the call is retried once. This case is recognized by the shard's exact error text, because a
+//! script may itself return `NOSCRIPT` and must not run twice.
+//!
+//! A database with a single shard needs none of this.
 
 use std::collections::BTreeSet;
 
@@ -19,10 +21,10 @@ use meridian_router::{Link, Router, ShardCall, Table};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
-/// So many are known at most; then all are forgotten, and asked for anew.
+/// Maximum number of cached entries. When it is reached, the cache is cleared and the shards are checked again.
 const PRESENCE_ENTRIES_MAX: usize = 100_000;
 
-/// Which shards were found to know which scripts.
+/// Caches which shards are known to have which scripts.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptPresence {
     known: Mutex<BTreeSet<(ShardId, Vec<u8>)>>,
@@ -47,46 +49,47 @@ impl ScriptPresence {
 pub(crate) struct ScriptCall<'a> {
     pub(crate) table: &'a Table,
     pub(crate) database: DatabaseId,
-    /// The link that it goes to.
+    /// The index of the link to the target shard.
     pub(crate) link: usize,
     pub(crate) sha: &'a [u8],
 }
 
 impl ScriptCall<'_> {
-    /// Whether the shard may have to be told the script first.
+    /// Whether the script may have to be copied to the shard first.
     pub(crate) fn is_in_doubt(&self, known: &ScriptPresence) -> bool {
         self.has_others() && !known.has(self.table.link(self.link).shard(), self.sha)
     }
 
-    /// Whether there are other shards that may know it. What is no SHA-1 is known to nobody.
+    /// Whether other shards may have the script. False if `sha` is not as long as a SHA-1.
     pub(crate) fn has_others(&self) -> bool {
         self.sha.len() == 40 && self.table.owners(self.database).len() > 1
     }
 
-    /// Sees to it that the shard knows the script if any shard does.
+    /// Ensures that the target shard has the script if any shard has it.
     ///
     /// # Errors
-    /// If one of the shards that had to be asked does not answer.
+    /// Fails if a shard whose answer is needed does not reply.
     pub(crate) async fn sync_script(
         &self,
         router: &Router,
         known: &ScriptPresence,
     ) -> Result<(), ReplyError> {
         let here = self.table.link(self.link);
-        if text_at(router, here, self.database, self.sha).await?.is_none() {
+        if fetch_script(router, here, self.database, self.sha).await?.is_none() {
             let others = self.table.owners(self.database).filter(|link| *link != self.link);
-            let asked = others.map(|link| text_at(router, self.table.link(link), self.database, self.sha));
+            let asked =
+                others.map(|link| fetch_script(router, self.table.link(link), self.database, self.sha));
             let (mut found, mut failed) = (None, None);
             for answer in join_all(asked).await {
                 match answer {
-                    Ok(Some(told)) => found = Some(told),
+                    Ok(Some(reported)) => found = Some(reported),
                     Ok(None) => {}
                     Err(error) => failed = Some(error),
                 }
             }
             let Some((loaded, text)) = found else { return failed.map_or(Ok(()), Err) };
-            let told = [&b"0"[..], b"1"][usize::from(loaded)];
-            let args = [told, &text[..]].into_iter();
+            let reported = [&b"0"[..], b"1"][usize::from(loaded)];
+            let args = [reported, &text[..]].into_iter();
             let reply = call(router, here, self.database, EngineCommand::ScriptLearn, args).await?;
             if reply != b"+OK\r\n" {
                 return Err(ReplyError::INTERNAL_MALFORMED);
@@ -97,11 +100,11 @@ impl ScriptCall<'_> {
     }
 }
 
-/// Whether a shard has been told a script by SCRIPT LOAD, and its text.
+/// Fetches a script from a shard: whether it was loaded by SCRIPT LOAD, and its source. `None` if the shard lacks it.
 ///
 /// # Errors
-/// If it does not answer.
-pub(crate) async fn text_at(
+/// Fails if the shard does not answer, or its reply is malformed.
+pub(crate) async fn fetch_script(
     router: &Router,
     link: &Link,
     database: DatabaseId,
@@ -123,14 +126,14 @@ pub(crate) fn is_missing(reply: &[u8]) -> bool {
     reply.strip_prefix(b"-").and_then(|line| line.strip_suffix(b"\r\n")) == Some(ReplyError::NO_SCRIPT.line())
 }
 
-/// Whether one of several replies may say so.
+/// Whether any of these concatenated replies may be the shard's `NOSCRIPT` error.
 pub(crate) fn may_be_missing(replies: &[u8]) -> bool {
     let error = ReplyError::NO_SCRIPT;
     replies.windows(error.line().len()).any(|window| window == error.line())
 }
 
-/// Tells a shard a script, if others know it, and calls it: `record` is the whole call, and `logged` whether every replica
-/// executes it.
+/// Copies a script to the shard if another shard has it, then calls it. `record` is the encoded call, and `logged`
+/// says whether it goes through the Raft log, so that every replica executes it.
 pub(crate) async fn call_script(
     router: &Router,
     known: &ScriptPresence,
@@ -154,10 +157,10 @@ pub(crate) async fn call_script(
     })
 }
 
-/// Calls a command of one shard.
+/// Executes one command on one shard and returns its reply.
 ///
 /// # Errors
-/// If the shard does not answer.
+/// Fails if the shard does not answer.
 pub(crate) async fn call<'a>(
     router: &Router,
     link: &Link,

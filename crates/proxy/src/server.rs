@@ -1,4 +1,4 @@
-//! The listener: accepts connections, refuses those beyond the limit, and drains them all at the end.
+//! Runs the Redis listeners: accepts connections, rejects those over the limit, and drains all at shutdown.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use meridian_rt::{
     clock::Instant,
     net::{
         TcpStream,
-        tls::{Accepted, Credentials, Listener as SocketListener, ListenEndpoint, Protocol},
+        tls::{Accepted, Credentials, ListenEndpoint, Listener as SocketListener, Protocol},
     },
 };
 use thiserror::Error;
@@ -31,19 +31,20 @@ use crate::{
 use meridian_router::Router;
 use meridian_topology::DatabaseId;
 
-/// How often idle clients are looked for, rates are measured, and others are told which clients are here.
+/// How often to close idle clients, sample rates, and announce this process's clients to the other processes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a failed accept: out of file descriptors, accepting at once would only spin.
+/// Backoff after a failed accept. Without free file descriptors an immediate retry would only spin.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long connections that were told to close at once may take to do so.
+/// How long to wait for killed connections to close.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a refused connection may take to receive the reason.
+/// Timeout for sending the error to a rejected connection.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node that has handed its leaders over goes on serving while clients of a cluster listener are connected.
+/// How long a node keeps serving after its leadership transfers, while clients of a cluster listener are still
+/// connected.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Nobody can listen on the address.
+/// Binding a listener to its address failed.
 #[derive(Debug, Error)]
 #[error("cannot listen on {address}: {source}")]
 pub struct BindError {
@@ -51,28 +52,29 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// What a server is made of.
+/// The settings and services that a server needs.
 pub struct ServerOptions {
-    /// Its address is replaced by the one that is listened on.
+    /// The address in it is replaced by the actual listening address.
     pub identity: Identity,
     pub settings: Settings,
     pub cluster: Arc<dyn ClusterView>,
-    /// The way to the shards.
+    /// Routes commands to the shards.
     pub router: Arc<Router>,
     pub audit: Audit,
 }
 
-/// Listeners for Redis clients, and what their connections share.
+/// The listeners for Redis clients, and the state that their connections share.
 #[derive(Debug)]
 pub struct Server {
     listeners: Vec<SocketListener>,
-    /// What each of them is to its clients.
+    /// The name and kind of each entry of `listeners`, in the same order.
     client_listeners: Vec<Arc<Listener>>,
     db: Arc<DatabaseState>,
 }
 
 impl Server {
-    /// Serves the clients of these listeners, of which there is one at least. Must be called in a runtime.
+    /// Creates a server for these listeners, of which there must be at least one. Must be called within a Tokio
+    /// runtime.
     pub fn new(listeners: Vec<SocketListener>, options: ServerOptions) -> Server {
         let (tls, plain): (Vec<&SocketListener>, Vec<&SocketListener>) =
             listeners.iter().partition(|listener| listener.tls().is_some());
@@ -99,13 +101,13 @@ impl Server {
         Server { listeners, client_listeners, db }
     }
 
-    /// Serves the clients of one more listener.
+    /// Adds another listener.
     pub fn add_listener(&mut self, socket: SocketListener, listener: &Arc<Listener>) {
         self.listeners.push(socket);
         self.client_listeners.push(Arc::clone(listener));
     }
 
-    /// What its clients share, for listeners of other protocols.
+    /// The state of the default database, for listeners of other protocols.
     pub fn default_database(&self) -> &Arc<DatabaseState> {
         &self.db
     }
@@ -116,8 +118,9 @@ impl Server {
         &self.db
     }
 
-    /// Serves until `drain` is cancelled, and a moment longer after [`ProcessState::begin_redirecting_clients`]. Then nobody new is accepted, commands under way are finished and answered,
-    /// and whoever is not done after `shutdown-timeout` is cut off.
+    /// Serves until `drain` is cancelled, and briefly longer after [`ProcessState::send_clients_away`]. Then it stops
+    /// accepting connections, finishes and answers in-flight commands, and closes the connections that remain after
+    /// `shutdown-timeout`.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
             let Server { listeners, client_listeners, db } = self;
@@ -176,13 +179,13 @@ impl Server {
 /// The clients of cluster listeners.
 struct ClusterClients {
     connections: TaskTracker,
-    /// `None` without such a listener.
+    /// Notified of leader changes. `None` if there is no cluster listener.
     leaders: Option<watch::Receiver<()>>,
 }
 
 impl ClusterClients {
-    /// Gives them time to get `MOVED` for the slots that were handed over, and to leave. Some libraries fail a command whose
-    /// connection closes instead of retrying it at another node.
+    /// Gives the clients time to receive `MOVED` for the slots whose leadership was transferred, and to disconnect.
+    /// Some libraries fail a command when its connection closes, instead of retrying it on another node.
     async fn linger(&self, db: &DatabaseState) {
         self.connections.close();
         let longest =
@@ -190,38 +193,37 @@ impl ClusterClients {
         if db.process.is_leaving() && tokio::time::timeout(longest, self.connections.wait()).await.is_err() {
             tracing::debug!(
                 connections = self.connections.len(),
-                "cluster clients have not left by themselves"
+                "cluster clients did not disconnect in time"
             );
         }
     }
 }
 
-/// Listens at this place.
+/// Binds a listener.
 ///
 /// # Errors
-/// If that is not possible.
+/// Fails if the address cannot be bound.
 pub async fn listen(place: impl Into<ListenEndpoint>) -> Result<SocketListener, BindError> {
     let place = place.into();
     let address = place.address;
     SocketListener::bind(place).await.map_err(|source| BindError { address, source })
 }
 
-/// The next connection of any of the listeners, of which there is one at least. Nothing is lost if it is dropped before it
-/// is done.
+/// Accepts the next connection on any of the listeners, of which there must be at least one. Cancel safe.
 ///
 /// # Errors
-/// If the system has no connection to give, as without free descriptors.
+/// Fails if the operating system's accept fails, for example without free file descriptors.
 pub async fn accept_any(listeners: &[SocketListener]) -> io::Result<(Accepted, SocketAddr)> {
     accept_next(listeners).await.0
 }
 
-/// The same, with the place of the listener.
+/// Like `accept_any`, but also returns the index of the listener.
 async fn accept_next(listeners: &[SocketListener]) -> (io::Result<(Accepted, SocketAddr)>, usize) {
     let (accepted, at, _) = select_all(listeners.iter().map(|listener| Box::pin(listener.accept()))).await;
     (accepted, at)
 }
 
-/// Whether other machines can connect to it.
+/// Whether other machines can connect to the listener.
 fn is_beyond_loopback(listener: &SocketListener) -> bool {
     !listener.address().ip().to_canonical().is_loopback()
 }
@@ -260,11 +262,11 @@ fn accept(
     let local = match prepared.and_then(|()| socket.local_addr()) {
         Ok(local) => local,
         Err(error) => {
-            tracing::debug!(%error, %peer, "a connection was gone before it was served");
+            tracing::debug!(%error, %peer, "connection closed before it was served");
             return;
         }
     };
-    if db.keeps_out(peer.ip(), local.ip()) {
+    if db.rejects_in_protected_mode(peer.ip(), local.ip()) {
         connections.spawn(deny(accepted));
         return;
     }
@@ -290,11 +292,11 @@ async fn refuse(accepted: Accepted) {
         stream.shutdown().await.ok()
     };
     if !matches!(tokio::time::timeout(REFUSE_TIMEOUT, refusal).await, Ok(Some(()))) {
-        tracing::debug!("a refused connection did not take the reason");
+        tracing::debug!("could not send the error to a rejected connection");
     }
 }
 
-/// Tells a client of another machine why it is not let in.
+/// Rejects a remote client with the protected mode error.
 async fn deny(accepted: Accepted) {
     let mut reply = Vec::new();
     ReplyError::PROTECTED.write(&mut reply);
@@ -302,15 +304,15 @@ async fn deny(accepted: Accepted) {
         let mut stream = accepted.open(Protocol::Redis, &reply).await?;
         stream.write_all(&reply).await.ok()?;
         stream.shutdown().await.ok()?;
-        // With a command unread the system would reset the connection, and the client might not see the reason.
+        // Closing with unread input would reset the connection, and the client might not see the error.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok()
     };
     if !matches!(tokio::time::timeout(REFUSE_TIMEOUT, refusal).await, Ok(Some(_))) {
-        tracing::debug!("a client of another machine did not take the reason why it is refused");
+        tracing::debug!("could not send the protected mode error to a remote client");
     }
 }
 
-/// Lets connections finish, for a bounded time.
+/// Drains the connections, and kills those that remain after the shutdown timeout.
 async fn finish(db: &DatabaseState, connections: &TaskTracker) {
     db.process.drain.cancel();
     connections.close();
@@ -319,7 +321,7 @@ async fn finish(db: &DatabaseState, connections: &TaskTracker) {
         return;
     }
     let left = db.clients.everybody();
-    tracing::info!(connections = left.len(), "cut off: not done in time");
+    tracing::info!(connections = left.len(), "shutdown timeout expired: closing the remaining connections");
     for client in left {
         client.kill();
     }
@@ -328,17 +330,17 @@ async fn finish(db: &DatabaseState, connections: &TaskTracker) {
     }
 }
 
-/// Sets a client's connection up: small replies go out at once, and a silent peer is asked after so many seconds whether it
-/// is there; 0 is never.
+/// Configures a client socket: sets `TCP_NODELAY`, and sends TCP keepalive probes after `keepalive_seconds` of silence
+/// (0 disables them).
 ///
 /// # Errors
-/// If the connection is gone already.
+/// Fails if the connection is already closed.
 #[cfg(not(feature = "sim"))]
 pub fn prepare(stream: &TcpStream, keepalive_seconds: u64) -> io::Result<()> {
     stream.set_nodelay(true)?;
     if keepalive_seconds > 0 {
         let time = Duration::from_secs(keepalive_seconds);
-        // Three unanswered questions within one more such time, and the peer is gone.
+        // The peer counts as dead after three unanswered probes within one more keepalive period.
         let interval = Duration::from_secs((keepalive_seconds / 3).max(1));
         let keepalive = socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
         socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)?;
@@ -346,10 +348,10 @@ pub fn prepare(stream: &TcpStream, keepalive_seconds: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets a client's connection up.
+/// Configures a simulated client socket.
 ///
 /// # Errors
-/// If the connection is gone already.
+/// Fails if the connection is already closed.
 #[cfg(feature = "sim")]
 pub fn prepare(stream: &TcpStream, _keepalive_seconds: u64) -> io::Result<()> {
     stream.set_nodelay(true)

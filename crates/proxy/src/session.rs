@@ -1,7 +1,7 @@
-//! What one connection has chosen and been granted.
+//! Holds the state of one connection: login, protocol, selected database, transaction and subscriptions.
 //!
-//! The session belongs to the connection's task alone. What others may see of it (`CLIENT LIST`) is mirrored in its
-//! [`Client`], so everything that both know is set here.
+//! Only the connection's task accesses the session. The fields that other connections can see (`CLIENT LIST`) are
+//! mirrored in its [`Client`], so they are always set through this module.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::{
     transaction::{Transaction, WatchedKey},
 };
 
-/// How many numbered databases `SELECT` knows.
+/// The number of logical databases that `SELECT` accepts.
 pub(crate) const DB_COUNT: u8 = 16;
 
 /// The state of a connection between commands.
@@ -31,52 +31,53 @@ pub(crate) const DB_COUNT: u8 = 16;
 pub(crate) struct Session {
     client: Registration,
     login: Login,
-    /// The version of the users that `login` is from.
+    /// The version of the user table that `login` was checked against.
     users: u64,
-    /// There while `default` needs no password: as in Redis, a guest has its rights for that time.
+    /// Set while `default` needs no password: as in Redis, an unauthenticated client has its permissions during that
+    /// time.
     open: Option<LoginProof>,
-    /// It was reset in another database. It has to log in even if `default` needs no password.
+    /// The connection was reset in another database. It has to log in even if `default` needs no password.
     must_log_in: bool,
     protocol: Protocol,
     db_index: u8,
     manner: ExecutionMode,
     silence: ReplyMode,
-    /// The shards that the connection has sent writes to, in order.
+    /// The shards that the connection has sent writes to, sorted by id.
     written: Vec<ShardId>,
-    /// There since the first subscription.
+    /// Created by the first subscription.
     subscriptions: Option<Box<ClientSubscriptions>>,
-    /// There between MULTI and EXEC.
+    /// Set between MULTI and EXEC.
     transaction: Option<Box<Transaction>>,
     watched: Vec<WatchedKey>,
-    /// There while something is watched.
+    /// Counts the watched keys for `INFO` while there are any.
     held: Option<HeldKeysGuard>,
-    /// A WATCH was refused or has failed: the next transaction must not run without it.
+    /// A WATCH was rejected or failed, so the next transaction must not run.
     has_missed_watch: bool,
-    /// The commands of a transaction are being executed: none of them may wait.
+    /// EXEC is running the queued commands, none of which may block.
     executes: bool,
     monitoring: Option<MonitorGuard>,
-    /// There since the first CLIENT TRACKING ON.
+    /// Created by the first CLIENT TRACKING ON.
     tracking: Option<Box<tracking::TrackingGuard>>,
-    /// It has become a user of another database, and goes there next.
+    /// Set when the client has logged in as a user of another database, until the connection switches to it.
     moves: Option<DatabaseSwitch>,
     /// The idempotency key of the next command.
     key: Option<IdempotencyKey>,
-    /// How it reads, and what it has seen.
+    /// The read level and session positions.
     reads: SessionReads,
-    /// What it has said with REPLCONF.
+    /// The options set with REPLCONF.
     wish: SyncOptions,
-    /// The listener that it has come in by.
+    /// The listener that accepted the connection.
     listener: Arc<Listener>,
 }
 
-/// The way to another database.
+/// A pending switch of a connection to another database.
 #[derive(Clone, Debug)]
 pub(crate) struct DatabaseSwitch {
     pub(crate) to: Arc<DatabaseState>,
     pub(crate) login: Login,
 }
 
-/// What `CLIENT REPLY` asked for.
+/// The mode set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, Default)]
 struct ReplyMode {
     off: bool,
@@ -87,7 +88,7 @@ struct ReplyMode {
 }
 
 impl Session {
-    /// A session that has not spoken yet.
+    /// Creates the session of a new connection.
     pub(crate) fn new(client: Registration, accounts: &Accounts) -> Session {
         let login = accounts.newcomer(client.client().address.ip());
         show(client.client(), &login);
@@ -118,17 +119,17 @@ impl Session {
         }
     }
 
-    /// It has come in by another listener than the usual one.
+    /// Records that a listener other than the default one accepted the connection.
     pub(crate) fn set_listener(&mut self, listener: Arc<Listener>) {
         self.listener = listener;
     }
 
-    /// The listener that it has come in by.
+    /// The listener that accepted the connection.
     pub(crate) fn listener(&self) -> &Arc<Listener> {
         &self.listener
     }
 
-    /// The next command is executed under this idempotency key.
+    /// Sets the idempotency key of the next command.
     pub(crate) fn set_key(&mut self, key: IdempotencyKey) {
         self.key = Some(key);
     }
@@ -138,27 +139,27 @@ impl Session {
         self.key.take()
     }
 
-    /// What the client has said with REPLCONF.
+    /// The options that the client has set with REPLCONF.
     pub(crate) fn wish(&mut self) -> &mut SyncOptions {
         &mut self.wish
     }
 
-    /// How the client reads, and what it has seen.
+    /// The client's read level and session positions.
     pub(crate) fn reads(&self) -> &SessionReads {
         &self.reads
     }
 
-    /// The level at which the client reads, where its database says `default`.
+    /// The effective read level: the connection's, else the user's, else `default`, which is the database's.
     pub(crate) fn read_level(&self, default: ReadLevel) -> ReadLevel {
         self.reads.level(self.account().reads.unwrap_or(default))
     }
 
-    /// The same, to be changed.
+    /// Mutable access to the client's read level and session positions.
     pub(crate) fn reads_mut(&mut self) -> &mut SessionReads {
         &mut self.reads
     }
 
-    /// What others see of the connection.
+    /// The part of the connection's state that other connections can see.
     pub(crate) fn client(&self) -> &Arc<Client> {
         self.client.client()
     }
@@ -168,41 +169,41 @@ impl Session {
         self.client().id
     }
 
-    /// Whether it may do what its user may.
+    /// Whether the connection has the permissions of its user.
     pub(crate) fn authenticated(&self) -> bool {
         self.login.is_proven() || self.open.is_some()
     }
 
-    /// The user that it is.
+    /// The connection's current user.
     pub(crate) fn account(&self) -> &Arc<Account> {
         self.login.account()
     }
 
-    /// The client has sent something.
+    /// Records client activity as a use of its user, if the connection is authenticated.
     pub(crate) fn note_use(&self) {
         if self.authenticated() {
             self.account().note_use();
         }
     }
 
-    /// Becomes a user, or a guest.
+    /// Replaces the login, which may be an unauthenticated one.
     pub(crate) fn log_in(&mut self, login: Login) {
         show(self.client(), &login);
         (self.login, self.open) = (login, None);
         self.note_use();
     }
 
-    /// Goes to another database once the command is over. Until then it stays who it is.
+    /// Schedules a switch to another database after the current command. The current login applies until then.
     pub(crate) fn move_to(&mut self, to: Arc<DatabaseState>, login: Login) {
         self.moves = Some(DatabaseSwitch { to, login });
     }
 
-    /// Where it goes, if it does.
+    /// Takes the pending database switch, if any.
     pub(crate) fn take_move(&mut self) -> Option<DatabaseSwitch> {
         self.moves.take()
     }
 
-    /// Leaves everything behind that belongs to its database, and becomes a user of another.
+    /// Drops the state that belongs to the old database, and logs in to another one.
     pub(crate) fn enter(&mut self, clients: &ClientRegistry, login: Login) {
         self.subscriptions = None;
         self.tracking = None;
@@ -216,11 +217,11 @@ impl Session {
         self.must_log_in = !login.is_proven();
         self.log_in(login);
         clients.take_over(self.client());
-        // Its user may have changed meanwhile: it is looked at before the next command.
+        // The user may have changed in the meantime, so force a check before the next command.
         self.users = u64::MAX;
     }
 
-    /// Takes over what has become of its user. False if the connection must not stay for it.
+    /// Applies changes to the connection's user. Returns false if the connection must be closed as a result.
     pub(crate) fn follow_users(&mut self, users: &Users) -> bool {
         if self.users == users.version() {
             return true;
@@ -244,7 +245,7 @@ impl Session {
         self.client().set_protocol(protocol);
     }
 
-    /// The numbered database that commands go to.
+    /// The logical database chosen with `SELECT`.
     pub(crate) fn db_index(&self) -> u8 {
         self.db_index
     }
@@ -255,7 +256,7 @@ impl Session {
         self.client().set_db_index(db_index);
     }
 
-    /// What the connection subscribes to; made by `make` the first time.
+    /// The connection's subscriptions, created by `make` on first use.
     pub(crate) fn subscriptions(
         &mut self,
         make: impl FnOnce(Arc<Client>) -> ClientSubscriptions,
@@ -264,18 +265,18 @@ impl Session {
         self.subscriptions.get_or_insert_with(|| Box::new(make(client)))
     }
 
-    /// Its subscriptions, if a change of leaders may end one of them.
+    /// The connection's subscriptions, if a leader change may end one of them.
     pub(crate) fn subscriptions_by_leader(&mut self) -> Option<&mut ClientSubscriptions> {
         self.subscriptions.as_deref_mut().filter(|own| own.follows_leaders())
     }
 
-    /// The connection sees every command from now on.
+    /// Puts the connection into MONITOR mode.
     pub(crate) fn monitor(&mut self, monitoring: MonitorGuard) {
         self.monitoring = Some(monitoring);
         self.client().set(ClientFlags::MONITOR, true);
     }
 
-    /// How the connection is told of changed keys; made by `make` the first time.
+    /// The connection's client tracking state, created by `make` on first use.
     pub(crate) fn begin_tracking(
         &mut self,
         make: impl FnOnce(Arc<Client>) -> tracking::TrackingGuard,
@@ -284,22 +285,24 @@ impl Session {
         self.tracking.get_or_insert_with(|| Box::new(make(client))).tracked()
     }
 
-    /// How the connection is told of changed keys, if it is.
+    /// The connection's client tracking state, if tracking is on.
     pub(crate) fn tracked(&self) -> Option<&Arc<TrackedClient>> {
         self.tracking.as_ref().map(|own| own.tracked()).filter(|tracked| tracked.is_on())
     }
 
-    /// Whether the client may cache what the next command reads.
+    /// Whether the client may cache the keys that the next command reads.
     pub(crate) fn remembers(&self) -> bool {
         self.tracking.as_ref().is_some_and(|own| own.tracked().remembers())
     }
 
-    /// Commands are about to be sent: they read these keys, and those that their scripts do.
+    /// Registers commands that are about to be sent as in flight, for client tracking. They read the keys `reads` and,
+    /// if `scripts` is set, any keys that their scripts read.
     pub(crate) fn begin_flight(&self, reads: Vec<Bytes>, scripts: bool) -> Option<InFlightGuard> {
         self.tracking.as_ref()?.begin(reads, scripts)
     }
 
-    /// A command is over: what CLIENT CACHING has said, if it was said before it. It holds until EXEC.
+    /// Clears the CLIENT CACHING flag after the command that it applied to. The flag survives CLIENT subcommands, and
+    /// in a transaction it lasts until EXEC.
     pub(crate) fn end_caching(&self, command: Option<Command>) {
         let is_client = command.is_some_and(|command| command.spec().parent() == Some("CLIENT"));
         if let Some(tracked) = self.tracked()
@@ -310,17 +313,18 @@ impl Session {
         }
     }
 
-    /// Whether messages may come that answer no command.
+    /// Whether the connection may receive push messages.
     pub(crate) fn receives_pushes(&self) -> bool {
         self.subscriptions.is_some() || self.tracking.is_some()
     }
 
-    /// Whether the connection may only subscribe and unsubscribe: in RESP2 messages could be taken for replies.
+    /// Whether the connection is restricted to subscription commands: in RESP2, messages could be mistaken for
+    /// replies.
     pub(crate) fn only_subscribes(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.as_ref().is_some_and(|own| own.len() > 0)
     }
 
-    /// Messages that the connection has sent to itself: they follow the reply.
+    /// Takes the messages that the connection has published to itself. They are sent after the reply.
     pub(crate) fn take_messages(&self) -> Vec<u8> {
         self.subscriptions.as_ref().map(|own| own.take_messages()).unwrap_or_default()
     }
@@ -336,11 +340,11 @@ impl Session {
         }
     }
 
-    /// MULTI. False if there was one already.
+    /// Starts a transaction (MULTI). Returns false if one is already open.
     pub(crate) fn begin_transaction(&mut self) -> bool {
         let begins = self.transaction.is_none();
         if begins {
-            // It is that of the whole transaction.
+            // A pending idempotency key applies to the whole transaction.
             self.transaction = Some(Box::new(Transaction::under(self.key.take())));
             self.client().set(ClientFlags::MULTI, true);
             self.client().set_queued(Some((0, 0)));
@@ -348,18 +352,18 @@ impl Session {
         begins
     }
 
-    /// What came since MULTI.
+    /// The open transaction, if any.
     pub(crate) fn transaction(&mut self) -> Option<&mut Transaction> {
         self.transaction.as_deref_mut()
     }
 
-    /// Has others see how much is queued.
+    /// Publishes the size of the transaction's queue for `CLIENT LIST`.
     pub(crate) fn show_transaction(&self) {
         let size = self.transaction.as_ref().map(|transaction| (transaction.len(), transaction.bytes()));
         self.client().set_queued(size);
     }
 
-    /// Ends MULTI.
+    /// Leaves MULTI and returns the transaction.
     pub(crate) fn take_transaction(&mut self) -> Option<Transaction> {
         self.client().set(ClientFlags::MULTI, false);
         self.client().set_queued(None);
@@ -371,20 +375,20 @@ impl Session {
         &self.watched
     }
 
-    /// Takes over what is watched from now on.
+    /// Replaces the set of watched keys.
     pub(crate) fn set_watched(&mut self, watched: Vec<WatchedKey>, held: HeldKeysGuard) {
         self.held = Some(held);
         self.watched = watched;
     }
 
-    /// Nothing is watched any more.
+    /// Clears the watch state and returns the keys that were watched.
     pub(crate) fn take_watched(&mut self) -> Vec<WatchedKey> {
         self.client().set_watched(0);
         (self.held, self.has_missed_watch) = (None, false);
         std::mem::take(&mut self.watched)
     }
 
-    /// A WATCH was refused or has failed. Counts until the keys are watched no more.
+    /// Records that a WATCH was rejected or failed. The flag lasts until the watch state is cleared.
     pub(crate) fn miss_watch(&mut self) {
         self.has_missed_watch = true;
     }
@@ -402,12 +406,12 @@ impl Session {
         self.executes = executes;
     }
 
-    /// How its commands are executed.
+    /// The flags that the connection's commands are executed with.
     pub(crate) fn manner(&self) -> ExecutionMode {
         self.manner
     }
 
-    /// Has calls answered that Redis refuses and Upstash does not.
+    /// Accepts calls that Redis rejects but Upstash allows.
     pub(crate) fn be_lenient(&mut self) {
         self.manner.lenient = true;
     }
@@ -434,31 +438,32 @@ impl Session {
         self.silence.skip_next = !self.silence.off;
     }
 
-    /// Ends a command (after a local one has run, when any other is sent off) and says whether its reply is sent.
+    /// Ends a command and returns whether its reply is sent. Called after a local command has run, or when any other
+    /// is dispatched.
     pub(crate) fn finish_command(&mut self) -> bool {
         let silent = self.silence.off || self.silence.skip;
         self.begin_skip();
         !silent
     }
 
-    /// What `CLIENT REPLY SKIP` has silenced begins now.
+    /// Makes a pending `CLIENT REPLY SKIP` take effect.
     pub(crate) fn begin_skip(&mut self) {
         self.silence.skip = std::mem::take(&mut self.silence.skip_next);
     }
 
-    /// Makes the session as it was when the connection was opened, but for its login.
+    /// Resets the session to that of a new connection, except for its login.
     pub(crate) fn reset(&mut self) {
         self.select(0);
         self.set_no_touch(false);
         self.set_no_evict(false);
-        // That of the command at hand is still left out.
+        // A skip of the current command's reply still applies.
         self.silence = ReplyMode { skip: self.silence.skip, ..ReplyMode::default() };
         self.subscriptions = None;
         self.tracking = None;
         self.key = None;
         self.reads.choose(None);
         self.client().set(ClientFlags::READONLY, false);
-        // Nobody sends messages in it any more.
+        // The protocol can change now, because no more push messages are encoded in the old one.
         self.set_protocol(Protocol::Resp2);
         self.take_transaction();
         self.monitoring = None;
@@ -467,7 +472,7 @@ impl Session {
     }
 }
 
-/// Lets others see who a client is.
+/// Mirrors the login in the `Client`, where other connections can see it.
 fn show(client: &Client, login: &Login) {
     client.set_account(Arc::clone(login.account()));
     client.set(ClientFlags::PROVEN, login.is_proven());

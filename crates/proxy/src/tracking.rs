@@ -1,15 +1,16 @@
-//! Client-side caching: which keys clients may have cached, and how they hear that those have changed.
+//! Implements client-side caching: tracks the keys that clients may have cached, and sends them invalidation messages.
 //!
-//! A key is remembered **before** the read is sent, so no change after the read can be missed. What a shard tells
-//! arrives apart from the replies to reads: a change may be heard of while a read that was executed before it is still
-//! on its way here. So every batch of a client is a *flight* ([`flight`]) until its replies are put out, and what
-//! becomes invalid meanwhile is told at once and again behind the replies. What the client has changed itself is told
-//! behind them only.
+//! A key is registered **before** its read is sent, so no change after the read can be missed. Shards report changes
+//! separately from read replies, so an invalidation can overtake the reply to a read that was executed before the
+//! change. Each batch of a client therefore counts as in flight ([`flight`]) until its replies are written. An
+//! invalidation that arrives in that time is sent at once, and again after the replies. One caused by the client's own
+//! write is sent only after the replies.
 //!
-//! When the way to a shard's leader is lost any key may have changed: all clients that track are told so (null).
+//! When the stream from a shard's leader breaks, any key may have changed, so the tracking clients get a null
+//! invalidation.
 //!
-//! Order of locks: those of links, then one of this module at a time, then those of outputs, then that of a client's
-//! flights: nobody who holds that one takes another.
+//! Lock order: link locks, then one lock of this module at a time, then output locks, then a client's list of
+//! in-flight batches. No other lock is taken while that last one is held.
 
 mod flight;
 mod keys;
@@ -41,16 +42,16 @@ use flight::Invalidation;
 use keys::TrackedKeys;
 pub(crate) use tracked::{TrackedClient, TrackingGuard, TrackingMode};
 
-/// The channel on which clients that speak RESP2 hear of it.
+/// The channel on which RESP2 clients receive invalidation messages.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// Whether a command runs a script: which keys that reads, the shard tells.
+/// Whether a command runs a script. The shard reports the keys that a script reads.
 pub(crate) fn is_script(command: EngineCommand) -> bool {
     use EngineCommand as C;
     matches!(command, C::Eval | C::EvalRo | C::Evalsha | C::EvalshaRo | C::Fcall | C::FcallRo)
 }
 
-/// The keys that a call reads itself; `words` is the whole call.
+/// The keys that a read command reads; empty for writes and scripts. `words` is the whole call.
 pub(crate) fn keys_read(command: EngineCommand, words: &[&[u8]]) -> Vec<Bytes> {
     let spec = command.spec();
     if spec.access != Access::Read || is_script(command) {
@@ -65,7 +66,7 @@ pub(crate) fn keys_named(command: EngineCommand, words: &[&[u8]]) -> Vec<Bytes> 
     positions.into_iter().map(|at| Bytes::copy_from_slice(words[at])).collect()
 }
 
-/// What the clients of this process may have cached.
+/// The client tracking state of one database in this process.
 #[derive(Debug)]
 pub(crate) struct Tracking {
     this: Weak<Tracking>,
@@ -76,27 +77,28 @@ pub(crate) struct Tracking {
     remote_clients: Arc<RemoteClients>,
     config: Arc<Config>,
     stats: Arc<Stats>,
-    /// Held while a client begins or ends.
+    /// Serializes enabling and disabling tracking.
     switching: Mutex<()>,
     clients: RwLock<BTreeMap<u64, Arc<TrackedClient>>>,
     keys: Mutex<TrackedKeys>,
     prefixes: RwLock<BTreeMap<Bytes, BTreeSet<u64>>>,
-    /// The shards of which a flush was told since the last one that was told to all: several of them are one FLUSHALL.
+    /// The shards that have reported the current flush, so that a FLUSHALL of several shards yields one message. A
+    /// second report from the same shard starts a new flush.
     flushed: Mutex<BTreeSet<ShardId>>,
 }
 
-/// For `INFO`.
+/// Tracking statistics for `INFO`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TrackingCounts {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
-    /// Pairs of a key and a client.
+    /// The number of (key, client) pairs.
     pub(crate) items: usize,
     pub(crate) prefixes: usize,
 }
 
 impl Tracking {
-    /// For the clients of a database in this process, and those in others.
+    /// Creates the tracking state of a database. `remote_clients` reaches redirect targets in other processes.
     pub(crate) fn new(
         process: &ProcessState,
         database: DatabaseId,
@@ -123,7 +125,7 @@ impl Tracking {
         })
     }
 
-    /// The way to the shards.
+    /// The router to the shards.
     pub(crate) fn router(&self) -> &Arc<Router> {
         &self.router
     }
@@ -141,8 +143,8 @@ impl Tracking {
         }
     }
 
-    /// The client is told from now on, as `mode` says; with BCAST of keys that begin like one of `prefixes` (which join
-    /// those it has). It misses nothing once the router says that it tracks.
+    /// Turns tracking on for a client in the given `mode`. With BCAST, `prefixes` are added to the client's existing
+    /// ones. The client misses no change once the router confirms its subscription to the shards.
     pub(crate) fn enable(
         &self,
         tracked: &Arc<TrackedClient>,
@@ -170,7 +172,7 @@ impl Tracking {
         }
     }
 
-    /// The client is told no more.
+    /// Turns tracking off for a client.
     pub(crate) fn disable(&self, tracked: &TrackedClient) {
         if !tracked.is_on() {
             return;
@@ -194,12 +196,13 @@ impl Tracking {
         };
         if none {
             self.caches.track(self.database, None);
-            // Nobody hears of their changes any more.
+            // Without a tracking client, changes are no longer reported, so the table is useless.
             self.keys.lock().clear();
         }
     }
 
-    /// Commands of the client are about to be sent: they read these keys, and those that their scripts do.
+    /// Registers a batch that is about to be sent as in flight. It reads the keys `reads` and, if `scripts` is set,
+    /// any keys that its scripts read. Returns `None` if tracking is off.
     pub(crate) fn begin(
         self: &Arc<Tracking>,
         tracked: &Arc<TrackedClient>,
@@ -211,7 +214,7 @@ impl Tracking {
         }
         let keeps = !reads.is_empty() || scripts;
         let number = tracked.begin_flight(reads.clone(), scripts);
-        // Only now: whoever takes the client for clean has seen the flight.
+        // Only after the batch is registered: a thread that marks the client clean after this also sees the batch.
         if keeps {
             tracked.set_clean(false);
         }
@@ -234,8 +237,8 @@ impl Tracking {
         self.limit();
     }
 
-    /// Forgets keys until there are no more than `tracking-table-max-keys`; who has cached them is told as if they had
-    /// changed.
+    /// Evicts keys until at most `tracking-table-max-keys` remain. Their readers get an invalidation, as if the keys
+    /// had changed.
     pub(crate) fn limit(&self) {
         let most = self.config.load().tracking_table_max_keys;
         if most == 0 {
@@ -247,7 +250,7 @@ impl Tracking {
         }
     }
 
-    /// Has a client forget all that it may have cached.
+    /// Tells a client to invalidate its whole cache.
     pub(crate) fn invalidate_all(&self, tracked: &Arc<TrackedClient>) {
         self.send(tracked, &Invalidation::All, false);
     }
@@ -256,7 +259,7 @@ impl Tracking {
         self.clients.read().get(&id).cloned()
     }
 
-    /// Tells the clients that have read a key that it has changed; `by` is the client that has changed it.
+    /// Sends an invalidation of `key` to the clients that have read it. `by` is the client that changed it.
     fn invalidate(&self, key: &Bytes, clients: &[u64], by: u64) {
         for id in clients {
             let Some(tracked) =
@@ -268,13 +271,14 @@ impl Tracking {
             if !own || !tracked.mode().contains(TrackingMode::NOLOOP) {
                 self.send(&tracked, &Invalidation::Keys(vec![key.clone()]), own);
             } else if tracked.is_reading(key) {
-                // It knows its own change, but the reply under way may be newer.
+                // The client knows of its own change, but an in-flight reply may hold a newer value, so keep tracking
+                // the key.
                 self.keys.lock().add(key, *id);
             }
         }
     }
 
-    /// A flush was told by a shard.
+    /// Handles a flush that a shard has reported. `by` is the client that caused it.
     fn flush(&self, shard: ShardId, by: u64) {
         let is_new = {
             let mut flushed = self.flushed.lock();
@@ -297,7 +301,7 @@ impl Tracking {
         self.clients.read().values().cloned().collect()
     }
 
-    /// The keys of a script that a client has called.
+    /// Registers the keys that a client's script has read.
     fn read_by_script(&self, client: u64, keys: &[Bytes]) {
         let Some(tracked) = self.client(client) else { return };
         if tracked.add_reads(keys) && !tracked.mode().contains(TrackingMode::BCAST) {
@@ -305,8 +309,8 @@ impl Tracking {
         }
     }
 
-    /// Tells a client, at once and behind those replies under way that may be older; what it has changed itself only
-    /// behind them.
+    /// Sends an invalidation at once, and again after each in-flight batch whose replies may be stale. One caused by
+    /// the client itself (`own`) is sent only after its in-flight replies.
     fn send(&self, tracked: &Arc<TrackedClient>, invalid: &Invalidation, own: bool) {
         if own && tracked.defer_invalidation(invalid) {
             return;
@@ -315,7 +319,7 @@ impl Tracking {
         self.deliver(tracked, invalid);
     }
 
-    /// Puts a message out, to the client or where it has it redirected.
+    /// Writes an invalidation message to the client or to its redirect target.
     fn deliver(&self, tracked: &Arc<TrackedClient>, invalid: &Invalidation) {
         let client = tracked.client();
         let redirect = client.redirect();
@@ -339,7 +343,7 @@ impl Tracking {
         }
     }
 
-    /// Nobody is left where the messages go.
+    /// Flags that the client's redirect target is gone, and sends `tracking-redir-broken` to a RESP3 client.
     fn report_broken_redirect(&self, tracked: &TrackedClient, redirect: i64) {
         let client = tracked.client();
         client.set(ClientFlags::BROKEN_REDIRECT, true);
@@ -360,12 +364,15 @@ impl Tracking {
         let limit = if is_subscriber { limits.pubsub } else { limits.normal };
         if limit.hard > 0 && waiting >= limit.hard && !client.is_killed() {
             self.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(client = client.id, "closed: a client that does not read what has changed");
+            tracing::info!(
+                client = client.id,
+                "closed: a client that does not read its invalidation messages"
+            );
             client.kill();
         }
     }
 
-    /// Tells the clients that follow prefixes of the keys that an entry has changed, prefix by prefix.
+    /// Sends the keys that a log entry changed to the BCAST clients, one message per matching prefix.
     fn broadcast(&self, clients: &[u64], touched: &[TouchedKeys]) {
         let matching: Vec<(BTreeSet<u64>, BTreeMap<Bytes, u64>)> = {
             let prefixes = self.prefixes.read();
@@ -381,18 +388,20 @@ impl Tracking {
             for tracked in ids.into_iter().filter_map(|id| self.client(id)) {
                 let id = tracked.client().id;
                 let quiet = tracked.mode().contains(TrackingMode::NOLOOP);
-                let told = keys.iter().filter(|(_, by)| !quiet || **by != id).map(|(key, _)| key.clone());
-                let told: Vec<Bytes> = told.collect();
-                if !told.is_empty() {
+                let invalidated =
+                    keys.iter().filter(|(_, by)| !quiet || **by != id).map(|(key, _)| key.clone());
+                let invalidated: Vec<Bytes> = invalidated.collect();
+                if !invalidated.is_empty() {
                     let own = !quiet && keys.values().any(|by| *by == id);
-                    self.send(&tracked, &Invalidation::Keys(told), own);
+                    self.send(&tracked, &Invalidation::Keys(invalidated), own);
                 }
             }
         }
     }
 }
 
-/// Appends the message that a client gets; nothing if it cannot get any.
+/// Appends the invalidation message for `target`. Appends nothing in RESP2, unless the target is a subscribed redirect
+/// target.
 fn message(target: &Client, redirected: bool, invalid: &Invalidation, buffer: &mut Vec<u8>) {
     let protocol = target.protocol();
     let mut message = ReplyWriter::new(buffer, protocol);
@@ -429,7 +438,7 @@ impl ClientCaches for Tracking {
     }
 
     fn lost(&self, shard: ShardId) {
-        tracing::debug!(%shard, "keys may have changed unseen");
+        tracing::debug!(%shard, "invalidations from the shard may have been lost");
         self.keys.lock().clear();
         for tracked in self.all() {
             if !tracked.set_clean(true) {

@@ -1,8 +1,9 @@
-//! MULTI to EXEC on a connection: what is queued, what is watched, and what EXEC sends.
+//! Implements transactions on a connection: queues commands after MULTI, watches keys, and builds the request that
+//! EXEC sends.
 //!
-//! Commands are planned when they are queued, so that what one shard cannot do alone is refused then, and once more at
-//! EXEC, because the map may have changed meanwhile. What the shards execute becomes one record; commands of this
-//! process run once the shard has answered, and their replies take their places between the shard's.
+//! Commands are planned when they are queued, so that a transaction that spans shards is rejected early, and again at
+//! EXEC, because the cluster map may have changed. The shard's commands become one record. Local commands run after
+//! the shard has answered, and their replies are interleaved with the shard's in command order.
 
 use std::sync::Arc;
 
@@ -27,17 +28,17 @@ use crate::{
     tracking::{TrackedClient, TrackingMode, is_script, keys_read},
 };
 
-/// A queue larger than this is refused, as is a request that large.
+/// Maximum size of the queued commands in bytes, the same as for a single request.
 const QUEUE_BYTES_MAX: usize = 512 << 20;
 
-/// Bytes that a watched key counts for besides its name.
+/// Bytes charged for a watched key in addition to its name.
 const WATCH_BYTES: usize = 1024;
 
-/// What EXEC says where Redis would have refused the same command.
+/// The reply to EXEC after a command was rejected that Redis would reject too.
 const PREVIOUS_ERRORS: ReplyError =
     ReplyError::new("EXECABORT Transaction discarded because of previous errors.");
 
-/// Whether a command waits for EXEC where there is a transaction.
+/// Whether a command is queued inside MULTI, instead of running at once.
 pub(crate) fn queues(command: Command) -> bool {
     use ProxyCommand as C;
     !matches!(command, Command::Proxy(C::Exec | C::Discard | C::Multi | C::Watch | C::Quit | C::Reset))
@@ -49,38 +50,38 @@ pub(crate) struct QueuedCommand {
     pub(crate) command: Command,
     /// The whole call, name first.
     pub(crate) words: Vec<Vec<u8>>,
-    /// How many words are the name.
+    /// The number of words in the command name: two for a subcommand.
     pub(crate) name: usize,
-    /// Its user may not do it any more: it is answered with an error and not executed.
+    /// Set if the user has lost the permission since queueing. The command then returns an error and is not executed.
     pub(crate) denied: Option<Denial>,
 }
 
 impl QueuedCommand {
-    /// The call as handlers want it.
+    /// The call as slices, the form that handlers take.
     pub(crate) fn words(&self) -> Vec<&[u8]> {
         self.words.iter().map(Vec::as_slice).collect()
     }
 }
 
-/// What has come since MULTI.
+/// The state of a transaction between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
     queued: Vec<QueuedCommand>,
     bytes: usize,
-    /// The shard of the commands so far.
+    /// The shard that the commands queued so far go to.
     shard: Option<ShardId>,
-    /// The first command that was refused has this answered to EXEC.
+    /// The error that EXEC will return, set by the first rejected command.
     refusal: Option<ReplyError>,
-    /// Its idempotency key.
+    /// The idempotency key of the whole transaction.
     key: Option<IdempotencyKey>,
-    /// For clients that know the cluster: the slot of the keys so far, and whether there were others.
+    /// For cluster clients: the slot of the first queued key, and whether any key has another slot.
     slot: Option<Slot>,
     crosses_slots: bool,
-    /// Counts `bytes` for the database, from the first command on.
+    /// Charges the queue to the database's buffer pool. Created with the first command.
     lease: Option<BufferLease>,
 }
 
-/// What EXEC answers if it is refused because of this error, in Redis' words.
+/// Wraps an error in Redis's `EXECABORT` message, as the reply to EXEC.
 pub(crate) fn aborted_by(error: &ReplyError) -> ReplyError {
     let text = error.line();
     let text = text.strip_prefix(b"ERR ").unwrap_or(text);
@@ -93,7 +94,7 @@ pub(crate) struct WatchedKey {
     pub(crate) link: Arc<Link>,
     pub(crate) db_index: u8,
     pub(crate) key: Vec<u8>,
-    /// Since when the shard notes its changes.
+    /// The shard's marker for the start of the watch. Changes after it abort the transaction.
     pub(crate) moment: u64,
     _lease: BufferLease,
 }
@@ -101,9 +102,9 @@ pub(crate) struct WatchedKey {
 /// A transaction ready to be sent.
 #[derive(Debug)]
 pub(crate) struct PreparedTransaction {
-    /// The link it goes to; none if no shard has anything to do with it.
+    /// The index of the link to the target shard. `None` if no shard is involved.
     pub(crate) link: Option<usize>,
-    /// What the shard checks first.
+    /// The encoded watched keys, which the shard checks first.
     pub(crate) conditions: Vec<u8>,
     /// The records for the shard.
     pub(crate) records: Vec<u8>,
@@ -111,34 +112,34 @@ pub(crate) struct PreparedTransaction {
     pub(crate) scripts: Vec<Vec<u8>>,
     /// The commands, in order.
     pub(crate) queued: Vec<QueuedCommand>,
-    /// There if all of it is executed under an idempotency key.
+    /// Set if the transaction runs under an idempotency key.
     pub(crate) once: Option<IdempotencyEnvelope>,
-    /// It neither writes nor watches, so it stays out of the log.
+    /// The transaction neither writes nor watches keys, so it bypasses the Raft log.
     pub(crate) only_reads: bool,
     _lease: Option<BufferLease>,
 }
 
 impl PreparedTransaction {
-    /// Whether this process answers some of them.
+    /// Whether any command is answered by this process: a local or a denied one.
     pub(crate) fn has_local(&self) -> bool {
         let is_local =
             |queued: &QueuedCommand| queued.denied.is_some() || matches!(queued.command, Command::Proxy(_));
         self.queued.iter().any(is_local)
     }
 
-    /// Whether commands that write are among them.
+    /// Whether any command writes.
     fn writes(&self) -> bool {
         let writes = |queued: &QueuedCommand| matches!(queued.command, Command::Engine(command) if command.spec().is_write());
         self.queued.iter().any(writes)
     }
 
-    /// Whether commands of a shard are among them.
+    /// Whether any command is one that shards execute.
     pub(crate) fn has_engine(&self) -> bool {
         self.queued.iter().any(|queued| matches!(queued.command, Command::Engine(_)))
     }
 
-    /// The keys that the client may cache, and whether scripts may read more. What CLIENT CACHING says in the
-    /// transaction holds from there on; `tracked` is the client if it may be there.
+    /// The keys that the client may cache, and whether scripts may read more. A queued CLIENT CACHING applies to all
+    /// commands after it. `tracked` is the client's tracking state; with `None` all reads count.
     pub(crate) fn reads(&self, tracked: Option<&TrackedClient>) -> (Vec<Bytes>, bool) {
         let mode = tracked.map_or(TrackingMode::ON, |tracked| tracked.mode());
         let mut remembers = tracked.is_none_or(TrackedClient::remembers);
@@ -163,27 +164,27 @@ impl PreparedTransaction {
     }
 }
 
-/// What the session says about the commands.
+/// The session settings with which a transaction's commands are encoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TransactionContext {
     pub(crate) database: DatabaseId,
     pub(crate) db_index: u8,
     pub(crate) protocol: Protocol,
     pub(crate) manner: wire::ExecutionMode,
-    /// Somebody monitors this process.
+    /// A MONITOR client may be connected to this process.
     pub(crate) monitored: bool,
 }
 
 impl Transaction {
-    /// Nothing yet, under an idempotency key if there is one.
+    /// Creates an empty transaction with an optional idempotency key.
     pub(crate) fn under(key: Option<IdempotencyKey>) -> Transaction {
         Transaction { key, ..Transaction::default() }
     }
 
-    /// Puts together what EXEC sends, under the idempotency key if there is one and something is written.
+    /// Builds the request that EXEC sends. The idempotency key, if any, is attached only if the transaction writes.
     ///
     /// # Errors
-    /// As [`Transaction::prepare`], and if there may be replicas that know no such keys.
+    /// Fails like [`Transaction::prepare`], and if the cluster format is too old for idempotency keys.
     pub(crate) fn prepare_once(
         mut self,
         watched: &[WatchedKey],
@@ -204,21 +205,21 @@ impl Transaction {
         Ok(prepared)
     }
 
-    /// Notes the slot of what is about to be queued.
+    /// Records the slot of a command that is about to be queued.
     pub(crate) fn note_slot(&mut self, slot: Option<Slot>) {
         let Some(slot) = slot else { return };
         self.crosses_slots |= *self.slot.get_or_insert(slot) != slot;
     }
 
-    /// The slot of all that is queued, if something has keys.
+    /// The common slot of the queued commands, or `None` if none has keys.
     ///
     /// # Errors
-    /// If there are several.
+    /// Fails with `CROSSSLOT` if they use several slots.
     pub(crate) fn slot(&self) -> Result<Option<Slot>, ReplyError> {
         if self.crosses_slots { Err(ReplyError::CROSS_SLOT) } else { Ok(self.slot) }
     }
 
-    /// What is queued.
+    /// The queued commands.
     pub(crate) fn queued(&self) -> &[QueuedCommand] {
         &self.queued
     }
@@ -228,26 +229,26 @@ impl Transaction {
         self.queued.len()
     }
 
-    /// How many bytes they take.
+    /// The size of the queued commands in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether a command was refused, so that EXEC will be.
+    /// Whether a command was rejected, so that EXEC will abort.
     pub(crate) fn has_failed(&self) -> bool {
         self.refusal.is_some()
     }
 
-    /// A command was refused, as in Redis.
+    /// Marks the transaction as failed, so that EXEC returns Redis's generic `EXECABORT` error.
     pub(crate) fn fail(&mut self) {
         self.refusal.get_or_insert(PREVIOUS_ERRORS);
     }
 
-    /// Takes a command. What only this server refuses, EXEC names: many client libraries show their users the reply to
-    /// EXEC alone.
+    /// Queues a command. If it is rejected for a reason that Redis does not have, EXEC repeats the reason, because
+    /// many client libraries show their users only the reply to EXEC.
     ///
     /// # Errors
-    /// If one shard cannot execute all of it, or there is too much; EXEC will be refused then.
+    /// Fails if the transaction would span shards, or exceeds a size or memory limit. EXEC will then abort.
     pub(crate) fn queue(
         &mut self,
         queued: QueuedCommand,
@@ -276,7 +277,7 @@ impl Transaction {
             && let Some((link, _)) = link_of(command, &queued, table, database)?
         {
             let shard = table.link(link).shard();
-            // As Redis does for whatever is queued: the queue takes memory.
+            // Like Redis, reject any command when out of memory, because the queue itself takes memory.
             if table.link(link).is_memory_full() {
                 return Err(ReplyError::OUT_OF_MEMORY);
             }
@@ -297,7 +298,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Whether all that is queued goes to this shard by now: its database may have moved since the first was queued.
+    /// Whether all queued commands now go to `shard`, which then becomes the transaction's shard. Slots may have
+    /// migrated since the first command was queued.
     fn has_moved_to(&mut self, shard: ShardId, table: &Table, database: DatabaseId) -> bool {
         let goes_there = |queued: &QueuedCommand| match queued.command {
             Command::Engine(command) => link_of(command, queued, table, database)
@@ -311,7 +313,7 @@ impl Transaction {
         has_moved
     }
 
-    /// Finds what its user may not do any more.
+    /// Marks the queued commands that the user is no longer permitted to run.
     fn check(&mut self, account: &Account) {
         if account.is_unrestricted() {
             return;
@@ -321,10 +323,11 @@ impl Transaction {
         }
     }
 
-    /// Puts together what EXEC sends.
+    /// Builds the request that EXEC sends.
     ///
     /// # Errors
-    /// `EXECABORT` if a command was refused; otherwise if no shard can execute all of it.
+    /// Fails with `EXECABORT` if a command was rejected, or with another error if no single shard can execute the
+    /// transaction.
     fn prepare(
         mut self,
         watched: &[WatchedKey],
@@ -347,7 +350,8 @@ impl Transaction {
         for watched in watched {
             let index = table.owner(setting.database, meridian_topology::slot_of(&watched.key));
             let index = index.ok_or(ReplyError::NO_MAP)?;
-            // Another shard has not noted its changes: there is no such moment, so EXEC answers nil, wherever the other keys are.
+            // If the key has migrated, its new shard has not watched it. Marker 0 matches no watch, so EXEC returns
+            // nil, wherever the other keys are.
             let stays = table.link(index).shard() == watched.link.shard();
             if stays {
                 unite(index)?;
@@ -366,7 +370,7 @@ impl Transaction {
             let command = match queued.command {
                 Command::Engine(command) => command,
                 Command::Proxy(command) => {
-                    setting.foresee(command, &queued.words());
+                    setting.anticipate_local_command(command, &queued.words());
                     continue;
                 }
             };
@@ -412,8 +416,8 @@ impl Transaction {
 }
 
 impl TransactionContext {
-    /// What a command of this process will change for those behind it, once it is executed.
-    pub(crate) fn foresee(&mut self, command: ProxyCommand, words: &[&[u8]]) {
+    /// Anticipates the effect of a queued local command (SELECT, HELLO) on the commands after it.
+    pub(crate) fn anticipate_local_command(&mut self, command: ProxyCommand, words: &[&[u8]]) {
         let first = words.get(1).copied().and_then(parse_i64);
         match (command, first) {
             (ProxyCommand::Select, Some(number)) => {
@@ -427,8 +431,8 @@ impl TransactionContext {
     }
 }
 
-/// The link of a command, and the argument that the shard gets first: the last slot of the run for a scan, the
-/// shard's slots for a script. None: it has no keys, any shard does.
+/// Plans a command. Returns its link and the extra first argument for the shard, if any: the last slot of the range
+/// for a scan, the shard's slots for a script. `None`: the command has no keys, so any shard can run it.
 fn link_of(
     command: EngineCommand,
     queued: &QueuedCommand,
@@ -457,7 +461,7 @@ fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
     buffer.push(value as u8);
 }
 
-/// Nobody waits for the answer.
+/// Discards the reply to an unwatch request, and only logs errors.
 #[derive(Debug)]
 pub(crate) struct DiscardReply;
 
@@ -466,13 +470,12 @@ impl WaitFor for DiscardReply {
 
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Err(error) = result {
-            tracing::debug!(error = %error.text(), "a shard was not told that keys are watched no more");
+            tracing::debug!(error = %error.text(), "could not unwatch keys on a shard");
         }
     }
 }
 
-/// Tells the shards that these keys are watched no more. Nothing waits for that: a watch that is forgotten late harms
-/// nobody.
+/// Tells the shards to stop watching these keys, without waiting for the reply: a watch that ends late is harmless.
 pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
     let mut rest = watched;
     while let Some(first) = rest.first() {
@@ -481,8 +484,7 @@ pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
         let (group, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(same);
         rest = others;
         let mut commands = Vec::new();
-        let head =
-            wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, db_index };
+        let head = wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, db_index };
         wire::encode(&mut commands, head, group.iter().map(|watched| watched.key.as_slice()));
         group[0].link.submit(Part {
             database: db.id,
@@ -498,17 +500,18 @@ pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
     }
 }
 
-/// Counts what a client watches, for as long as the result lives or until it is taken back.
+/// Counts a client's watched keys for `INFO` until the returned guard is dropped, and updates its count for `CLIENT
+/// LIST`.
 pub(crate) fn hold_watched(watched: &[WatchedKey], keys: &Arc<HeldKeys>, client: &Client) -> HeldKeysGuard {
     let held = keys.hold(watched.iter().map(|watched| (watched.db_index, watched.key.clone())).collect());
     client.set_watched(held.len());
     held
 }
 
-/// Has the shards note changes of keys from now on.
+/// Asks the shards to watch these keys for changes, and appends them to `watched`.
 ///
 /// # Errors
-/// If a shard does not answer.
+/// Fails if a shard does not answer, or the database's request buffers are full.
 pub(crate) async fn watch(
     keys: Vec<Vec<u8>>,
     setting: TransactionContext,
@@ -520,7 +523,7 @@ pub(crate) async fn watch(
         if watched.iter().any(|known| known.db_index == setting.db_index && known.key == key) {
             continue;
         }
-        // The key is held here twice, and by every replica.
+        // The key is stored twice in this process, and on every replica.
         let mut lease = db.stats.pools.requests.lease();
         lease.grow(4 * key.len() + WATCH_BYTES)?;
         let owner = table.owner(setting.database, meridian_topology::slot_of(&key));

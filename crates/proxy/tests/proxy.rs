@@ -1,4 +1,4 @@
-//! The proxy as clients see it: real sockets, shards replaced by a map in memory, a real Redis beside it as oracle.
+//! Tests the proxy from the client's side: real sockets, in-memory mock shards, and a real Redis as the oracle.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -33,7 +33,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const KEY_BYTES: usize = 16;
 const RECORD_BYTES: usize = 80;
 const KEYS: u64 = 200_000;
-/// Commands that wait for company while an entry is under way.
+/// While an entry is in flight, the next one waits for this many commands.
 const COMPANY: usize = 32;
 const IN_FLIGHT: usize = 8;
 
@@ -168,7 +168,7 @@ impl Cluster {
     }
 }
 
-/// Completions of one sync run together as one task of the runtime: one wake across threads.
+/// Runs the completions of one sync as one runtime task, so that there is only one cross-thread wake-up.
 fn options() -> LogOptions {
     let runtime = tokio::runtime::Handle::current();
     LogOptions {
@@ -179,7 +179,7 @@ fn options() -> LogOptions {
     }
 }
 
-/// Puts what has gathered into one entry: at once if none is under way, otherwise in company.
+/// Batches queued commands into entries: immediately if no entry is in flight, otherwise once enough have accumulated.
 async fn propose(group: Group, mut commands: mpsc::UnboundedReceiver<Command>, proposed: Arc<AtomicU64>) {
     let in_flight = Arc::new(AtomicUsize::new(0));
     let landed = Arc::new(Notify::new());
@@ -265,12 +265,12 @@ async fn load(cluster: &Cluster, groups: u32, clients: u64, window: Duration) {
                     queue.send((record.clone(), sender)).unwrap();
                     match reply.await.unwrap() {
                         Ok(()) => break,
-                        // The lease has run out on a busy machine; nobody else was elected.
+                        // The lease has expired on a busy machine, but no other leader was elected.
                         Err(ProposeError::NotLeader { .. }) => {
                             refused.fetch_add(1, Ordering::Relaxed);
                             tokio::time::sleep(Duration::from_millis(5)).await;
                         }
-                        Err(ProposeError::Unknown) => panic!("a write was lost from sight"),
+                        Err(ProposeError::Unknown) => panic!("the outcome of a write is unknown"),
                     }
                 }
                 if counting.load(Ordering::Relaxed) {
@@ -317,7 +317,7 @@ async fn idle(groups: u32, window: Duration) {
     );
 }
 
-/// Loses the node that leads group 0 and measures how long its groups are without writes.
+/// Halts the node that leads group 0 and measures how long its groups accept no writes.
 async fn failover(cluster: &mut Cluster, groups: u32) {
     let lost = (0..3).find(|host| cluster.group(*host, 0).can_read()).unwrap();
     let led: Vec<u32> = (0..groups).filter(|group| cluster.group(lost, *group).can_read()).collect();

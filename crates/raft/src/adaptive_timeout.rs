@@ -1,9 +1,9 @@
-//! How long silence is tolerated in a group: as long as its own messages need.
+//! Adapts a group's election timeouts and lease length to its own round-trip time.
 //!
-//! The leader measures how long they take to the nearest majority of voters, and asks for leases that fit. A follower takes its times
-//! from the lease that it is asked for, so the whole group has the same ones a moment later, and a group whose voters are near
-//! each other replaces its leader quickly, wherever other nodes of the cluster are. What holds does not depend on it: every
-//! lease counts as long as it was asked for.
+//! The leader measures the round trip to the nearest majority of voters and requests leases to match. Followers derive
+//! their timeouts from the requested lease, so the whole group soon agrees, and a group whose voters are close
+//! together fails over quickly however far away other nodes are. Safety does not depend on it: every lease lasts as
+//! long as was requested.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -12,22 +12,22 @@ use std::{
 
 use crate::{deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, timing::Timing};
 
-/// A change of less is none: a busy machine answers later too.
+/// Smaller changes of the round-trip time are ignored: a busy machine also answers late.
 const ROUND_TRIP_CHANGE_MIN: Duration = Duration::from_millis(10);
 
-/// The times of a group, see the module.
+/// A group's current timing, with the other replication state that its log store and sessions share.
 #[derive(Debug)]
 pub(crate) struct AdaptiveTimeouts {
-    /// In microseconds.
+    /// The round-trip time from which the timeouts are derived, in microseconds.
     round_trip: AtomicU64,
-    /// Who may get entries later.
+    /// Decides which followers may get entries late.
     pub(crate) deferral: DeferredReplication,
-    /// What a leader is not told yet.
+    /// Holds back the notification of the leader's own log sync.
     pub(crate) leader_sync: LeaderSyncNotifier,
 }
 
 impl AdaptiveTimeouts {
-    /// What counts until something was measured.
+    /// Starts with `timing`, which applies until the first measurement.
     pub(crate) fn new(timing: Timing, deferral: DeferredReplication) -> AdaptiveTimeouts {
         let timeouts = AdaptiveTimeouts {
             round_trip: AtomicU64::new(0),
@@ -38,7 +38,7 @@ impl AdaptiveTimeouts {
         timeouts
     }
 
-    /// The times now.
+    /// The current timeouts.
     pub(crate) fn timing(&self) -> Timing {
         Timing::for_round_trip(Duration::from_micros(self.round_trip.load(Ordering::Relaxed)))
     }
@@ -48,16 +48,16 @@ impl AdaptiveTimeouts {
         self.round_trip.store(micros, Ordering::Relaxed);
     }
 
-    /// The leader's messages to the nearest majority take so long, there and back.
+    /// On the leader: records the round-trip time to the nearest majority.
     pub(crate) fn measured(&self, round_trip: Duration) {
         let now = self.timing().round_trip();
         if round_trip.abs_diff(now) > ROUND_TRIP_CHANGE_MIN.max(now / 4) {
-            tracing::debug!(?now, ?round_trip, "messages take longer or less long");
+            tracing::debug!(?now, ?round_trip, "the round-trip time has changed");
             self.set(if round_trip < ROUND_TRIP_CHANGE_MIN { Duration::ZERO } else { round_trip });
         }
     }
 
-    /// The leader asks for such a lease.
+    /// On a follower: derives the timeouts from the lease that the leader requests.
     pub(crate) fn follow(&self, lease: Duration) {
         self.set(Timing::of_lease(lease).round_trip());
     }

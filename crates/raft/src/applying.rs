@@ -1,7 +1,7 @@
-//! Remembers which entries are being applied, so that a process that dies in one can name it at its next start.
+//! Records which entries are being applied, so that a process that crashes on one can name it at its next start.
 //!
-//! The file has a pair of words for each open replica: its shard, and the index of the entry or 0. It is never synced: it has
-//! to outlive the process, not the machine.
+//! The file has a pair of words for each open replica: its shard, and the index of the entry or 0. It is never synced:
+//! it has to outlive the process, not the machine.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 /// Replicas beyond this number have no mark.
 const MARKS_MAX: usize = 1024;
 
-/// The marks of all replicas of a node. The default one keeps none.
+/// The apply marks of all replicas of a node. The default value records nothing.
 #[derive(Clone, Default)]
 pub struct Applying {
     file: Option<Arc<dyn Scratch>>,
@@ -20,7 +20,7 @@ pub struct Applying {
 }
 
 impl Applying {
-    /// Opens the file. Returns the entries that the last process was applying when it ended, too.
+    /// Opens the file. Also returns the entries that the previous process was applying when it ended.
     ///
     /// # Errors
     /// If the disk fails.
@@ -46,7 +46,7 @@ pub(crate) struct ApplyMark {
 }
 
 impl ApplyMark {
-    /// Names the entry while `apply` runs.
+    /// Records `index` in the file while `apply` runs.
     pub(crate) fn during<R>(&self, index: u64, apply: impl FnOnce() -> R) -> R {
         self.set(1, index);
         let result = apply();

@@ -1,7 +1,7 @@
-//! Bootstraps a replica that has voted before it got its first entry.
+//! Bootstraps a replica that voted before it received its first entry.
 //!
-//! Such a replica knows no voters, so it never stands for election, and openraft refuses to bootstrap it. If its candidate is
-//! lost before it has sent anything, a majority of such replicas would wait for ever.
+//! Such a replica knows no voters, so it never starts an election, and openraft refuses to bootstrap it. If its
+//! candidate fails before sending any entry, a majority of such replicas would wait forever.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,11 +18,11 @@ use crate::{
     wire,
 };
 
-/// Gives an empty log the entry that [`crate::Group::bootstrap`] writes, after that has answered
-/// [`crate::BootstrapError::Voted`]. The replica must be closed. A log that has entries by now stays as it is.
+/// Appends to an empty log the entry that [`crate::Group::bootstrap`] would write, after that call returned
+/// [`crate::BootstrapError::Voted`]. The replica must be closed. A log that has entries by now is left unchanged.
 ///
-/// The vote stays too. The entry is the same on all first voters, so the result is a replica that has bootstrapped first and
-/// voted then.
+/// The vote is kept. The entry is identical on all initial voters, so the result is as if the replica had bootstrapped
+/// first and then voted.
 ///
 /// # Errors
 /// If the disk fails, or there are no voters.

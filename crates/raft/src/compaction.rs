@@ -1,7 +1,7 @@
-//! The task that looks after a replica: tells who leads, and keeps the log short.
+//! The supervisor task of a replica: compacts its log, and publishes leadership changes and failures.
 //!
-//! A log that has outgrown its limit is replaced by a snapshot, but for a tail, from which followers that are a little
-//! behind are served. The limit grows with the state, so that a large state is not written over and over.
+//! A log that exceeds its limit is replaced by a snapshot, except for a tail from which slightly lagging followers
+//! catch up. The limit grows with the state, so that a large state is not rewritten too often.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -13,27 +13,26 @@ use crate::{
     types::LogId,
 };
 
-/// How long a log may get.
+/// The log size at which a replica takes a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompactionLimit {
     pub(crate) bytes: u64,
 }
 
 impl CompactionLimit {
-    /// What of the log stays behind a snapshot.
+    /// The bytes of log that are kept after a snapshot.
     fn tail(self) -> u64 {
         self.bytes / 4
     }
 
-    /// When the next snapshot is due, given the length of the last.
+    /// The log size at which the next snapshot is due, given the size of the last one.
     fn next(self, snapshot_bytes: u64) -> u64 {
         self.tail() + (self.bytes - self.tail()).max(snapshot_bytes / 2)
     }
 }
 
 impl Group {
-    /// Writes a snapshot now and cuts off all log that it holds. Replicas that are behind need
-    /// the snapshot then.
+    /// Writes a snapshot now and purges all log entries that it covers. Lagging replicas then need the snapshot.
     pub fn shorten_log(&self) {
         self.0.progress.shorten_log();
     }
@@ -71,7 +70,7 @@ pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit)
     }
     if !replica.stop.is_cancelled() {
         let why = replica.with_metrics(|metrics| metrics.running_state.clone().err());
-        // Its task may have ended by a panic, and said nothing.
+        // openraft's task may have panicked without recording an error.
         let why = lost.or_else(|| why.map(|fatal| fatal.to_string()));
         let why = why.unwrap_or_else(|| "a bug: the log has the panic".to_owned());
         tracing::error!(shard = %replica.shard, why, "the replica has stopped");
@@ -92,22 +91,23 @@ fn publish(replica: &RaftReplica, now: Leadership) {
     });
 }
 
-/// Begins a snapshot, if the log is still long or is to go whatever its length. `latest` is what the last snapshot holds.
+/// Starts a snapshot if the log is still too long or a full purge was requested. `latest` is the last entry of the
+/// newest snapshot.
 fn shorten(replica: &RaftReplica, limit: CompactionLimit, latest: Option<LogId>) {
     if replica.progress.without_tail.load(Ordering::Relaxed) {
-        // If nothing was applied since, there will be no other.
+        // Purge now: if nothing was applied since the last snapshot, no new one will be written.
         cut_off(replica, limit, latest);
     } else if !replica.progress.is_long() {
         return;
     }
-    // If the log cannot be cut off afterwards, because it is being sent to somebody, not at once again.
+    // Raise the threshold, so that no snapshot follows at once if the purge is held up by replication to a follower.
     replica.progress.set_snapshot_at(replica.progress.log_bytes() + limit.bytes);
     if send_now(replica.raft.trigger().snapshot()).is_none() {
         tracing::warn!(shard = %replica.shard, "no snapshot: the replica is overloaded or has stopped");
     }
 }
 
-/// Cuts off what a snapshot holds, but for a tail.
+/// Purges the entries that a snapshot covers, except for a tail.
 fn cut_off(replica: &RaftReplica, limit: CompactionLimit, snapshot: Option<LogId>) {
     let Some(snapshot) = snapshot else {
         return;
@@ -123,7 +123,7 @@ fn cut_off(replica: &RaftReplica, limit: CompactionLimit, snapshot: Option<LogId
     let tail = if without_tail { 0 } else { limit.tail() };
     let upto = snapshot.index().saturating_sub(tail / entry_bytes);
     if upto >= first && send_now(replica.raft.trigger().purge_log(upto)).is_none() {
-        tracing::warn!(shard = %replica.shard, "log not cut: the replica is overloaded or has stopped");
+        tracing::warn!(shard = %replica.shard, "log not purged: the replica is overloaded or has stopped");
     }
 }
 

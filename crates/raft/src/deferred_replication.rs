@@ -1,11 +1,12 @@
-//! Followers that no majority needs may get entries a little later, all that have gathered in one message.
+//! Optionally delays and batches replication to the followers that the quorum does not need.
 //!
-//! A write waits for the quickest followers that make a majority with the leader. The others cost as much: a message, a sync
-//! and an answer for every entry. With a delay, the leader chooses at each beat who is quick, and holds back what is for the others
-//! until the delay is over. What a majority has on disk before a write is answered stays the same.
+//! A write waits only for the fastest followers that form a majority with the leader. The others cost just as much: a
+//! message, a sync and an acknowledgement per entry. With a delay configured, the leader chooses the fast followers at
+//! every heartbeat and holds back entries for the rest until the delay is over. A write is still on the disks of a
+//! majority before it is acknowledged.
 //!
-//! Nothing is held back while the quick ones are late with an answer, while voters change, for followers that answer reads,
-//! before a leadership is handed over, and while somebody waits for more replicas than a majority.
+//! Nothing is held back while a fast follower's acknowledgement is late, during a membership change, for followers
+//! that serve reads, before a leadership transfer, or while a client waits for more replicas than a majority.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,19 +17,19 @@ use std::{
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
-/// An answer that takes so many times as long as usual is late.
+/// An acknowledgement is late once it takes this multiple of the follower's usual latency.
 const LATE_ACK_FACTOR: u32 = 3;
-/// Timers are no finer.
+/// The resolution of the runtime's timers.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
-/// How much of the time an answer took is taken into account: one part in so many.
+/// Each latency sample enters the moving average with a weight of one over this.
 const LATENCY_SMOOTHING: u32 = 16;
 
-/// See the module.
+/// Tracks the followers' latencies on a leader and decides how long entries for each may be held back.
 #[derive(Debug)]
 pub(crate) struct DeferredReplication {
-    /// Zero: everybody gets everything at once.
+    /// The longest time that entries are held back; zero turns deferral off.
     delay: Duration,
-    /// The delays are counted from here. All shards of a host send at the same moments, so that what they have to say shares
+    /// The origin of the delay intervals. It is the same for all shards of a host, so their deferred entries share
     /// messages.
     epoch: Instant,
     state: Mutex<DeferralState>,
@@ -37,21 +38,21 @@ pub(crate) struct DeferredReplication {
 #[derive(Debug, Default)]
 struct DeferralState {
     followers: BTreeMap<u64, FollowerLatency>,
-    /// They make a majority with the leader.
+    /// The fastest followers, which form a majority with the leader.
     quick: BTreeSet<u64>,
-    /// The other voters.
+    /// The other voters, whose entries may be held back.
     deferral: BTreeSet<u64>,
     /// Nothing is held back until then.
     at_once_until: Option<Instant>,
-    /// Who sends to followers for which something is held back.
+    /// By follower, the waker of the session whose entries are held back.
     held: BTreeMap<u64, Waker>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct FollowerLatency {
-    /// How long answers to entries take; zero if there was none.
+    /// The moving average of the acknowledgement latency; zero before the first sample.
     usual: Duration,
-    /// Since when entries are on their way to it.
+    /// Since when an acknowledgement has been outstanding; `None` if no entries are in flight.
     since: Option<Instant>,
 }
 
@@ -64,14 +65,14 @@ impl DeferredReplication {
         !self.delay.is_zero()
     }
 
-    /// Entries leave for a follower.
+    /// Notes that entries were sent to a follower.
     pub(crate) fn sent(&self, follower: u64, now: Instant) {
         if self.is_on() {
             self.state.lock().followers.entry(follower).or_default().since.get_or_insert(now);
         }
     }
 
-    /// It has entries on disk that left at `sent_at`; `is_last`: no others are on their way.
+    /// Notes that a follower has acknowledged the entries sent at `sent_at`. `is_last`: no others are in flight.
     pub(crate) fn answered(&self, follower: u64, sent_at: Instant, is_last: bool, now: Instant) {
         if self.is_on() {
             let mut state = self.state.lock();
@@ -85,7 +86,7 @@ impl DeferredReplication {
         }
     }
 
-    /// Chooses who is quick, of these sets of voters. Called at each beat of the leader.
+    /// Chooses the fast followers among the voter sets. Called at every heartbeat of the leader.
     pub(crate) fn choose(&self, sets: &[BTreeSet<u64>], leader: u64) {
         if !self.is_on() {
             return;
@@ -93,12 +94,12 @@ impl DeferredReplication {
         let mut state = self.state.lock();
         let before = std::mem::take(&mut state.quick);
         state.deferral.clear();
-        // While voters change, two majorities are needed.
+        // Joint consensus needs two majorities, so nothing is deferred during a membership change.
         let [voters] = sets else { return };
         let mut followers: Vec<u64> = voters.iter().copied().filter(|voter| *voter != leader).collect();
         let cost = |follower: &u64| match state.followers.get(follower).map(|known| known.usual) {
             None | Some(Duration::ZERO) => Duration::MAX,
-            // Whoever is quick stays it unless another one is clearly quicker.
+            // Hysteresis: a fast follower keeps its place unless another is clearly faster.
             Some(usual) if before.contains(follower) => usual * 3 / 4,
             Some(usual) => usual,
         };
@@ -111,7 +112,7 @@ impl DeferredReplication {
         (state.quick, state.deferral) = (followers.into_iter().collect(), deferral.into_iter().collect());
     }
 
-    /// Everybody gets everything at once for so long, and what was held back.
+    /// Releases the entries that are held back and suspends deferral for `time`.
     pub(crate) fn rest(&self, time: Duration) {
         let mut state = self.state.lock();
         let until = Instant::now() + time;
@@ -121,15 +122,15 @@ impl DeferredReplication {
         held.into_values().for_each(Waker::wake);
     }
 
-    /// Everybody gets now what was held back, and at once what comes before another delay is over.
+    /// Releases the entries that are held back and suspends deferral for one delay.
     pub(crate) fn hurry(&self) {
         if self.is_on() {
             self.rest(self.delay);
         }
     }
 
-    /// Until when entries for a follower wait that was last sent some at `last`, or when to ask again. `None`: they leave now.
-    /// If that changes before, `sender` is woken.
+    /// Until when to hold back entries for a follower that was last sent some at `last`; the caller checks again then.
+    /// `None`: send now. `sender` is woken if deferral is suspended earlier.
     pub(crate) fn holds(
         &self,
         follower: u64,
@@ -162,7 +163,7 @@ impl DeferredReplication {
             return None;
         }
         let quick = state.quick.iter().filter_map(|quick| state.followers.get(quick));
-        // With nothing on its way, something may leave in a moment.
+        // With nothing in flight, assume that entries are sent right now.
         let late = quick
             .map(|quick| quick.since.unwrap_or(now) + (quick.usual * LATE_ACK_FACTOR).max(TIMER_RESOLUTION));
         let late = late.min().unwrap_or(until);
@@ -193,10 +194,10 @@ mod tests {
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
-    /// Three voters or five, of which 1 leads; answers took as many milliseconds as a follower's number.
+    /// A group of three or five voters led by node 1. Each follower's latency in milliseconds equals its id.
     fn deferral(voters: u64) -> (DeferredReplication, Instant) {
         let deferral = DeferredReplication::new(MS(10), Instant::now());
-        // In the middle of a turn.
+        // In the middle of a delay interval.
         let now = deferral.epoch + MS(1005);
         for follower in 2..=voters {
             deferral.sent(follower, now - MS(follower));

@@ -1,19 +1,19 @@
-//! What can go wrong, by operation.
+//! The error types of this crate, one per operation.
 
 use std::io;
 
 use meridian_topology::NodeId;
 
-/// Why a proposal has no reply.
+/// Why a proposal returned no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead, or not safely: the proposal was certainly not made.
+    /// This node is not the leader, or cannot lead safely. The proposal was definitely not logged.
     #[error("not proposed: this node does not lead")]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The proposal was made, and lost from sight: it may or may not be applied.
+    /// The outcome of the proposal is unknown: it may or may not be applied.
     #[error("proposed, with unknown outcome")]
     Unknown,
 }
@@ -24,10 +24,10 @@ pub enum OpenError {
     /// The shard is open already.
     #[error("the shard is open already")]
     AlreadyOpen,
-    /// Its log or snapshot could not be read or applied.
+    /// The replica's log or snapshot could not be read or applied.
     #[error("the replica's state cannot be restored: {0}")]
     Restore(String),
-    /// Its snapshot is damaged or missing: only other replicas can bring its state back.
+    /// The replica's snapshot is damaged or missing: only other replicas can restore its state.
     #[error("the replica's snapshot is damaged: {0}")]
     Damaged(String),
     /// The disk failed.
@@ -38,11 +38,11 @@ pub enum OpenError {
     ShuttingDown,
 }
 
-/// Why a shard could not be started.
+/// Why a shard could not be bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
     /// The replica has a log, or had one.
-    #[error("the shard was started before")]
+    #[error("the shard is already bootstrapped")]
     NotEmpty,
     /// The replica has voted and has no log, see [`crate::bootstrap_closed`].
     #[error("the replica has voted already")]
@@ -55,63 +55,63 @@ pub enum BootstrapError {
     Stopped(String),
 }
 
-/// Why a leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This node does not lead.
+    /// This node is not the leader.
     #[error("this node does not lead")]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The target does not vote, or leads already.
-    #[error("the target is no other voter")]
+    /// The target is not a voter, or is already the leader.
+    #[error("the target is not a voter, or is already the leader")]
     NotAVoter,
-    /// The target lacks too many entries.
+    /// The target's log is too far behind.
     #[error("the target is {entries} entries behind")]
     Behind {
-        /// How many.
+        /// The number of entries that it lacks.
         entries: u64,
     },
     /// There is no link to the target.
     #[error("the target is not reachable")]
     Unreachable,
-    /// The target has not answered on this link, or not lately: its replica may not be open yet.
-    #[error("the target does not follow yet")]
+    /// The target has not answered on this link, or not recently: its replica may not be open yet.
+    #[error("the target has not acknowledged a recent heartbeat")]
     Silent,
-    /// The target restores its state from a snapshot, and could answer nobody.
-    #[error("the target restores its state")]
+    /// The target is restoring a snapshot and could serve no requests.
+    #[error("the target is restoring a snapshot")]
     Restoring,
-    /// The target differs from the other replicas.
+    /// The target is fenced: its state has diverged from the other replicas.
     #[error("the target is fenced: its data differs")]
     Fenced,
-    /// Nobody came to lead in time.
-    #[error("the target did not come to lead in time")]
+    /// No other node became the leader within the timeout.
+    #[error("the target was not elected in time")]
     TimedOut,
     /// The replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(String),
 }
 
-/// Why the members of a shard were not changed.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// This node does not lead.
+    /// This node is not the leader.
     #[error("this node does not lead")]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Another change is not finished.
-    #[error("another change is under way")]
+    /// Another membership change is in progress.
+    #[error("another membership change is in progress")]
     InProgress,
     /// A new voter must be a learner first.
-    #[error("node {node} is no learner of the shard")]
+    #[error("node {node} is not a learner of the shard")]
     NotALearner {
-        /// Which.
+        /// The node that is not a learner.
         node: NodeId,
     },
-    /// Not allowed.
+    /// openraft rejected the change for this reason.
     #[error("{0}")]
     Refused(String),
     /// Proposed, with unknown outcome.

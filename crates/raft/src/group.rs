@@ -1,4 +1,5 @@
-//! A shard's group, as the rest of the node sees it.
+//! The public handle to one replica of a shard's Raft group: proposals, lease reads, status, leadership transfer and
+//! membership changes.
 
 use std::{
     cell::Cell,
@@ -26,22 +27,22 @@ use crate::{
     wire,
 };
 
-/// A leadership is handed over only to a voter that has all but so many entries: what may be on its way to one that
-/// follows closely. Nobody can write until it has them all.
+/// The most entries that the target of a leadership transfer may lack: about as many as can be in flight to an
+/// up-to-date follower. Writes pause until it has them all.
 const TRANSFER_LAG_MAX: u64 = 64;
 
-/// Who leads a shard, as its replica on this node knows.
+/// A shard's leadership, as its replica on this node sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// Who leads in it, if that is known.
+    /// The leader of that term, if known.
     pub leader: Option<NodeId>,
     /// This node leads, and has applied everything that earlier leaders have committed.
     pub ready: bool,
 }
 
-/// What a replica is in its group.
+/// A replica's role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Leads the group.
@@ -52,62 +53,65 @@ pub enum Role {
     Candidate,
     /// Follows the leader without a vote.
     Learner,
-    /// Has stopped for good, by an error of its disk.
+    /// Has stopped permanently, for example on a disk error.
     Stopped,
 }
 
-/// Where a replica stands.
+/// The Raft state of a replica at one moment.
 #[derive(Clone, Debug)]
 pub struct GroupStatus {
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// Who leads, if that is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// What this replica is.
+    /// This replica's role.
     pub role: Role,
     /// Index of the last entry in the log.
     pub last_index: u64,
-    /// Up to where entries are known to be committed.
+    /// The commit index, as far as this replica knows it.
     pub committed: u64,
-    /// Up to where they are applied.
+    /// Index of the last applied entry.
     pub applied: u64,
-    /// Up to where the log is cut off.
+    /// Index of the last purged entry.
     pub purged: u64,
-    /// The last entry in the newest snapshot.
+    /// Index of the last entry in the newest snapshot.
     pub snapshot: u64,
     /// Bytes of log.
     pub log_bytes: u64,
     /// Bytes of the newest snapshot; 0 if there is none.
     pub snapshot_bytes: u64,
-    /// Who votes; during a change of voters, both the old and the new ones.
+    /// The voters; during a membership change, both the old and the new ones.
     pub voters: BTreeSet<NodeId>,
-    /// The sets of which the group needs a majority each: its voters, or during a change the old and the new ones.
+    /// The sets in each of which the group needs a majority: its voters, or the old and the new ones during joint
+    /// consensus.
     pub voter_sets: Vec<BTreeSet<NodeId>>,
-    /// Whether a change of voters is under way.
+    /// Whether the group is in joint consensus.
     pub changing: bool,
-    /// Of the voters, those who vote only with the old ones or only with the new ones.
+    /// During joint consensus, the voters that are in only one of the two sets.
     pub half: BTreeSet<NodeId>,
-    /// Who follows without a vote.
+    /// The learners.
     pub learners: BTreeSet<NodeId>,
-    /// On the leader: up to where each replica has the log.
+    /// On the leader: the match index of each replica.
     pub matched: BTreeMap<NodeId, u64>,
-    /// On the leader: who restores its state from a snapshot. It follows, and could not lead yet, whatever it has `matched`.
+    /// On the leader: the replicas that are restoring a snapshot. They follow but cannot lead yet, regardless of
+    /// `matched`.
     pub restoring: BTreeSet<NodeId>,
-    /// On the leader: for how long each replica was not heard of. Those are missing that it has not heard of yet.
+    /// On the leader: the time since each replica was last known to follow. Replicas that have not answered in this
+    /// term are absent.
     pub silent_for: BTreeMap<NodeId, Duration>,
     /// On the leader: how long ago a majority was last known to follow.
     pub quorum_age: Option<Duration>,
-    /// The replica has lost what it had confirmed: it takes no part until its group has gone on without it and it was placed
-    /// anew.
+    /// The replica has lost data that it had acknowledged. It stays out of Raft until its group has removed it and it
+    /// is placed again.
     pub forgetful: bool,
-    /// How often the replica could have stood for election and did not, because it still lacks what an earlier replica of
-    /// the shard on this node knew, or is forgetful.
+    /// How many elections the replica has not started because it has lost acknowledged data, or is still behind an
+    /// earlier replica of the shard on this node.
     pub held_back: u64,
     /// Why the replica has stopped, if it has.
     pub failure: Option<String>,
 }
 
-/// What is to be done with a proposal's outcome.
+/// The callback that receives a proposal's outcome.
 pub type Done = Box<dyn FnOnce(Result<Reply, ProposeError>) + Send>;
 
 /// A replica of a shard on this node.
@@ -126,14 +130,14 @@ impl Group {
         self.0.shard
     }
 
-    /// Starts the shard with its first voters. Done once, on one of them, while all their replicas are empty.
+    /// Bootstraps the shard with its initial voters. Called once, on one of them, while all their replicas are empty.
     ///
     /// # Errors
     /// If this replica is not empty, has voted, is not among `voters`, or has stopped.
     pub fn bootstrap(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), BootstrapError>> {
         async move {
-            if self.0.record.removed.is_some() || !self.0.takes_part() {
-                // The shard has gone on since, elsewhere.
+            if self.0.record.removed.is_some() || !self.0.is_participating() {
+                // This node had a replica before, so the group already exists elsewhere.
                 return Err(BootstrapError::NotEmpty);
             }
             let nodes: BTreeMap<u64, EmptyNode> =
@@ -151,9 +155,10 @@ impl Group {
         .boxed()
     }
 
-    /// Proposes an entry. `done` is called exactly once, by another task and mostly on the apply path: it must not block.
+    /// Proposes an entry. `done` is called exactly once, by another task and usually on the apply path, so it must not
+    /// block.
     ///
-    /// Proposals of one task are logged in the order in which they are made, if they are.
+    /// Those proposals of one task that are logged keep the order in which they were made.
     pub fn propose(&self, payload: Bytes, done: Done) {
         thread_local! {
             static IS_PROPOSING: Cell<bool> = const { Cell::new(false) };
@@ -163,7 +168,8 @@ impl Group {
             if !IS_PROPOSING.get() {
                 done(outcome);
             } else if let Ok(runtime) = Handle::try_current() {
-                // The caller may hold locks that `done` takes. Without a runtime, nobody is left to tell.
+                // Defer the call, because the caller may hold locks that `done` takes. Without a runtime, no task is
+                // left to notify.
                 runtime.spawn(async move { done(outcome) });
             }
         });
@@ -173,52 +179,55 @@ impl Group {
         IS_PROPOSING.set(false);
     }
 
-    /// Whether this node may answer reads from its state without asking anyone.
+    /// Whether this node may serve linearizable reads from its local state.
     ///
-    /// True while it leads, has applied an entry of its term, a majority has followed it within the lease, and it is
-    /// not handing over. To be asked **after** the value was read: the process may be paused in between.
+    /// True while it leads, has applied an entry of its term, holds a lease from a majority, and is not transferring
+    /// leadership. Check it **after** reading the value: the process may be paused in between.
     pub fn can_read(&self) -> bool {
         self.0.can_read()
     }
 
-    /// Whether this node leads and its proposals are taken: a majority follows it, and it is not handing over.
+    /// Whether this node leads and accepts proposals: it holds a lease from a majority and is not transferring
+    /// leadership.
     ///
-    /// A leader that is cut off still takes itself for the leader, but refuses proposals.
+    /// A partitioned leader still considers itself the leader, but rejects proposals.
     pub fn can_propose(&self) -> bool {
         self.0.can_propose()
     }
 
-    /// How old a state at most is that the log was applied to up to `applied`: what anybody had acknowledged before that is in
-    /// it. 0 on the leader. `None`: that was never found out since the replica was opened.
+    /// An upper bound on the staleness of the state at index `applied`: it contains every write acknowledged longer
+    /// ago. Zero on the leader. `None` if no bound is known since the replica was opened, or the replica is fenced or
+    /// has lost data.
     ///
-    /// To be asked before the state is read. Whoever leads the other nodes hears that this replica answers reads.
+    /// Call it before reading the state. It also signals to the leader that this replica serves follower reads.
     pub fn age(&self, applied: u64) -> Option<Duration> {
         if self.0.can_read() {
             return Some(Duration::ZERO);
         }
         let now = Moment::now();
         self.0.age.note_read(&now);
-        self.0.age.at(applied, &now).filter(|_| self.0.takes_part() && !self.is_fenced())
+        self.0.age.at(applied, &now).filter(|_| self.0.is_participating() && !self.is_fenced())
     }
 
-    /// The same for whoever only wants to know, and reads nothing. `None` also if nobody has read here lately.
+    /// The staleness bound for monitoring, which does not count as a follower read. `None` also on the leader, and if
+    /// there were no recent reads here.
     pub fn age_of_reads(&self, applied: u64) -> Option<Duration> {
         let is_read = !self.0.can_read() && self.0.age.is_read();
         is_read.then(|| self.0.age.at(applied, &Moment::now())).flatten()
     }
 
-    /// Who leads; changes only when that does, not with every entry.
+    /// Subscribes to leadership changes. Unlike the status, the value does not change with every entry.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.subscribe()
     }
 
-    /// Waits until the replica has stopped by itself, by an error of its disk or a bug, and says why. `None`: it was closed.
+    /// Waits until the replica has stopped on a disk error or a bug, and returns the reason. `None`: it was closed.
     pub fn stopped(&self) -> impl Future<Output = Option<String>> + Send + 'static {
         let mut failure = self.0.failure.subscribe();
         async move { failure.wait_for(Option::is_some).await.ok()?.clone() }
     }
 
-    /// Where this replica stands.
+    /// The replica's current Raft state.
     pub fn status(&self) -> GroupStatus {
         let replica = &self.0;
         let metrics = replica.metrics_now();
@@ -252,17 +261,17 @@ impl Group {
             half: membership.voter_ids().filter(|node| !votes_in_all(node)).map(NodeId).collect(),
             learners: membership.learner_ids().map(NodeId).collect(),
             silent_for: silent_for.collect(),
-            // Looked at after `matched`: a snapshot counts there only once its receiver is known to restore it.
+            // Read after `matched`: a snapshot counts there only once its receiver is marked as restoring.
             restoring: matched.keys().copied().filter(|node| replica.lease.is_restoring(node.0)).collect(),
             matched,
             quorum_age: quiet.flatten(),
-            forgetful: !replica.takes_part(),
+            forgetful: !replica.is_participating(),
             held_back: replica.held_back.load(Ordering::Relaxed),
             failure: replica.failure.borrow().clone(),
         }
     }
 
-    /// How many voters beside this node have the entry at `index` on disk. Known to the leader only; 0 elsewhere.
+    /// How many voters other than this node have the entry at `index` on disk. Known only to the leader; 0 elsewhere.
     pub fn replicated_to(&self, index: u64) -> usize {
         self.0.with_metrics(|metrics| {
             let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
@@ -274,23 +283,24 @@ impl Group {
         })
     }
 
-    /// Sends what is held back for followers that no majority needs ([`crate::deferred_replication`]). For who waits for more.
+    /// Sends the entries held back by [`crate::deferred_replication`] now. For callers that wait for more replicas
+    /// than a majority.
     pub fn hurry(&self) {
         self.0.timeouts.deferral.hurry();
     }
 
-    /// Hands the leadership to another voter and waits until somebody else leads.
+    /// Transfers leadership to another voter and waits until another node leads.
     ///
     /// # Errors
-    /// If this node does not lead, if the target is not fit to lead, or if it did not come to lead in time; the
-    /// group then elects somebody by itself.
+    /// If this node does not lead, the target is not fit to lead, or it is not elected in time; in the last case the
+    /// group holds a normal election.
     pub async fn transfer(&self, to: NodeId) -> Result<(), TransferError> {
         self.check_transfer(to)?;
         self.flush(to).await;
-        // This node may have led in another term, or not at all, by then.
+        // Check again: the term or the leader may have changed during the wait.
         let term = self.check_transfer(to)?;
         tracing::info!(shard = %self.0.shard, term, %to, "handing over");
-        // Before anything is sent: the target does not wait for our lease to end.
+        // Stop lease reads before anything is sent: the target does not wait for our lease to expire.
         self.0.handed_over_in.fetch_max(term, Ordering::AcqRel);
         let mut leadership = self.leadership();
         self.0
@@ -299,7 +309,7 @@ impl Group {
             .transfer_leader(to.0)
             .await
             .map_err(|fatal| TransferError::Stopped(fatal.to_string()))?;
-        // The core may have got the request in a later term, if it was elected once more in the meantime.
+        // openraft may have received the request in a later term, if this node was re-elected meanwhile.
         let handed_over_in = self.0.with_metrics(|metrics| metrics.current_term);
         if self.0.with_metrics(|metrics| metrics.state == ServerState::Leader) {
             self.0.handed_over_in.fetch_max(handed_over_in, Ordering::AcqRel);
@@ -314,7 +324,8 @@ impl Group {
         }
     }
 
-    /// Lets a voter have what was held back for it: with an older log than the others it would not be elected.
+    /// Sends a voter its deferred entries and waits for them to arrive: with a shorter log than the others it would
+    /// not be elected.
     async fn flush(&self, to: NodeId) {
         let deferral = &self.0.timeouts.deferral;
         if !deferral.is_on() {
@@ -353,8 +364,8 @@ impl Group {
             Ok(metrics.current_term)
         })?;
         let up_since = replica.links.up_since(to.0).ok_or(TransferError::Unreachable)?;
-        // The request to take over is sent only once. A node that has just come back has a link before it has opened
-        // its replicas: what it had answered in its last life says nothing.
+        // The transfer request is sent only once, and a restarted node has a link before it has opened its replicas.
+        // So require an acknowledgement on the current link.
         let followed = replica.lease.followed_at(checked, to.0);
         let follows =
             followed.is_some_and(|at| at >= up_since && at.elapsed() < replica.timeouts.timing().silence());
@@ -373,15 +384,15 @@ impl Group {
         })
     }
 
-    /// Whom to hand the leadership to: the voter that has most of the log, of those that follow now.
+    /// The best target for a leadership transfer: the eligible voter with the longest log.
     pub fn transfer_target(&self) -> Option<NodeId> {
         let mut candidates: Vec<(u64, u64)> = self.0.with_metrics(|metrics| matched(metrics).collect());
         candidates.sort_unstable_by_key(|(node, index)| (std::cmp::Reverse(*index), *node));
         candidates.into_iter().map(|(node, _)| NodeId(node)).find(|node| self.check_transfer(*node).is_ok())
     }
 
-    /// The state of these replicas differs from that of the group. They vote and keep the log, but answer no reads as followers,
-    /// send no snapshots, are given no leadership, and stand for election last.
+    /// Fences the replicas whose state has diverged from the group's. They still vote and keep the log, but serve no
+    /// follower reads, send no snapshots, are no target for a leadership transfer, and start elections last.
     pub fn set_fenced(&self, nodes: BTreeSet<NodeId>) {
         self.0.progress.set_fenced(nodes);
     }
@@ -409,25 +420,25 @@ impl Group {
         }))
     }
 
-    /// These voters are where the leader is to be: they stand for election before the others.
+    /// Sets the voters in the home region. They start elections before the others.
     pub fn set_home(&self, nodes: BTreeSet<NodeId>) {
         *self.0.at_home.write() = nodes.into_iter().map(|node| node.0).collect();
     }
 
-    /// Adds a replica without a vote; it gets the log, or a snapshot, from now on.
+    /// Adds a learner, which receives the log or a snapshot from now on.
     ///
     /// # Errors
-    /// If this node does not lead, or a change is under way.
+    /// If this node does not lead, or a membership change is in progress.
     pub fn add_learner(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
         let learner = BTreeMap::from([(node.0, EmptyNode::new())]);
         self.change(ChangeMembers::AddNodes(learner), true).boxed()
     }
 
-    /// Replaces the voters, in two steps (old and new together, then new alone). New ones must be learners before.
-    /// Voters that are left out are members no longer.
+    /// Replaces the voters by joint consensus. New voters must already be learners. Voters that are left out are
+    /// removed from the group.
     ///
     /// # Errors
-    /// If this node does not lead, a change is under way, or a new voter is not a learner.
+    /// If this node does not lead, a membership change is in progress, or a new voter is not a learner.
     pub fn change_voters(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>> {
         let voters: BTreeSet<u64> = voters.into_iter().map(|voter| voter.0).collect();
         let newest = self.0.with_metrics(|metrics| {
@@ -438,7 +449,8 @@ impl Group {
             match newest
                 .filter(|newest| *newest != voters && !newest.contains(&own) && !voters.contains(&own))
             {
-                // The first step would vote this leader out, and the second is not its to take. It ends the earlier change.
+                // The joint step would remove this leader, which then could not finish. So it only completes the
+                // earlier change.
                 Some(newest) => {
                     self.change(ChangeMembers::ReplaceAllVoters(newest), false).await?;
                     Err(MembershipError::NotLeader { leader: None })
@@ -449,16 +461,16 @@ impl Group {
         .boxed()
     }
 
-    /// Removes a replica that has no vote. Nobody tells it: its node closes it.
+    /// Removes a learner. The learner is not notified: its node closes it.
     ///
     /// # Errors
-    /// If this node does not lead, a change is under way, or the replica votes.
+    /// If this node does not lead, a membership change is in progress, or the replica is a voter.
     pub fn remove_learner(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
         self.change(ChangeMembers::RemoveNodes([node.0].into()), false).boxed()
     }
 
-    /// A leader that is no member any more leads on until somebody else does, but members are not changed by it: openraft's
-    /// core would panic, if it was built with its assertions.
+    /// Proposes a membership change. A removed leader keeps leading until it is replaced, but must not change
+    /// membership: openraft would panic if built with its assertions.
     async fn change(
         &self,
         changes: ChangeMembers<u64, EmptyNode>,
@@ -475,13 +487,13 @@ impl Group {
         changed(self.0.raft.change_membership_if(changes, keep_the_removed, [unchanged]).await)
     }
 
-    /// Ends the replica by a panic of its core, as a bug in openraft does. For tests of what follows.
+    /// Makes the replica's openraft core panic, as a bug would. For tests of the recovery.
     #[doc(hidden)]
     pub fn panic(&self) {
         send_now(self.0.raft.external_request(|_| panic!("asked for by a test")));
     }
 
-    /// Writes a snapshot now, whatever the size of the log.
+    /// Starts a snapshot now, regardless of the log's size.
     pub fn trigger_snapshot(&self) {
         if send_now(self.0.raft.trigger().snapshot()).is_none() {
             tracing::warn!(shard = %self.0.shard, "no snapshot: the replica is overloaded or has stopped");
@@ -502,7 +514,7 @@ fn role(metrics: &Metrics) -> Role {
     }
 }
 
-/// On the leader: which replica has the log up to which index.
+/// On the leader: each replica with its match index.
 fn matched(metrics: &Metrics) -> impl Iterator<Item = (u64, u64)> + '_ {
     let replication = metrics.replication.iter().flatten();
     replication.map(|(node, matched)| (*node, matched.as_ref().map_or(0, |id| id.index())))
@@ -512,11 +524,11 @@ fn conclude(outcome: Option<ClientWriteResult<RaftTypeConfig>>) -> Result<Reply,
     match outcome {
         Some(Ok(response)) => Ok(response.data.into_reply()),
         Some(Err(ClientWriteError::ForwardToLeader(forward))) => {
-            // While a leadership is handed over, the target does not lead yet.
+            // During a leadership transfer openraft names the target, which does not lead yet.
             let leader = if forward.reason == ForwardReason::NotLeader { forward.leader_id } else { None };
             Err(ProposeError::NotLeader { leader: leader.map(NodeId) })
         }
-        // The entry was in the log and is not in this one any more; or the replica has stopped.
+        // The entry was logged and then truncated from this log, or the replica has stopped.
         Some(Err(_)) | None => Err(ProposeError::Unknown),
     }
 }

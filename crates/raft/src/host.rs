@@ -1,4 +1,4 @@
-//! The groups of a node.
+//! Opens, holds and closes the Raft replicas of a node, with the links and tasks that they share.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,45 +51,46 @@ use crate::{
 /// The gRPC service that a node adds to its server.
 pub type RaftServer = RaftServiceServer<Service>;
 
-/// How long a log may get before a snapshot takes its place, unless told otherwise.
+/// The default log size at which a replica takes a snapshot.
 pub const SNAPSHOT_LOG_BYTES: u64 = 128 << 20;
-/// How fast a snapshot is sent, unless told otherwise.
+/// The default rate limit for sending a snapshot.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
-/// How often a leader that is to hand over looks for somebody who can take it.
+/// How often a leader that has to step down looks for a transfer target.
 const TRANSFER_TARGET_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long openraft waits after failures, each time longer.
+/// openraft's backoff after replication failures.
 const REPLICATION_BACKOFF: &str = "5ms 10ms 20ms ...250ms";
 
-/// What a [`Host`] is made of.
+/// The dependencies and settings of a [`Host`].
 pub struct HostOptions {
-    /// The cluster; other clusters' nodes are refused.
+    /// The cluster id; nodes of other clusters are rejected.
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// The log of all its replicas.
+    /// The log that all replicas of the node share.
     pub log: Log,
-    /// The snapshots of all its replicas.
+    /// The snapshot files of all replicas of the node.
     pub snapshots: Snapshots,
-    /// Where the other nodes are.
+    /// Resolves the addresses of other nodes.
     pub addresses: Arc<dyn AddressBook>,
-    /// How they are reached.
+    /// Opens connections to other nodes.
     pub dialer: Dialer,
-    /// The times of failure detection.
+    /// The initial timeouts for failure detection.
     pub timing: Timing,
-    /// Bytes of log that a replica gathers before it writes a snapshot.
+    /// The log size in bytes at which a replica takes a snapshot.
     pub snapshot_log_bytes: u64,
-    /// How fast a snapshot is sent to a replica that needs one.
+    /// The rate limit for sending a snapshot.
     pub snapshot_bytes_per_second: u64,
-    /// How long entries may wait for followers that no majority needs; zero: not at all.
+    /// How long entries may be held back from followers that the quorum does not need; zero turns that off.
     pub surplus_delay: Duration,
-    /// Entries that are not applied, by shard and index: the way out when one ends every replica. The same on all nodes.
+    /// Entries to skip, by shard and index: the remedy for an entry that crashes every replica. Must be the same on
+    /// all nodes.
     pub skipped: BTreeSet<(ShardId, u64)>,
     /// Where replicas note the entry that they are applying.
     pub applying: Applying,
 }
 
 impl HostOptions {
-    /// With default times and limits.
+    /// Options with default timeouts and limits.
     pub fn new(
         cluster: ClusterId,
         node: NodeId,
@@ -126,15 +127,15 @@ impl OpenReplicas {
         self.replicas.read().get(&shard).cloned()
     }
 
-    /// In the order of their shards.
+    /// All open replicas, ordered by shard.
     pub(crate) fn all(&self) -> Vec<Arc<RaftReplica>> {
         self.replicas.read().values().cloned().collect()
     }
 
-    /// A link has come up: whoever waits before trying that node again need not wait any longer.
+    /// Resets every replica's backoff for `node`, whose link has just come up.
     pub(crate) fn link_is_up(&self, node: u64) {
         for replica in self.all() {
-            // A replica that is overloaded or has stopped tries again by itself.
+            // If the message is not accepted, the replica still retries after its backoff.
             let _ = send_now(replica.raft.trigger().reset_backoff([node]));
         }
     }
@@ -149,7 +150,7 @@ impl OpenReplicas {
     }
 }
 
-/// Everything of Raft that a node has: its replicas and its links to other nodes.
+/// The Raft layer of a node: its replicas and its links to other nodes.
 pub struct Host {
     node: NodeId,
     log: Log,
@@ -166,7 +167,7 @@ pub struct Host {
     links: Arc<PeerLinks>,
     service: Service,
     rollback_detector: Arc<RollbackDetector>,
-    /// Opening and closing a shard take turns; shards do not wait for each other.
+    /// One lock per shard, which serializes opening and closing it without blocking other shards.
     turns: Mutex<BTreeMap<u32, Arc<tokio::sync::Mutex<()>>>>,
     stop: CancellationToken,
 }
@@ -234,7 +235,7 @@ impl Host {
         shard: ShardId,
         machine: Arc<dyn StateMachine>,
     ) -> BoxFuture<'_, Result<Group, OpenError>> {
-        // Openraft is compiled where this future is: with this crate, not with every one that opens a replica.
+        // Boxed so that openraft is compiled once, in this crate, and not in every crate that opens a replica.
         self.open_locked(shard, machine).boxed()
     }
 
@@ -265,7 +266,7 @@ impl Host {
         };
         let store =
             LogStore::new(log.clone(), Arc::clone(&machine), Arc::clone(&record), Arc::clone(&timeouts));
-        // Only what is in the log already: whoever proposes something new waits for its reply.
+        // Skip only entries that are already logged: the proposer of a new entry waits for its reply.
         let (last, mark) = (log.state().last.map_or(0, |last| last.index), self.applying.mark(shard));
         let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
         let applier = Applier::new(machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
@@ -298,7 +299,8 @@ impl Host {
         });
         tokio::spawn(compaction::supervise(Arc::clone(&replica), self.limit));
         self.groups.insert(Arc::clone(&replica));
-        // A loss that was noticed since the record was read is in the log, or will be told to the replicas that are open.
+        // A rollback detected since the record was loaded is either in the log by now, or will be applied to the open
+        // replicas.
         if VoteRecord::load(replica.log()).map_err(failed)?.1.is_forgetful() {
             replica.record.make_forgetful();
         }
@@ -310,7 +312,7 @@ impl Host {
         Ok(Group(replica))
     }
 
-    /// The stored vote of a replica that can be opened.
+    /// Loads a replica's vote record, after finishing any interrupted removal. Fails if its snapshot is damaged.
     async fn last_vote(
         &self,
         shard: ShardId,
@@ -319,7 +321,7 @@ impl Host {
         let (log, failed) =
             (self.log.group(shard.0), |error: std::io::Error| OpenError::Restore(error.to_string()));
         if VoteRecord::load(&log).map_err(failed)?.1.has_leftovers {
-            // The process ended while an earlier replica was removed.
+            // The process ended in the middle of removing an earlier replica.
             tombstone::write_tombstone(&self.log, snapshots, shard.0).await.map_err(failed)?;
         }
         match self.snapshots.damage(shard.0) {
@@ -342,18 +344,18 @@ impl Host {
         self.groups.all().into_iter().map(Group).collect()
     }
 
-    /// How long messages to other nodes and their answers take: to those with which replicas are shared.
+    /// The round-trip times to the nodes to which a link is up.
     pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         self.links.round_trips()
     }
 
-    /// Whether the stream to another node is up. One that nobody needs may be down.
+    /// Whether the link to another node is up. An unused link may be down.
     pub fn is_connected(&self, node: NodeId) -> bool {
         self.links.is_up(node.0)
     }
 
-    /// How much of a node's log is durable, as far as this node knows: a position that only grows. `None`: it has not heard
-    /// of that node.
+    /// The durable position of a node's log, as far as this node knows. It only grows. `None` if no mark of that node
+    /// was received.
     pub fn durable(&self, node: NodeId) -> Option<u64> {
         let mark = if node == self.node {
             Some(self.rollback_detector.own())
@@ -363,8 +365,8 @@ impl Host {
         mark.map(|mark| mark.durable)
     }
 
-    /// Closes the replica of a shard; with `remove_data` its log and snapshots go too, for ever. Only how it voted is
-    /// remembered.
+    /// Closes the replica of a shard. With `remove_data`, also deletes its log and snapshots permanently, leaving only
+    /// a tombstone with its vote.
     ///
     /// # Errors
     /// If the data cannot be removed.
@@ -381,39 +383,40 @@ impl Host {
             .await
     }
 
-    /// The shards of which a replica has something on disk, be it only what a removal that was cut short has left.
+    /// The shards that have replica data on disk, including leftovers of an interrupted removal.
     ///
     /// # Errors
     /// If a record of the log cannot be read.
     pub fn remains(&self) -> std::io::Result<Vec<ShardId>> {
         let mut shards: BTreeSet<u32> = self.snapshots.groups().into_iter().collect();
         for group in self.log.groups() {
-            if group != rollback_detector::MARKS_GROUP && tombstone::has_tombstone(&self.log.group(group))? {
+            if group != rollback_detector::MARKS_GROUP && tombstone::has_replica_data(&self.log.group(group))?
+            {
                 shards.insert(group);
             }
         }
         Ok(shards.into_iter().map(ShardId).collect())
     }
 
-    /// What other nodes call; added to the node's server.
+    /// The gRPC service that other nodes call, to be added to the node's server.
     pub fn service(&self) -> RaftServer {
         RaftServiceServer::new(self.service.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Hands over every leadership to somebody who can take it.
+    /// Transfers every leadership of this node to an eligible voter, where there is one.
     pub async fn hand_over(&self) {
         join_all(self.groups.all().into_iter().map(|replica| hand_over(Group(replica)))).await;
     }
 
-    /// Hands over every leadership to somebody who can take it, and stops.
+    /// Transfers every leadership to an eligible voter, then stops.
     pub async fn shutdown(&self) {
         self.hand_over().await;
         self.halt().await;
     }
 
-    /// Stops at once, without handing over: what leads here is missed until somebody else is elected.
+    /// Stops immediately, without leadership transfers: groups led here are unavailable until their next election.
     pub async fn halt(&self) {
         self.stop.cancel();
         for replica in self.groups.all() {
@@ -424,25 +427,25 @@ impl Host {
 }
 
 impl Drop for Host {
-    /// A host that was not shut down stops as by a crash, in its own time.
+    /// A host that was not shut down stops asynchronously, as if it had crashed.
     fn drop(&mut self) {
         self.stop.cancel();
         self.groups.replicas.write().clear();
     }
 }
 
-/// Waits until a replica that was opened has its state.
+/// Waits until a newly opened replica has restored its state.
 async fn restored(opened: Result<Raft, String>, progress: &ApplyProgress) -> Result<Raft, String> {
     let raft = opened?;
     if let Err(why) = progress.restored().await {
-        // It has applied nothing, and its own error says no more.
+        // The replica has applied nothing, and a shutdown error would add no information.
         drop(raft.shutdown().await);
         return Err(why);
     }
     Ok(raft)
 }
 
-/// Tells a snapshot that is damaged or missing from failures that another attempt may not have.
+/// Distinguishes a damaged or missing snapshot from failures that a retry may fix.
 fn not_restored(
     why: String,
     progress: &ApplyProgress,
@@ -469,7 +472,7 @@ fn halt(replica: &RaftReplica) -> BoxFuture<'_, ()> {
     .boxed()
 }
 
-/// Hands over a leadership, to a second target if the first does not take it.
+/// Transfers a group's leadership, and tries once more if that fails.
 async fn hand_over(group: Group) {
     for _ in 0..2 {
         let Some(target) = wait_for_target(&group).await else {
@@ -484,7 +487,7 @@ async fn hand_over(group: Group) {
     }
 }
 
-/// Whom to hand a leadership to. A voter that is there is heard with one of the next heartbeats.
+/// Waits briefly for a transfer target: a live voter answers one of the next heartbeats.
 async fn wait_for_target(group: &Group) -> Option<NodeId> {
     let give_up_at = Instant::now() + group.0.timeouts.timing().silence();
     loop {
@@ -496,31 +499,33 @@ async fn wait_for_target(group: &Group) -> Option<NodeId> {
     }
 }
 
-/// openraft's own times are the longest that a group may have: which lease counts is decided here (`pace`, `service`).
+/// The openraft configuration. Its timeouts are the longest that any group may have; the effective leases are enforced
+/// by `adaptive_timeout` and `service`.
 fn config() -> Config {
     let timing = Timing::for_round_trip(Timing::ROUND_TRIP_MAX);
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
     let (election_min, election_max) = (millis(timing.election_min), millis(timing.election_max));
     let config = Config {
         cluster_name: "meridian".to_owned(),
-        // The pulse beats; this is only how long a heartbeat's answer may take.
+        // The ticker sends the heartbeats; this is only the timeout for their responses.
         heartbeat_interval: election_min * 6 / 10,
         heartbeat_min_interval: Some(millis(Timing::default().heartbeat * 6 / 10)),
         election_timeout_min: election_min,
         election_timeout_max: election_max.max(election_min + 1),
-        // The pulse keeps time for all groups.
+        // The ticker keeps time for all groups.
         enable_tick: false,
         enable_pre_vote: Some(true),
         // A leader that was restarted has an empty state machine until it is elected again.
         enable_leader_restore: Some(false),
-        // What a follower has lost is sent again. That it does not count meanwhile is the witness's affair.
+        // Resend entries that a follower has lost. The rollback detector keeps that follower out of quorums meanwhile.
         allow_log_reversion: Some(true),
         removed_leader_step_down: StepDownPolicy::After(30),
         max_payload_entries: 1024,
-        // Entries that wait until a snapshot is restored: when it is full, the replica answers no vote.
+        // The queue of entries that wait for a snapshot restore. While it is full, the replica answers no vote
+        // request.
         state_machine_channel_size: Some(1 << 16),
         snapshot_policy: SnapshotPolicy::Never,
-        // Logs are cut off by bytes, see `compaction`.
+        // Logs are purged by size, see `compaction`.
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
         backoff: REPLICATION_BACKOFF.to_owned(),

@@ -1,14 +1,15 @@
-//! When openraft hears that entries are on the leader's own disk.
+//! Delays telling openraft that entries are on the leader's own disk.
 //!
-//! A leader of other voters commits nothing by itself, and its disk is mostly done before a follower answers: told at once,
-//! openraft would wake up for nothing. So the news waits for the first answer to the entries, or for the next beat.
+//! A leader with other voters commits nothing alone, and its sync usually finishes before a follower answers, so an
+//! immediate notification would wake openraft for nothing. The notification waits for the first acknowledgement, or
+//! the next heartbeat.
 
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 
 use crate::types::RaftTypeConfig;
 
-/// See the module.
+/// Holds the leader's pending sync notification until a follower acknowledges or the next heartbeat is due.
 #[derive(Default)]
 pub(crate) struct LeaderSyncNotifier(Mutex<LeaderSyncState>);
 
@@ -16,27 +17,27 @@ pub(crate) struct LeaderSyncNotifier(Mutex<LeaderSyncState>);
 struct LeaderSyncState {
     /// The term in which this replica leads other voters; 0 if it leads none.
     leads_in: u64,
-    /// The last entry that one of them has on disk.
+    /// The highest index that any follower has acknowledged in that term.
     answered: u64,
-    /// What openraft was not told yet, and up to which entry: that speaks for all entries before.
-    untold: Option<(u64, IOFlushed<RaftTypeConfig>)>,
+    /// The pending notification and its last index. It also covers all earlier entries.
+    pending: Option<(u64, IOFlushed<RaftTypeConfig>)>,
 }
 
 impl std::fmt::Debug for LeaderSyncNotifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let state = self.0.lock();
-        f.debug_struct("OwnSync").field("leads_in", &state.leads_in).finish_non_exhaustive()
+        f.debug_struct("LeaderSyncNotifier").field("leads_in", &state.leads_in).finish_non_exhaustive()
     }
 }
 
 impl LeaderSyncNotifier {
-    /// The entries up to the one at `index`, which is of `term`, are on this node's disk. Later ones may have been reported before.
+    /// Notes that the entries up to `index`, which is of `term`, are on this node's disk. Calls may come out of order.
     pub(crate) fn done(&self, term: u64, index: u64, news: IOFlushed<RaftTypeConfig>) {
         let mut state = self.0.lock();
         // Entries of this term can only be this leader's own.
         if state.leads_in == term && state.answered < index {
-            if state.untold.as_ref().is_none_or(|(known, _)| *known < index) {
-                state.untold = Some((index, news));
+            if state.pending.as_ref().is_none_or(|(known, _)| *known < index) {
+                state.pending = Some((index, news));
             }
             return;
         }
@@ -44,7 +45,7 @@ impl LeaderSyncNotifier {
         news.io_completed(Ok(()));
     }
 
-    /// A follower has everything on disk up to `index`, says its answer to the leader of `term`.
+    /// Notes that a follower has acknowledged the entries up to `index` to the leader of `term`.
     pub(crate) fn answered(&self, term: u64, index: u64) {
         let mut state = self.0.lock();
         if state.leads_in == term {
@@ -53,7 +54,8 @@ impl LeaderSyncNotifier {
         }
     }
 
-    /// At every beat; `leads_in` is the term in which this replica leads other voters, or 0.
+    /// Releases the pending notification at every heartbeat. `leads_in` is the term in which this replica leads other
+    /// voters, or 0.
     pub(crate) fn beat(&self, leads_in: u64) {
         let mut state = self.0.lock();
         if state.leads_in != leads_in {
@@ -65,7 +67,7 @@ impl LeaderSyncNotifier {
 
 impl LeaderSyncState {
     fn notify(&mut self) {
-        if let Some((_, news)) = self.untold.take() {
+        if let Some((_, news)) = self.pending.take() {
             news.io_completed(Ok(()));
         }
     }
@@ -80,11 +82,11 @@ mod tests {
 
     use super::*;
 
-    /// Entries are on disk; whether openraft was told by now.
+    /// Reports entries as synced, and returns a function that says whether openraft has been notified.
     fn done(own: &LeaderSyncNotifier, term: u64, index: u64) -> impl FnMut() -> bool {
-        let (news, mut told) = RaftTypeConfig::oneshot::<io::Result<()>>();
+        let (news, mut reported) = RaftTypeConfig::oneshot::<io::Result<()>>();
         own.done(term, index, IOFlushed::signal(news));
-        move || matches!((&mut told).now_or_never(), Some(Ok(Ok(()))))
+        move || matches!((&mut reported).now_or_never(), Some(Ok(Ok(()))))
     }
 
     #[test]
@@ -92,12 +94,12 @@ mod tests {
         let own = LeaderSyncNotifier::default();
         assert!(done(&own, 2, 1)(), "it follows");
         own.beat(2);
-        let mut is_told = done(&own, 2, 5);
-        assert!(!is_told());
+        let mut is_notified = done(&own, 2, 5);
+        assert!(!is_notified());
         own.answered(1, 5);
-        assert!(!is_told(), "that was for an earlier leader");
+        assert!(!is_notified(), "that was for an earlier leader");
         own.answered(2, 4);
-        assert!(is_told(), "entry 4 can be committed now");
+        assert!(is_notified(), "entry 4 can be committed now");
         own.answered(2, 7);
         assert!(done(&own, 2, 7)(), "the answer came first");
         assert!(done(&own, 3, 8)(), "somebody else leads");
@@ -107,23 +109,23 @@ mod tests {
     fn news_that_come_late_hide_no_newer_ones() {
         let own = LeaderSyncNotifier::default();
         own.beat(2);
-        let mut is_told = done(&own, 2, 6);
+        let mut is_notified = done(&own, 2, 6);
         assert!(!done(&own, 2, 5)());
         own.answered(2, 6);
-        assert!(is_told());
-        let mut is_told = done(&own, 2, 8);
-        assert!(done(&own, 2, 6)() && !is_told());
+        assert!(is_notified());
+        let mut is_notified = done(&own, 2, 8);
+        assert!(done(&own, 2, 6)() && !is_notified());
         own.beat(2);
-        assert!(is_told());
+        assert!(is_notified());
     }
 
     #[test]
     fn nothing_waits_longer_than_for_a_beat() {
         let own = LeaderSyncNotifier::default();
         own.beat(2);
-        let mut is_told = done(&own, 2, 5);
+        let mut is_notified = done(&own, 2, 5);
         own.beat(2);
-        assert!(is_told());
+        assert!(is_notified());
         own.beat(0);
         assert!(done(&own, 2, 6)(), "no other voters are left");
     }

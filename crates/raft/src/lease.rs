@@ -1,9 +1,9 @@
-//! A leader's lease, from what its followers really acknowledged.
+//! Computes a leader's read lease from the requests that its followers have acknowledged.
 //!
-//! openraft keeps a lease of its own, but counts it from the sending time of the newest request that *ends* where the
-//! acknowledged one ends; a request without entries, sent after the follower had received the acknowledged one, then
-//! stretches the lease past the follower's. Reads must not depend on that, so here every acknowledgement is paired
-//! with the very request that it answers.
+//! openraft has its own lease, but counts it from the send time of the newest request that *ends* at the acknowledged
+//! log position. An empty request sent after the follower received the acknowledged one then extends the lease past
+//! the follower's promise. Reads must not depend on that, so here every acknowledgement is paired with the exact
+//! request that it answers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,14 +20,15 @@ pub(crate) struct LeaderLease(Mutex<LeaseAcks>);
 #[derive(Default)]
 struct LeaseAcks {
     term: u64,
-    /// And the lease that it was asked for.
+    /// By follower: the send time of its newest acknowledged request, and the lease that this requested.
     sent_at: BTreeMap<u64, (Moment, Duration)>,
-    /// Who follows, and could not lead yet; and when the newest request was sent that was answered so.
+    /// Followers that are restoring a snapshot and cannot lead yet, with the send time of the newest request that was
+    /// answered that way.
     restoring: BTreeMap<u64, Instant>,
 }
 
 impl LeaderLease {
-    /// `node` says whether it restores its state, in answer to what was sent at `sent_at`.
+    /// Records whether `node` is restoring a snapshot, from its response to the request sent at `sent_at`.
     pub(crate) fn restores(&self, node: u64, restores: bool, sent_at: Instant) {
         let restoring = &mut self.0.lock().restoring;
         if restores {
@@ -38,7 +39,7 @@ impl LeaderLease {
         }
     }
 
-    /// Whether `node` restored its state when it last answered.
+    /// Whether `node` was restoring a snapshot at its last response.
     pub(crate) fn is_restoring(&self, node: u64) -> bool {
         self.0.lock().restoring.contains_key(&node)
     }
@@ -66,8 +67,8 @@ impl LeaderLease {
             .then(|| acknowledged.sent_at.get(&node).map(|(sent_at, _)| sent_at.instant))?
     }
 
-    /// Whether a majority of every set of voters elects nobody else than `leader` in `term` yet. Each lease counts as long as it
-    /// was asked for, less what two clocks may drift apart in that time.
+    /// Whether `leader` holds an unexpired lease in `term` from a majority of every voter set. Each lease counts for
+    /// nine tenths of its requested length, to allow for clock drift.
     pub(crate) fn holds(&self, term: u64, voter_sets: &[BTreeSet<u64>], leader: u64, now: &Moment) -> bool {
         let acknowledged = self.0.lock();
         let waits = |voter: &&u64| {
@@ -82,8 +83,8 @@ impl LeaderLease {
             && voter_sets.iter().all(|voters| voters.iter().filter(waits).count() > voters.len() / 2)
     }
 
-    /// How long ago a majority of every set of voters is known to have followed `leader` in `term`. Counted by the clock that
-    /// counts most: a machine that stood still must not take an old lease for a new one.
+    /// The time since a majority of every voter set was last known to follow `leader` in `term`. Measured by the clock
+    /// that shows the most elapsed time, so that an old lease does not look fresh after a suspend.
     pub(crate) fn quiet_for(
         &self,
         term: u64,
@@ -188,7 +189,7 @@ mod tests {
         assert!(!holds(0));
         lease.acknowledge(1, 2, start, Duration::from_millis(1000));
         assert!(holds(899) && !holds(900));
-        // The leader asks for less from now on: the new lease counts, though the old one lasts longer.
+        // The leader now requests a shorter lease. The newest one counts, although the old one would last longer.
         lease.acknowledge(1, 2, start + Duration::from_millis(100), LEASE);
         assert!(holds(459) && !holds(460));
         assert!(!lease.holds(2, &sets, 1, &start) && lease.holds(9, &[set(&[1])], 1, &start));

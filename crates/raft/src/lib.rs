@@ -1,10 +1,10 @@
-//! Raft groups of a node, one per shard: the only crate that names openraft.
+//! Runs the Raft groups of a node, one per shard. This is the only crate that uses openraft.
 //!
-//! A [`Host`] holds the groups of a node; a [`Group`] is one replica. What is replicated are opaque bytes, applied to a
+//! A [`Host`] holds the groups of a node; a [`Group`] is one replica. Entries are opaque bytes, applied to a
 //! [`StateMachine`]. All groups share the node's log and one stream to every other node.
 //!
-//! Invariants: a proposal's outcome is reported exactly once, and *not leader* means that it was certainly not
-//! proposed; [`Group::can_read`] is never true on two nodes at once for one shard.
+//! Invariants: a proposal's outcome is reported exactly once, and *not leader* means that it was definitely not
+//! logged; [`Group::can_read`] is never true on two nodes at once for one shard.
 
 mod adaptive_timeout;
 mod applying;
@@ -43,6 +43,6 @@ pub use group::{Done, Group, GroupStatus, Leadership, Role};
 pub use host::{Host, HostOptions, RaftServer, SNAPSHOT_LOG_BYTES};
 pub use link::AddressBook;
 pub use machine::{Reply, SnapshotSource, StateMachine};
-pub use recover::go_on_alone;
+pub use recover::force_single_voter;
 pub use service::Service;
 pub use timing::Timing;

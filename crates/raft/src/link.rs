@@ -1,7 +1,7 @@
-//! Links to the other nodes: one stream each way carries the replication of all shards.
+//! Maintains the links to other nodes: one stream in each direction carries the replication of all shards.
 //!
-//! A [`RaftPeer`] keeps the stream to one node up as long as somebody wants it; a [`PeerLink`] is one life of that stream.
-//! When it breaks, every [`session`](session::ReplicationSession) on it fails at once, and openraft starts again.
+//! A [`RaftPeer`] keeps the stream to one node up while it is in use; a [`PeerLink`] is one connection of that stream.
+//! When it breaks, every [`session`](session::ReplicationSession) on it fails at once, and openraft retries.
 
 mod round_trip;
 pub(crate) mod session;
@@ -32,28 +32,29 @@ use crate::{host::OpenReplicas, rollback_detector::RollbackDetector, timing::Tim
 use round_trip::RoundTripEstimator;
 use writer::{LinkWriter, OutgoingAppend};
 
-/// Nobody reconnects to a node for which there was no message for so long.
+/// A broken link that has not been needed for this long is not reconnected.
 const LINK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
-/// What one message between nodes may hold: a batch of about a MiB, and the frame around it.
+/// The size limit of a message between nodes: ample for a batch of about 1 MiB and its framing.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// A peer has another half of [`Timing::receipt`] for every so many bytes of a message: a megabit a second.
+/// For every this many bytes of a message, a peer gets another half of [`Timing::receipt`] to confirm it. That allows
+/// for 1 Mbit/s.
 const BYTES_PER_TIMEOUT_EXTENSION: usize = 64 << 10;
 
-/// Where nodes are reached. Addresses may change at any time; the identity stays.
+/// Resolves node ids to addresses, which may change at any time.
 pub trait AddressBook: Send + Sync + 'static {
     /// The node's `host:port`, if it is known.
     fn address(&self, node: NodeId) -> Option<String>;
     /// Changes whenever an address may have changed, or a node was removed.
     fn changed(&self) -> watch::Receiver<u64>;
-    /// Why nothing is taken from a node any more, if it was removed from the cluster.
+    /// The reason to reject a node's messages, if it was removed from the cluster.
     fn refuses(&self, node: NodeId) -> Option<String> {
         let _ = node;
         None
     }
 }
 
-/// The links of a node, made when they are first asked for.
+/// The links of a node, created on first use.
 pub(crate) struct PeerLinks {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
@@ -67,7 +68,7 @@ pub(crate) struct PeerLinks {
 }
 
 impl PeerLinks {
-    /// The link to a node. It is wanted from now on.
+    /// Returns the peer for a node and marks its link as needed.
     pub(crate) fn peer(self: &Arc<Self>, node: u64) -> Arc<RaftPeer> {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_insert_with(|| {
@@ -126,7 +127,7 @@ impl PeerLinks {
         Some(channel)
     }
 
-    /// A connection of its own, for what would crowd out everything else.
+    /// A dedicated connection, for bulk transfers that would crowd out other traffic.
     pub(crate) fn separate_channel(&self, node: u64) -> Option<Channel> {
         self.open_channel(&self.addresses.address(NodeId(node))?)
     }
@@ -145,7 +146,7 @@ pub(crate) fn client(channel: Channel) -> PeerClient {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Another node, as this one reaches it.
+/// The outgoing connection state for one other node.
 pub(crate) struct RaftPeer {
     pub(crate) node: u64,
     link: Mutex<Option<Arc<PeerLink>>>,
@@ -153,7 +154,7 @@ pub(crate) struct RaftPeer {
     demand: Notify,
     wanted_at: Mutex<Instant>,
     sessions: AtomicU64,
-    /// The last reason for which the node has refused this one.
+    /// The last reason for which the peer rejected this node.
     refusal: Mutex<String>,
 }
 
@@ -170,7 +171,7 @@ impl RaftPeer {
         }
     }
 
-    /// Notes why there is no stream. That this node was refused is said once for every reason.
+    /// Logs why the stream failed. A rejection is logged as a warning only when its reason changes.
     fn refused(&self, status: &tonic::Status) {
         if status.code() != Code::FailedPrecondition {
             tracing::debug!(peer = self.node, %status, "no link");
@@ -188,7 +189,7 @@ impl RaftPeer {
         self.demand.notify_one();
     }
 
-    /// The stream, if it is up; wanted from now on if it is not.
+    /// The link, if it is up. Otherwise requests a connection.
     pub(crate) fn link(&self) -> Option<Arc<PeerLink>> {
         let link = self.link.lock().clone();
         if link.is_none() {
@@ -208,22 +209,22 @@ impl RaftPeer {
     }
 }
 
-/// One life of the stream to a peer.
+/// One connection of the stream to a peer, from connect until it breaks.
 pub(crate) struct PeerLink {
     since: Instant,
     queue: mpsc::UnboundedSender<OutgoingAppend>,
-    /// Where the answers of each session go; gone when the link is down.
+    /// The response channel of each session; `None` once the link is down.
     routes: Mutex<Option<BTreeMap<u64, mpsc::UnboundedSender<pb::AppendAnswer>>>>,
-    /// Messages that were sent, and those that the peer said it has received.
+    /// The sequence numbers of the last message sent, and of the last one that the peer has confirmed.
     sent: AtomicU64,
     received: AtomicU64,
-    /// Bytes of the largest message that may not be received yet.
+    /// The size in bytes of the largest message that may still be unconfirmed.
     largest: AtomicUsize,
-    /// The newest question of the peer, see [`crate::staleness`].
+    /// The number of the peer's newest staleness query, see [`crate::staleness`].
     asked: AtomicU64,
-    /// The shards whose replicas at the peer answer reads.
+    /// The shards whose replicas on the peer serve follower reads.
     reads: Mutex<BTreeSet<u32>>,
-    /// The peer has a question and replicas that answer reads.
+    /// Wakes the writer when a peer that serves follower reads has a new staleness query.
     question: Notify,
     round_trip: Mutex<RoundTripEstimator>,
 }
@@ -244,22 +245,22 @@ impl PeerLink {
         }
     }
 
-    /// The newest question of the peer about how far shards are; 0 if there was none.
+    /// The number of the peer's newest staleness query; 0 if there was none.
     fn asked(&self) -> u64 {
         self.asked.load(Ordering::Acquire)
     }
 
-    /// Whether the peer's replica of a shard answers reads.
+    /// Whether the peer's replica of a shard serves follower reads.
     fn is_read(&self, shard: u32) -> bool {
         self.reads.lock().contains(&shard)
     }
 
-    /// The shards whose replicas at the peer answer reads.
+    /// The shards whose replicas on the peer serve follower reads.
     fn reads(&self) -> Vec<u32> {
         self.reads.lock().iter().copied().collect()
     }
 
-    /// Message number `sequence` of so many bytes leaves now. Called by the writer only.
+    /// Notes that message `sequence`, of `bytes` bytes, is being sent. Called only by the writer.
     fn sends(&self, sequence: u64, bytes: usize) {
         if self.unreceived_after().is_none() {
             self.largest.store(0, Ordering::Relaxed);
@@ -269,14 +270,14 @@ impl PeerLink {
         self.round_trip.lock().sent(sequence, Instant::now());
     }
 
-    /// How many checks in a row may find that nothing more is received.
+    /// After how many consecutive checks without a new confirmation the link is dropped.
     fn timeout_extensions(&self) -> usize {
         1 + self.largest.load(Ordering::Relaxed) / BYTES_PER_TIMEOUT_EXTENSION
     }
 
-    /// Where the answers of `session` will arrive; the channel ends when the link breaks.
+    /// Returns the response channel for `session`, which closes when the link breaks. `None` if it is already down.
     fn register(&self, session: u64) -> Option<mpsc::UnboundedReceiver<pb::AppendAnswer>> {
-        // Not bounded here: a session has a bounded number of requests under way, and each has one answer.
+        // Unbounded is safe: a session has a bounded number of requests in flight, with one response each.
         let (sender, receiver) = mpsc::unbounded_channel();
         self.routes.lock().as_mut()?.insert(session, sender);
         Some(receiver)
@@ -313,7 +314,7 @@ impl PeerLink {
         }
     }
 
-    /// The last message that was received, if there are later ones that were not.
+    /// The last confirmed message, if later ones are still unconfirmed.
     fn unreceived_after(&self) -> Option<u64> {
         let received = self.received.load(Ordering::Relaxed);
         (self.sent.load(Ordering::Relaxed) > received).then_some(received)
@@ -324,7 +325,7 @@ impl PeerLink {
     }
 }
 
-/// Keeps the stream to a peer up, as long as it is wanted, until the node stops.
+/// Keeps reconnecting the stream to a peer while it is needed, until the node stops.
 async fn maintain_link(links: Arc<PeerLinks>, peer: Arc<RaftPeer>) {
     let stop = links.stop.clone();
     let work = async {
@@ -357,7 +358,7 @@ async fn maintain_link(links: Arc<PeerLinks>, peer: Arc<RaftPeer>) {
     }
 }
 
-/// One life of the stream: from connecting until it breaks. Says whether it ever was up.
+/// Connects the stream and runs it until it breaks. Returns whether it came up.
 async fn live(
     links: &Arc<PeerLinks>,
     peer: &RaftPeer,
@@ -366,7 +367,7 @@ async fn live(
 ) -> bool {
     let (queue, requests) = mpsc::unbounded_channel();
     let link = Arc::new(PeerLink::new(queue));
-    // Dropping the answers does not end the requests: hyper goes on pulling them. This does.
+    // Dropping the response stream does not end the request stream, which hyper keeps polling. This token does.
     let end = CancellationToken::new();
     let _end_with_us = end.clone().drop_guard();
     let writer = LinkWriter::new(requests, links, peer.node, Arc::clone(&link), end);
@@ -393,7 +394,7 @@ async fn live(
     true
 }
 
-/// Delivers answers until the stream is of no use any more, and says why.
+/// Delivers responses until the stream is unusable, and returns the reason.
 async fn carry(
     links: &PeerLinks,
     peer: &RaftPeer,
@@ -408,12 +409,12 @@ async fn carry(
         tokio::select! {
             biased;
             answer = answers.message() => match answer {
-                // Before anything in it counts.
+                // Check the peer's mark for a rollback before any acknowledgement in the message counts.
                 Ok(Some(answer)) if !answer.mark.as_ref().is_none_or(|mark| links.rollback_detector.observe(mark)) => {
-                    return "the peer has lost what it had confirmed";
+                    return "the peer has lost acknowledged data";
                 }
                 Ok(Some(answer)) => link.deliver(answer),
-                Ok(None) => return "the peer has ended it",
+                Ok(None) => return "the peer has closed the stream",
                 Err(status) => {
                     peer.refused(&status);
                     return "connection lost";
@@ -428,7 +429,7 @@ async fn carry(
                 let received = link.unreceived_after();
                 stalls = if received.is_some() && received == stalled_at { stalls + 1 } else { 0 };
                 if stalls >= link.timeout_extensions() {
-                    return "the peer does not receive";
+                    return "the peer does not confirm receipt";
                 }
                 stalled_at = received;
             }
@@ -438,7 +439,7 @@ async fn carry(
 
 async fn address_change(changed: &mut watch::Receiver<u64>) {
     if changed.changed().await.is_err() {
-        // Nobody can change an address any more.
+        // The sender is dropped, so addresses can no longer change.
         std::future::pending::<()>().await;
     }
 }

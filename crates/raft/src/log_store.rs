@@ -1,4 +1,4 @@
-//! A shard's part of the node's log, as openraft wants it.
+//! Implements openraft's log storage on one shard's part of the node's shared log.
 
 use std::{
     fmt::Debug,
@@ -24,16 +24,16 @@ use crate::{
     wire,
 };
 
-/// How much log is read in one go: what one message to a follower holds, or one step of applying.
+/// The most bytes read at once: enough for one message to a follower, or one round of applying.
 const READ_BYTES_MAX: usize = 1 << 20;
 /// Entries are appended together up to this size; a larger one by itself.
 const APPEND_BYTES_MAX: usize = 64 << 20;
-/// How many entries may be committed before that is written down. Only a restart profits from it: entries up to the
-/// mark are applied at once, later ones when a leader confirms them.
+/// The commit index is saved only every this many entries. It just speeds up a restart: entries up to it are applied
+/// at once, later ones when a leader confirms them.
 const COMMIT_INDEX_SAVE_ENTRIES: u64 = 64;
-/// An entry that nobody waits for is written together with what is logged in the next moments, by any shard of the node:
-/// a sync of its own would keep the disk from those whose clients wait. Where 100,000 keys expire per second, such syncs add
-/// 5 to 7 ms to the 99th percentile of SET, and without them it is 1 ms.
+/// How long an entry without a waiting client may wait to share a sync with other entries of any shard. Its own sync
+/// would delay writes that clients wait for: with 100,000 keys expiring per second, such syncs add 5 to 7 ms to the
+/// 99th percentile of SET, against 1 ms without them.
 const LAZY_SYNC_DELAY: Duration = Duration::from_millis(10);
 
 /// The log of one shard.
@@ -41,7 +41,7 @@ const LAZY_SYNC_DELAY: Duration = Duration::from_millis(10);
 pub(crate) struct LogStore {
     log: GroupLog,
     machine: Arc<dyn StateMachine>,
-    /// The last committed position that was written down.
+    /// The last commit index that was saved.
     committed: u64,
     record: Arc<VoteRecord>,
     timeouts: Arc<AdaptiveTimeouts>,
@@ -88,7 +88,7 @@ impl LogStore {
 pub(crate) async fn wait(operation: impl FnOnce(Done)) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
     operation(Box::new(move |result| {
-        // Nobody waits any more: the replica has stopped.
+        // The receiver is gone if the replica has stopped.
         let _ = sender.send(result);
     }));
     receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
@@ -190,9 +190,9 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
             all_may_wait &= self.may_wait(&entry);
             let entry = wire::entry_to_log(entry);
             bytes += entry.data.len();
-            // openraft hands over all that waits, which may be more than the log takes at once.
+            // openraft passes all pending entries, which may be more than the log accepts in one append.
             if bytes > APPEND_BYTES_MAX && !some.is_empty() {
-                // The log that has refused one append refuses all that come later.
+                // The result can be ignored: after one failed append, all later ones fail too.
                 self.log.append(mem::take(&mut some), Box::new(|_| ()));
                 bytes = entry.data.len();
             }

@@ -1,10 +1,11 @@
-//! The replicated state machine, and the adapter through which openraft applies entries to it.
+//! Defines the replicated state machine, and the adapter through which openraft applies entries to it.
 //!
-//! Entries arrive in log order, each once per run of the process. A snapshot is begun between two applies and read
+//! Entries arrive in log order, each once per run of the process. A snapshot is started between two applies and read
 //! off the apply path.
 //!
-//! A snapshot of the leader is installed for openraft once it is on disk. Until the state is restored from it, which may take
-//! long, the replica votes and logs, but applies nothing and does not lead: openraft would answer no vote while it waits.
+//! A snapshot from the leader is reported to openraft as installed once it is on disk, because openraft answers no
+//! vote request while it waits. Restoring the state may take long; meanwhile the replica votes and logs, but applies
+//! nothing and does not lead.
 
 use std::{
     any::Any,
@@ -30,25 +31,27 @@ use crate::{
     types::{ApplyReply, LogId, RaftTypeConfig, Snapshot, SnapshotMeta, StoredMembership},
 };
 
-/// Other tasks get their turn after entries have been applied for so long.
+/// The applier yields to other tasks after running for this long.
 const APPLY_TIME_SLICE: Duration = Duration::from_millis(2);
 
-/// What the state machine answers to a proposal.
+/// The state machine's reply to a proposal.
 pub type Reply = Box<dyn Any + Send>;
 
 /// The replicated state: a function of the entries that were applied to it.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Applies a proposal. Called in log order, once for every entry in a run of the process. What cannot be applied has to
-    /// panic, with a text for the operator: that ends the replica.
+    /// Applies a proposal. Called in log order, once for every entry in a run of the process. If the entry cannot be
+    /// applied it must panic with a message for the operator, which stops the replica.
     fn apply(&self, index: u64, payload: &Bytes) -> Reply;
 
-    /// Whether nobody waits for the reply to a proposal. It may be applied a few milliseconds later then.
+    /// Whether no client waits for this proposal's reply, so that it may be synced and applied a few milliseconds
+    /// later.
     fn may_wait(&self, payload: &Bytes) -> bool {
         let _ = payload;
         false
     }
 
-    /// An entry at `index` that carries no proposal: a leader's first one, or a change of members.
+    /// Notes an entry at `index` that applies no proposal: a leader's first entry, a membership change, or a skipped
+    /// entry.
     fn applied_other(&self, index: u64) {
         let _ = index;
     }
@@ -59,22 +62,22 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Replaces the whole state with a snapshot's.
     ///
     /// # Errors
-    /// If a chunk cannot be read or the chunks are no snapshot. The replica stops then.
+    /// If a chunk cannot be read or the chunks are not a valid snapshot. The replica then stops.
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()>;
 }
 
-/// The chunks of a snapshot, asked for one by one while entries are being applied.
+/// The chunks of a snapshot, pulled one by one while entries continue to be applied.
 pub trait SnapshotSource: Send {
     /// The next chunk, or none after the last.
     fn next_chunk(&mut self) -> Option<Vec<u8>>;
 }
 
-/// Applies entries to a [`StateMachine`] for openraft and remembers how far it is.
+/// Applies entries to a [`StateMachine`] for openraft and tracks the applied index.
 pub(crate) struct Applier {
     machine: Arc<dyn StateMachine>,
     snapshots: snapshot::SnapshotStore,
     progress: Arc<ApplyProgress>,
-    /// Entries that are passed over, as an operator has said.
+    /// The indexes of entries that the operator has configured to be skipped.
     skipped: BTreeSet<u64>,
     mark: ApplyMark,
     applied: Option<LogId>,
@@ -93,13 +96,13 @@ impl Applier {
         Applier { machine, snapshots, progress, skipped, mark, applied: None, membership }
     }
 
-    /// Waits until the state is that of the last snapshot that was installed.
+    /// Waits until the last installed snapshot is restored.
     async fn restored(&self) -> io::Result<()> {
         self.progress.restored().await.map_err(io::Error::other)
     }
 
-    /// Applies a proposal. One that panics ends this replica, before it differs from the others without a word: nobody reads
-    /// what is half done.
+    /// Applies a proposal. A panic stops this replica and blocks reads of the half-applied state, so that it cannot
+    /// diverge silently.
     fn apply_proposal(&self, index: u64, payload: &Bytes) -> io::Result<Reply> {
         if self.skipped.contains(&index) {
             tracing::warn!(
@@ -142,7 +145,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
             if let Some(last) = self.applied.as_ref().map(|last| last.index())
                 && index != last + 1
             {
-                // Never to differ from others without a word.
+                // Stop rather than diverge silently from the other replicas.
                 return Err(io::Error::other(format!("entry {index} is to be applied after entry {last}")));
             }
             self.progress.begins(index);
@@ -175,7 +178,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
-        // A replica whose state is not to be had ends by itself.
+        // No snapshot after a failed restore: the replica is about to stop.
         self.restored().await.ok()?;
         Some(self.get_snapshot_builder().await)
     }

@@ -1,7 +1,7 @@
-//! openraft's way to the other nodes.
+//! Implements openraft's network traits on the links to other nodes.
 //!
-//! Every failure is reported as *unreachable*: openraft then waits a little longer each time before it tries again.
-//! (Its other network errors are retried at once.)
+//! Every failure is reported as *unreachable*, which openraft retries with a backoff. It would retry its other network
+//! errors immediately.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -108,7 +108,7 @@ impl ReplicaConnection {
     }
 }
 
-/// Asks a voter for its vote, or whether it would give it.
+/// Sends a vote request to a voter, or a pre-vote request if `preliminary` is set.
 pub(crate) async fn ask(
     links: &PeerLinks,
     peer: &RaftPeer,
@@ -128,7 +128,7 @@ pub(crate) async fn ask(
     };
     let response = in_time(limit, link::client(channel).vote(request)).await?;
     if !links.rollback_detector.observe_all([response.mark, response.known]) {
-        return Err(unreachable("the voter or this node has lost what it had confirmed"));
+        return Err(unreachable("the voter or this node has lost acknowledged data"));
     }
     let vote = wire::vote_from_wire(response.vote).map_err(malformed)?;
     Ok(VoteResponse::new(vote, response.last.map(wire::position_from_wire), response.granted))
@@ -207,7 +207,7 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
             closed = cancel => Err(closed.into()),
             sent = send => {
                 if sent.is_ok() {
-                    // The node has the snapshot on its disk, and its state is yet to come.
+                    // The follower has the snapshot on disk, but has yet to restore its state from it.
                     self.lease.restores(self.peer.node, true, Instant::now());
                 }
                 sent

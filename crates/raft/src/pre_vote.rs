@@ -1,7 +1,8 @@
-//! Standing for election: first the voters are asked whether they would elect this replica.
+//! Runs the pre-vote: before it starts an election, a replica asks the voters whether they would elect it.
 //!
-//! openraft has such a round too, and refuses to begin one while the lease of the last leader lasts, as long as its settings
-//! say. Here every group has a lease of its own length ([`crate::adaptive_timeout`]), so the question is asked here.
+//! openraft has its own pre-vote, but does not start it during the last leader's lease, whose length is fixed in its
+//! configuration. Here every group has its own lease length ([`crate::adaptive_timeout`]), so the pre-vote is done
+//! here.
 
 use std::{
     collections::BTreeSet,
@@ -20,21 +21,21 @@ use crate::{
     types::{RpcError, Vote, VoteRequest, VoteResponse},
 };
 
-/// What a replica knows of its own candidacy.
+/// A replica's pre-vote state.
 #[derive(Default)]
 pub(crate) struct PreVote {
-    /// The voters are being asked whether they would elect it.
+    /// Whether a pre-vote is in flight.
     is_asking: AtomicBool,
-    /// Another candidate that was told meanwhile that it would get this vote; 0: none.
+    /// Another candidate to which this replica has granted a pre-vote meanwhile; 0: none.
     pub(crate) rival: AtomicU64,
-    /// It has let a rival go first the last time.
+    /// Whether this replica yielded to a rival last time.
     has_yielded: AtomicBool,
-    /// Held while the replica begins to stand, and while it takes a request that asks for a lease. So a leader that is answered
-    /// was heard before the candidacy, which then does not begin, or is refused.
+    /// Held while starting an election, and while accepting a request that asks for a lease. So either the lease is
+    /// granted first and no election starts, or the election starts first and the leader is rejected.
     pub(crate) turn: Mutex<()>,
 }
 
-/// Stands for election if a majority would elect this replica. Does nothing while an earlier question is not answered.
+/// Runs a pre-vote and starts an election if a majority grants it. Does nothing while a pre-vote is in flight.
 pub(crate) fn stand(replica: &Arc<RaftReplica>) {
     if replica.pre_vote.is_asking.swap(true, Ordering::AcqRel) {
         return;
@@ -81,16 +82,16 @@ async fn ask(replica: &RaftReplica) {
     }
     let _turn = replica.pre_vote.turn.lock();
     if replica.is_promised() {
-        // The last leader was heard while the others were asked, and counts on this replica again.
+        // The leader renewed its lease with this replica during the pre-vote.
         return;
     }
     if send_now(replica.raft.trigger().elect(false)).is_none() {
-        tracing::warn!(shard = %replica.shard, "no candidacy: the replica is overloaded");
+        tracing::warn!(shard = %replica.shard, "election not started: the replica is overloaded");
     }
 }
 
-/// Whether another candidate is as far, and shall be elected. Two that ask for votes at the same time would get only their own,
-/// again and again. The one with the lower number goes on; but only once, as it may be one that nobody else can hear.
+/// Whether to yield to a concurrent candidate. Two simultaneous candidates would split the vote again and again, so
+/// the one with the lower id goes first. But only once in a row, as the other voters may be unable to reach it.
 fn lets_rival_go_first(replica: &RaftReplica) -> bool {
     let rival = replica.pre_vote.rival.load(Ordering::Acquire);
     let yields =
@@ -122,19 +123,19 @@ fn note(
                 *newer = Some(vote);
             }
         }
-        // Whoever does not answer does not vote either.
-        Err(error) => tracing::debug!(voter, %error, "not asked"),
+        // A voter that does not respond counts as a refusal.
+        Err(error) => tracing::debug!(voter, %error, "the pre-vote request failed"),
     }
 }
 
-/// Goes on from the newest term that a voter knows of: in an older one nobody would ever elect this replica.
+/// Adopts the newest term that a voter reported: in an older one this replica could never be elected.
 async fn adopt(replica: &RaftReplica, newer: Option<Vote>) {
     let Some(vote) = newer.filter(|_| !replica.is_promised()) else { return };
     let mut request = VoteRequest::new(vote, replica.progress.last_logged());
-    // No lease stands against it: this replica has just found that it may be a candidate.
+    // Bypass openraft's lease: this replica has just checked that it owes none.
     request.leadership_transfer = true;
     if let Err(error) = replica.raft.vote(request).await {
-        tracing::debug!(shard = %replica.shard, %error, "the newer term was not taken over");
+        tracing::debug!(shard = %replica.shard, %error, "the newer term was not adopted");
     }
 }
 

@@ -1,4 +1,4 @@
-//! How far a replica has applied its log, shared between the apply path and those who watch it.
+//! Tracks how far a replica has applied its log, shared between the apply path and its observers.
 
 use std::{
     collections::BTreeSet,
@@ -12,10 +12,10 @@ use tokio::sync::{Notify, watch};
 
 use crate::{log_store::id_of, types::LogId, wire};
 
-/// Entries between two looks at the log's size.
+/// The log's size is checked every this many entries.
 const SIZE_CHECK_ENTRIES: u64 = 32;
 
-/// Whether the state is that of the last snapshot that was installed.
+/// Whether the last installed snapshot has been restored into the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RestoreStatus {
     Done,
@@ -23,23 +23,23 @@ pub(crate) enum RestoreStatus {
     Failed(String),
 }
 
-/// Written by the apply path only.
+/// A replica's applied position, restore status and compaction triggers. Only the apply path writes the position.
 pub(crate) struct ApplyProgress {
     log: GroupLog,
     term: AtomicU64,
     index: AtomicU64,
     /// The entry that is being applied, or the last one.
     begun: AtomicU64,
-    /// Bytes of log at which a snapshot is due.
+    /// The log size in bytes at which a snapshot is due.
     snapshot_at: AtomicU64,
     /// An entry was applied only in part.
     broken: AtomicBool,
-    /// A restore has failed because of the bytes of the snapshot.
+    /// A restore has failed because the snapshot is corrupt.
     pub(crate) is_damaged: AtomicBool,
-    /// The replicas whose state differs from that of the group.
+    /// The replicas whose state has diverged from the group's.
     fenced: RwLock<BTreeSet<NodeId>>,
     restoring: watch::Sender<RestoreStatus>,
-    /// The next snapshot is to take the place of all log, with no tail left.
+    /// Purge the whole log after the next snapshot, keeping no tail.
     pub(crate) without_tail: AtomicBool,
     /// An entry of a new term was applied.
     pub(crate) new_term: Notify,
@@ -65,12 +65,12 @@ impl ApplyProgress {
         }
     }
 
-    /// Called before an entry is applied, and so before anybody hears what it did.
+    /// Called before an entry is applied, and so before its effects are visible.
     pub(crate) fn begins(&self, index: u64) {
         self.begun.store(index, Ordering::Release);
     }
 
-    /// Whatever anybody has heard of the state is contained in the log up to here.
+    /// An index that covers every entry whose effects may have been observed.
     pub(crate) fn shown(&self) -> u64 {
         self.begun.load(Ordering::Acquire).max(self.index())
     }
@@ -87,7 +87,7 @@ impl ApplyProgress {
         }
     }
 
-    /// Nobody is to read the state any more.
+    /// Marks the state as half-applied, so that it is no longer read.
     pub(crate) fn break_off(&self) {
         self.broken.store(true, Ordering::Release);
     }
@@ -104,7 +104,7 @@ impl ApplyProgress {
         self.fenced.read().contains(&node)
     }
 
-    /// Asks for a snapshot that takes the place of all log.
+    /// Requests a snapshot, followed by a purge of all entries that it covers.
     pub(crate) fn shorten_log(&self) {
         self.without_tail.store(true, Ordering::Relaxed);
         self.log_is_long.notify_one();
@@ -114,7 +114,7 @@ impl ApplyProgress {
         self.restoring.send_replace(now);
     }
 
-    /// Whether this replica could lead at once, if it was elected: its state is there.
+    /// Whether the state is restored, so that this replica could serve at once if elected.
     pub(crate) fn is_restored(&self) -> bool {
         *self.restoring.borrow() == RestoreStatus::Done
     }
@@ -122,7 +122,7 @@ impl ApplyProgress {
     /// Waits until the state is restored.
     ///
     /// # Errors
-    /// Why it cannot be.
+    /// The reason, if the restore fails.
     pub(crate) async fn restored(&self) -> Result<(), String> {
         if self.is_restored() {
             return Ok(());
@@ -135,7 +135,7 @@ impl ApplyProgress {
         }
     }
 
-    /// Waits until the state cannot be restored, and says why.
+    /// Waits until a restore fails, and returns the reason.
     pub(crate) async fn not_restored(&self) -> String {
         let mut restoring = self.restoring.subscribe();
         loop {
@@ -161,7 +161,7 @@ impl ApplyProgress {
         &self.log
     }
 
-    /// The last entry in the log, or the one up to which it was cut off.
+    /// The last entry in the log, or the last purged one if the log is empty.
     pub(crate) fn last_logged(&self) -> Option<LogId> {
         self.log.state().last.as_ref().map(id_of)
     }

@@ -1,9 +1,9 @@
-//! The way out when the majority of a group is gone for ever.
+//! Recovers a group that has permanently lost its quorum.
 //!
-//! Nothing that the group still has can be agreed on, so one replica is told to go on by itself: its log gets an entry that
-//! no leader has made and that names this node as the only voter. Whatever it lacks is lost, so it has to be the one that
-//! has most. The other replicas that are left then follow it like any that has fallen behind: of two logs the one that ends
-//! with the later term, or is longer in the same, holds everything that the other one knows to be committed.
+//! The group can no longer agree on anything, so one replica is forced to continue alone: its log gets an entry, made
+//! by no leader, that names this node as the only voter. Entries that it lacks are lost, so it must be the most
+//! up-to-date survivor. The other survivors then follow it like any lagging replica: of two logs, the one with the
+//! later last term, or the longer one in the same term, holds everything that the other knows to be committed.
 
 use std::{collections::BTreeMap, io};
 
@@ -19,15 +19,15 @@ use crate::{
     wire,
 };
 
-/// Makes this node the only voter of a group, whatever its log says. Its replica must be closed; opened again, it elects
-/// itself and applies everything that it has, and then the proposal `first`, before it leads.
+/// Makes this node the only voter of a group, regardless of the membership in its log. Its replica must be closed.
+/// When reopened, it elects itself and applies its whole log, then the proposal `first`, before it serves as leader.
 ///
-/// Its term is above `known_term`, the highest that the caller knows of: this replica may have missed elections, and the map
-/// records no leader of an earlier term.
+/// The new term is above `known_term`, the highest that the caller knows of: this replica may have missed elections,
+/// and the map ignores leaders of earlier terms.
 ///
 /// # Errors
-/// If the disk fails, or the log holds nothing to go on with.
-pub async fn go_on_alone(
+/// If the disk fails, or the log is empty.
+pub async fn force_single_voter(
     log: &Log,
     shard: ShardId,
     node: NodeId,
@@ -39,8 +39,8 @@ pub async fn go_on_alone(
     let last = state.last.ok_or_else(|| io::Error::other("the replica has received nothing yet"))?;
     let (vote, _) = VoteRecord::load(&group)?;
     let term = last.term.max(vote.map_or(0, |vote| vote.leader_id.term)).max(known_term) + 1;
-    // In this order: a vote without the entry is one that nobody has heard of. What is saved beside it binds the replica to
-    // others, who are gone.
+    // Save the vote first: without the entry it is harmless, as no other node has seen it. The rest of the record is
+    // reset, since it holds only obligations to nodes that are gone.
     let vote = VoteRecord::default().encode(&Vote::new(term, node.0));
     wait(|done| group.save_vote(vote, done)).await?;
     let nodes = BTreeMap::from([(node.0, EmptyNode::new())]);

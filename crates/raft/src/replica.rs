@@ -1,4 +1,4 @@
-//! One replica of a shard on this node: openraft's handle and what we keep beside it.
+//! One replica of a shard on this node: the openraft handle, and the lease and election state kept alongside it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,7 @@ use crate::{
     vote_record::VoteRecord,
 };
 
-/// State of a replica, shared by [`crate::Group`], the service and the pulse.
+/// State of a replica, shared by [`crate::Group`], the service and the ticker.
 pub(crate) struct RaftReplica {
     pub(crate) shard: ShardId,
     pub(crate) node: NodeId,
@@ -46,22 +46,22 @@ pub(crate) struct RaftReplica {
     pub(crate) links: Arc<PeerLinks>,
     pub(crate) timeouts: Arc<AdaptiveTimeouts>,
     pub(crate) pre_vote: PreVote,
-    /// The voters of the region where the leader is to be: they stand for election first.
+    /// The voters in the home region, which start elections first.
     pub(crate) at_home: RwLock<BTreeSet<u64>>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) age: Staleness,
-    /// The last term in which this node has begun to hand over its leadership. It is not to be trusted with reads
-    /// any more in that term, as the target is elected without regard to leases.
+    /// The last term in which this node began a leadership transfer. It must serve no more lease reads in that term,
+    /// because the target's election ignores leases.
     pub(crate) handed_over_in: AtomicU64,
-    /// Had a log when it was opened: may have granted a leader a lease since it last wrote that down.
+    /// The replica had a saved vote when it was opened, so it may have granted a lease before the restart.
     pub(crate) reopened: bool,
-    /// Had no entries when it was opened.
+    /// The replica had no entries when it was opened.
     pub(crate) was_empty: bool,
     /// See [`crate::GroupStatus::held_back`].
     pub(crate) held_back: AtomicU64,
     pub(crate) record: Arc<VoteRecord>,
     pub(crate) rollback_detector: Arc<RollbackDetector>,
-    /// Why the replica has stopped by itself.
+    /// The reason, once the replica has stopped on an error.
     pub(crate) failure: watch::Sender<Option<String>>,
     pub(crate) stop: CancellationToken,
 }
@@ -75,25 +75,26 @@ impl RaftReplica {
         self.metrics.borrow_watched().clone()
     }
 
-    /// Whether the leader may still count on this replica to elect nobody else: it has granted a lease that lasts, or may
-    /// have done so before it was reopened.
+    /// Whether a leader may still rely on this replica not to elect another: it has granted an unexpired lease, or may
+    /// have before it was reopened.
     pub(crate) fn owes_a_lease(&self) -> bool {
         let longest = self.record.longest_lease().max(self.timeouts.timing().election_max);
         self.is_promised() || self.reopened && Instant::now() < self.leader_contact.epoch + longest
     }
 
-    /// Whether it has granted a lease that lasts since it was opened.
+    /// Whether a lease that this replica granted since it was opened is still unexpired.
     pub(crate) fn is_promised(&self) -> bool {
         Instant::now() < self.leader_contact.led_until()
     }
 
-    /// How long the last leader may still count on this replica, if no longer than a candidate can wait for the answer.
+    /// The time left on the granted lease, if it is short enough for a candidate to wait for the response.
     pub(crate) fn lease_left(&self) -> Option<Duration> {
         let left = self.leader_contact.led_until().saturating_duration_since(Instant::now());
         (!left.is_zero() && left <= self.timeouts.timing().stagger).then_some(left)
     }
 
-    /// Has streams to the other voters up: whoever is elected needs them at once, and they take several round trips to make.
+    /// Keeps the links to the other voters up: a new leader needs them at once, and connecting takes several round
+    /// trips.
     pub(crate) fn keep_links(&self) {
         let voters: Vec<u64> =
             self.with_metrics(|metrics| metrics.membership_config.membership().voter_ids().collect());
@@ -105,7 +106,7 @@ impl RaftReplica {
         }
     }
 
-    /// Whether this replica leads and a majority elects nobody else yet.
+    /// Whether this replica leads and holds a lease from a majority.
     pub(crate) fn is_leading(&self) -> bool {
         self.with_metrics(|metrics| {
             let voters = metrics.membership_config.membership().get_joint_config();
@@ -114,16 +115,16 @@ impl RaftReplica {
         })
     }
 
-    /// Whether this replica would vote for a candidate that nobody else's lease stands against. Promises nothing.
+    /// Answers a pre-vote request by term and log alone; the caller checks leases. Changes no state.
     pub(crate) fn would_vote(&self, question: &VoteRequest) -> VoteResponse {
         let (vote, last) = self.with_metrics(|metrics| (metrics.vote, self.progress.last_logged()));
         VoteResponse::new(vote, last, question.last_log_id >= last && question.vote >= vote)
     }
 
-    /// Grants the leader of `term` the lease that it asks for with a request. Before the request is dealt with: the answer
-    /// confirms both.
+    /// Grants the leader of `term` the lease that its request asks for. Call it before processing the request, since
+    /// the response confirms both.
     pub(crate) fn grant_lease(&self, term: u64, lease: Duration) {
-        // Whoever leads no more is refused.
+        // A leader of an earlier term gets no lease.
         if !lease.is_zero() && term >= self.with_metrics(|metrics| metrics.current_term) {
             self.record.ask_lease(lease);
             self.leader_contact.led_for(lease);
@@ -131,23 +132,26 @@ impl RaftReplica {
         }
     }
 
-    /// Its part of the node's log.
+    /// The replica's part of the node's log.
     pub(crate) fn log(&self) -> &GroupLog {
         self.progress.log()
     }
 
-    /// False: this replica has lost what it had confirmed, and is to be built anew.
-    pub(crate) fn takes_part(&self) -> bool {
+    /// False if this replica has lost acknowledged data and has to be rebuilt.
+    pub(crate) fn is_participating(&self) -> bool {
         !self.record.is_forgetful() && !self.rollback_detector.has_lost()
     }
 
-    /// Whether this replica could lead, and knows at least what earlier ones of the shard on this node knew, see
-    /// [`crate::tombstone`].
-    pub(crate) fn may_stand(&self) -> bool {
-        self.takes_part() && self.progress.is_restored() && self.progress.last_logged() >= self.record.removed
+    /// Whether this replica may start an election: it is able to lead, and its log has caught up with any earlier
+    /// replica of the shard on this node, see [`crate::tombstone`].
+    pub(crate) fn may_start_election(&self) -> bool {
+        self.is_participating()
+            && self.progress.is_restored()
+            && self.progress.last_logged() >= self.record.removed
     }
 
-    /// Takes the group's times from how long messages take to the nearest majority, and chooses whom it needs.
+    /// Derives the group's timeouts from the round trip to the nearest majority, and chooses the followers that get
+    /// entries without delay.
     pub(crate) fn adapt_timeouts(&self, round_trips: &BTreeMap<NodeId, Duration>) {
         let time = |voter: &u64| round_trips.get(&NodeId(*voter)).copied().unwrap_or(Duration::MAX);
         let nearest = |voters: &BTreeSet<u64>| {
@@ -183,21 +187,23 @@ impl RaftReplica {
 
     /// See [`crate::Group::can_read`].
     pub(crate) fn can_read(&self) -> bool {
-        // A leader that is being voted out hands over by itself, soon.
+        // A leader that is being removed serves no reads: it will soon transfer leadership on its own.
         self.is_followed(true)
     }
 
     /// See [`crate::Group::can_propose`].
     pub(crate) fn can_propose(&self) -> bool {
-        // One that has been voted out is handing over already; until then it has a change to carry through.
+        // A leader that is being removed must still finish the membership change. After that it is already
+        // transferring leadership.
         self.is_followed(false)
     }
 
-    /// Whether this node leads, has applied an entry of its term, is not handing over, holds its lease, and votes: in
-    /// every set of voters, or in any.
+    /// Whether this node leads, has applied an entry of its term, is not transferring leadership, holds its lease, and
+    /// is a voter: in every voter set if `in_every`, otherwise in any.
     fn is_followed(&self, in_every: bool) -> bool {
         let metrics = self.metrics.borrow_watched();
-        if metrics.state != ServerState::Leader || metrics.running_state.is_err() || !self.takes_part() {
+        if metrics.state != ServerState::Leader || metrics.running_state.is_err() || !self.is_participating()
+        {
             return false;
         }
         let term = metrics.current_term;
@@ -216,16 +222,17 @@ impl RaftReplica {
     }
 }
 
-/// Hands a message to the core of a replica without waiting. `None`: its queue is full or it has stopped.
+/// Sends a message to a replica's openraft core without waiting. `None`: its queue is full or it has stopped.
 pub(crate) fn send_now<T, E>(send: impl Future<Output = Result<T, E>>) -> Option<T> {
-    // Unconstrained: a task that has used up its share of the thread would be told to wait though there is room.
+    // Unconstrained, or a task that has used up its tokio budget would get `Pending` although the queue has room.
     tokio::task::unconstrained(send).now_or_never()?.ok()
 }
 
-/// When a leader was last heard.
+/// A follower's election timers: the last contact with a leader, the end of the granted lease, and any pause for
+/// another candidate.
 pub(crate) struct LeaderContact {
     epoch: Instant,
-    /// Nanoseconds after the epoch.
+    /// This and the following times are in nanoseconds after `epoch`.
     at: AtomicU64,
     quiet_until: AtomicU64,
     led_until: AtomicU64,
@@ -249,12 +256,12 @@ impl LeaderContact {
         self.at.fetch_max(self.nanos(Instant::now()), Ordering::Relaxed);
     }
 
-    /// The opening of the replica, if none was heard since.
+    /// The last contact with a leader, or the time of opening if there was none.
     pub(crate) fn at(&self) -> Instant {
         self.epoch + Duration::from_nanos(self.at.load(Ordering::Relaxed))
     }
 
-    /// A leader counts on this replica from now on for so long.
+    /// Extends the granted lease to at least `lease` from now.
     fn led_for(&self, lease: Duration) {
         self.led_until.fetch_max(self.nanos(Instant::now() + lease), Ordering::AcqRel);
     }
@@ -263,8 +270,8 @@ impl LeaderContact {
         self.epoch + Duration::from_nanos(self.led_until.load(Ordering::Acquire))
     }
 
-    /// Somebody else is being elected: do not stand for so long.
-    pub(crate) fn keep_quiet(&self, duration: Duration) {
+    /// Suppresses this replica's elections for `duration`, because another node is being elected.
+    pub(crate) fn suppress_elections(&self, duration: Duration) {
         self.quiet_until.fetch_max(self.nanos(Instant::now() + duration), Ordering::Relaxed);
     }
 

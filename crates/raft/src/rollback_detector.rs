@@ -1,13 +1,12 @@
-//! Notices a node whose disk is older than it was: a machine that was restored from a copy, or a disk that has lost what it
-//! had confirmed.
+//! Detects a node whose disk has rolled back: a machine restored from a copy, or a disk that lost synced writes.
 //!
-//! Such a node has forgotten votes and entries that others rely on. By itself it cannot know. So every node tells the others
-//! with its answers how much of its log is durable (its [`pb::Mark`]), and tells every node what it was heard to have. A node
-//! that hears more of itself than it has takes part in nothing any more: each of its replicas is *forgetful*, until its group
-//! has gone on without it and it was placed anew.
+//! Such a node has forgotten votes and entries that others rely on, and cannot detect that alone. So every node
+//! includes the durable position of its log (its [`pb::Mark`]) in its responses, and sends each peer the last mark it
+//! has seen of that peer. A node that receives a mark of itself beyond its own log stops taking part in Raft: each of
+//! its replicas is *forgetful* until its group has removed it and it is placed again.
 //!
-//! What is heard of others is kept in the node's own log, with whatever is written next: so a restart of all nodes does not
-//! hide it.
+//! The marks of other nodes are saved in this node's log with the next write, so a restart of all nodes does not hide
+//! a rollback.
 
 use std::{
     collections::BTreeMap,
@@ -30,26 +29,26 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{host::OpenReplicas, log_store::wait, vote_record::VoteRecord};
 
-/// The group of the log in which marks are kept; no shard has this number.
+/// The log group in which marks are saved; no shard has this id.
 pub(crate) const MARKS_GROUP: u32 = u32::MAX;
 
-/// How often what was heard is kept.
+/// How often received marks are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How far a node's mark leaves behind what it was heard to have, once it has dealt with a loss: some segments of its log. Not
-/// everybody who has heard more may have said so by then.
+/// After handling a rollback, a node moves its mark this far (a few log segments) past the highest one reported for
+/// it. Some peer may have seen a higher mark and not reported it yet.
 const MARK_ADVANCE_AFTER_LOSS: u64 = 4 << 32;
 
-/// What this node knows of the others' disks, and of its own.
+/// The durability marks of this node and its peers.
 pub(crate) struct RollbackDetector {
     node: u64,
     log: Log,
     life: u64,
-    /// Added to what the log says, see [`pb::SavedOffset`].
+    /// Added to the log's durable position, see [`pb::SavedOffset`].
     offset: AtomicU64,
     opened: AtomicU64,
-    /// The most that anybody has heard of this node.
+    /// The highest mark of this node that a peer has reported in a rollback.
     claimed: AtomicU64,
-    /// That is more than the node has, and its replicas are still to be made forgetful.
+    /// A rollback was detected, and the replicas are not yet durably marked as forgetful.
     has_lost: AtomicBool,
     pub(crate) loss: Notify,
     heard: Mutex<PeerMarks>,
@@ -62,7 +61,7 @@ struct PeerMarks {
 }
 
 impl RollbackDetector {
-    /// Takes up what the log holds.
+    /// Loads the saved marks and offset from the log.
     pub(crate) fn open(node: u64, log: Log) -> RollbackDetector {
         let saved = log.group(MARKS_GROUP).state();
         let marks: pb::SavedMarks = decode(saved.committed);
@@ -83,23 +82,23 @@ impl RollbackDetector {
 
     /// This node's own mark. Covers every operation of the log that was reported as done.
     pub(crate) fn own(&self) -> pb::Mark {
-        // Written the other way round: the new offset is never seen without what belongs to it.
+        // Loaded in the reverse order of the stores, so that a new offset is never seen with an old `opened`.
         let durable = self.log.durable().0 + self.offset.load(Ordering::Acquire);
         let opened = self.opened.load(Ordering::Acquire);
         pb::Mark { node: self.node, life: self.life, opened, durable }
     }
 
-    /// The newest mark that was heard of another node.
+    /// The newest known mark of another node.
     pub(crate) fn known(&self, node: u64) -> Option<pb::Mark> {
         self.heard.lock().marks.get(&node).copied()
     }
 
-    /// Those of all nodes that were heard of.
+    /// The newest known marks of all other nodes.
     pub(crate) fn all(&self) -> Vec<pb::Mark> {
         self.heard.lock().marks.values().copied().collect()
     }
 
-    /// Takes a mark, whoever tells it. False: the node that has it lacks something that it was heard to have.
+    /// Records a mark, from its own node or relayed. Returns false if it shows that its node has rolled back.
     pub(crate) fn observe(&self, mark: &pb::Mark) -> bool {
         if mark.node == self.node {
             return self.observe_own(mark);
@@ -124,9 +123,9 @@ impl RollbackDetector {
         }
     }
 
-    /// Takes every mark that a message carries. False: see [`RollbackDetector::observe`].
+    /// Records both marks of a message. Returns false if either shows a rollback, see [`RollbackDetector::observe`].
     pub(crate) fn observe_all(&self, marks: [Option<pb::Mark>; 2]) -> bool {
-        // All of them are heard, whatever the first says.
+        // No short circuit: every mark must be recorded.
         let heard = marks.map(|mark| mark.is_none_or(|mark| self.observe(&mark)));
         heard.into_iter().all(|whole| whole)
     }
@@ -143,20 +142,20 @@ impl RollbackDetector {
                 confirmed = mark.durable,
                 present,
                 "the disk of this node is older than what the node has confirmed to others: a restored copy, or lost writes. \
-                 Its replicas take part in nothing until they were built anew"
+                 Its replicas stay out of their Raft groups until they are rebuilt"
             );
             self.loss.notify_one();
         }
         false
     }
 
-    /// Whether this node has lost what it had confirmed and its replicas are still to be made forgetful.
+    /// Whether this node has rolled back and its replicas are not yet durably marked as forgetful.
     pub(crate) fn has_lost(&self) -> bool {
         self.has_lost.load(Ordering::Acquire)
     }
 
-    /// The replicas are forgetful, durably: from here on the node's mark is higher than it was ever heard to be.
-    pub(crate) async fn begin_new_life(&self) -> io::Result<()> {
+    /// Moves this node's mark beyond any that peers have reported. Called once the replicas are durably forgetful.
+    pub(crate) async fn advance_mark_after_rollback(&self) -> io::Result<()> {
         let opened = self.claimed.load(Ordering::Acquire) + MARK_ADVANCE_AFTER_LOSS;
         let offset = opened - self.log.durable().0;
         let saved = Bytes::from(pb::SavedOffset { offset }.encode_to_vec());
@@ -167,7 +166,7 @@ impl RollbackDetector {
         Ok(())
     }
 
-    /// Keeps what was heard, with whatever is written next.
+    /// Saves changed marks with the log's next write.
     pub(crate) fn save(&self) {
         let heard = &mut *self.heard.lock();
         if !std::mem::take(&mut heard.changed) {
@@ -178,13 +177,14 @@ impl RollbackDetector {
     }
 }
 
-/// A record of the log, whose checksum was right. A later version may write it in another way: then nothing is known.
+/// Decodes a saved record, whose checksum is already verified. A later version may encode it differently; it then
+/// counts as empty.
 fn decode<T: Message + Default>(saved: Option<Bytes>) -> T {
     let read = |bytes| T::decode(bytes).inspect_err(|error| tracing::warn!(%error, "marks cannot be read"));
     saved.and_then(|bytes| read(bytes).ok()).unwrap_or_default()
 }
 
-/// Keeps what is heard of others, and makes the replicas forgetful when this node has lost what it had confirmed.
+/// Saves peer marks periodically, and makes the replicas forgetful when this node has rolled back.
 pub(crate) async fn supervise(
     rollback_detector: Arc<RollbackDetector>,
     groups: Arc<OpenReplicas>,
@@ -197,8 +197,8 @@ pub(crate) async fn supervise(
             biased;
             () = stop.cancelled() => return,
             () = rollback_detector.loss.notified() => if let Err(error) = forget(&rollback_detector, &groups).await {
-                // The log has failed: the node has to be started again, and will hear of its loss again.
-                tracing::error!(%error, "the loss was not written down");
+                // The log has failed: the node has to be restarted, and will then detect the rollback again.
+                tracing::error!(%error, "the disk rollback could not be recorded");
                 return;
             },
             _ = save.tick() => rollback_detector.save(),
@@ -206,7 +206,7 @@ pub(crate) async fn supervise(
     }
 }
 
-/// Makes every replica forgetful that has ever promised anything, and then begins anew.
+/// Durably marks every replica that has a saved vote as forgetful, then advances this node's mark.
 async fn forget(rollback_detector: &RollbackDetector, groups: &OpenReplicas) -> io::Result<()> {
     for group in rollback_detector.log.groups().into_iter().filter(|group| *group != MARKS_GROUP) {
         let log = rollback_detector.log.group(group);
@@ -216,12 +216,13 @@ async fn forget(rollback_detector: &RollbackDetector, groups: &OpenReplicas) -> 
         let record = open.as_ref().map_or(&saved, |replica| &*replica.record);
         record.make_forgetful();
         wait(|done| log.save_vote(record.encode(&vote), done)).await?;
-        // One that is being opened has read the record before, or finds this one once it is among the others.
+        // A replica that is being opened may have loaded the old record. Either it is registered by now, or it reloads
+        // the record after registering.
         if let Some(replica) = groups.get(group) {
             replica.record.make_forgetful();
         }
     }
-    rollback_detector.begin_new_life().await
+    rollback_detector.advance_mark_after_rollback().await
 }
 
 enum MarkOrder {
@@ -229,7 +230,8 @@ enum MarkOrder {
     Earlier,
 }
 
-/// Which of two marks of one node is the newer one. `None`: neither can be, so the node has lost something in between.
+/// Orders a reported mark against the known mark of the same node. `None`: neither can follow the other, so the node
+/// has rolled back.
 fn order(known: &pb::Mark, reported: &pb::Mark) -> Option<MarkOrder> {
     let later = if known.life == reported.life {
         reported.durable >= known.durable
@@ -278,10 +280,10 @@ mod tests {
         assert!(other.observe(&second.own()));
         // A copy of the disk from before all this.
         let restored = open(&SimDisk::new(3), 1);
-        // To others its mark may look like one of an earlier life that comes late. The node itself knows better.
+        // Peers may take its mark for a late one from an earlier run. Only the node itself can tell.
         assert!(!restored.observe(&other.known(1).unwrap()));
         assert!(restored.has_lost());
-        restored.begin_new_life().await.unwrap();
+        restored.advance_mark_after_rollback().await.unwrap();
         assert!(!restored.has_lost());
         assert!(restored.observe(&other.known(1).unwrap()) && other.observe(&restored.own()));
     }

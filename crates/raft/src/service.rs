@@ -1,4 +1,4 @@
-//! What the other nodes ask of this one.
+//! The gRPC service for Raft requests from other nodes: replication, votes, leadership transfers and snapshots.
 
 mod assembler;
 mod inbound;
@@ -27,7 +27,7 @@ use crate::{
     wire,
 };
 
-/// Answers the other nodes, for every replica of this one.
+/// Serves the Raft requests of other nodes for all replicas of this node.
 #[derive(Clone)]
 pub struct Service(Arc<ServiceContext>);
 
@@ -47,21 +47,23 @@ impl Service {
 }
 
 impl ServiceContext {
-    /// Says who speaks. Refuses what is meant for another node or another cluster, and whoever has lost what it had confirmed.
+    /// Validates an envelope and returns the sender's id. Rejects a message for another node or cluster, from a
+    /// removed node, or whose marks show a disk rollback.
     fn sender(&self, envelope: Option<&pb::Envelope>) -> Result<u64, Status> {
         let sender = self.address(envelope)?;
         match self.observe(envelope) {
             true => Ok(sender),
-            false => Err(Status::failed_precondition("a node has lost what it had confirmed")),
+            false => Err(Status::failed_precondition("a node has lost acknowledged data")),
         }
     }
 
-    /// Takes the marks of an envelope. False: the sender or this node has lost something, see [`RollbackDetector::observe`].
+    /// Records the marks of an envelope. Returns false if the sender or this node has rolled back, see
+    /// [`RollbackDetector::observe`].
     fn observe(&self, envelope: Option<&pb::Envelope>) -> bool {
         envelope.is_none_or(|envelope| self.rollback_detector.observe_all([envelope.mark, envelope.known]))
     }
 
-    /// Refuses what is meant for another node or another cluster, and says who speaks.
+    /// Returns the sender's id. Rejects a message for another node or cluster, or from a removed node.
     fn address(&self, envelope: Option<&pb::Envelope>) -> Result<u64, Status> {
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("a message without an envelope"))?;
         let cluster = u128::from(envelope.cluster_high) << 64 | u128::from(envelope.cluster_low);
@@ -79,9 +81,9 @@ impl ServiceContext {
 
     fn replica(&self, shard: u32) -> Result<Arc<RaftReplica>, Status> {
         let replica = self.groups.get(shard).ok_or_else(|| Status::not_found("no replica of the shard"))?;
-        match replica.takes_part() {
+        match replica.is_participating() {
             true => Ok(replica),
-            false => Err(Status::unavailable("the replica is to be built anew")),
+            false => Err(Status::unavailable("the replica has to be rebuilt")),
         }
     }
 }
@@ -108,20 +110,21 @@ impl RaftService for Service {
         let request = request.into_inner();
         let candidate = self.0.address(request.envelope.as_ref())?;
         if !self.0.observe(request.envelope.as_ref()) {
-            // The candidate may hear it from nobody else.
+            // Return the candidate's known mark: it may learn of its rollback from no other node.
             let known = self.0.rollback_detector.known(candidate);
             return Ok(Response::new(pb::VoteResponse { known, ..Default::default() }));
         }
         let replica = self.0.replica(request.shard)?;
         let vote = wire::vote_from_wire(request.vote)?;
         if vote.is_committed() {
-            return Err(Status::invalid_argument("a candidate that leads already"));
+            return Err(Status::invalid_argument("a vote request with a committed vote"));
         }
         let last = request.last.map(wire::position_from_wire);
         if request.preliminary
             && let Some(left) = replica.lease_left()
         {
-            // A candidate that is nearer to the last leader has missed it a little earlier.
+            // Wait out the rest of the lease: a candidate closer to the old leader times out slightly earlier than
+            // this voter.
             tokio::time::sleep(left).await;
         }
         let may_be_led = || !request.leadership_transfer && (replica.owes_a_lease() || replica.is_leading());
@@ -132,18 +135,18 @@ impl RaftService for Service {
             match request.preliminary {
                 true => replica.would_vote(&question),
                 false => {
-                    // Which lease counts was looked at above: openraft would go by the longest.
+                    // The lease was checked above. Bypass openraft's own check, which uses the longest possible lease.
                     question.leadership_transfer = true;
                     replica.raft.vote(question).await.map_err(stopped)?
                 }
             }
         };
-        // The last leader may have been answered while the vote was on its way to the disk: nobody hears of the vote then.
+        // The old leader may have renewed its lease while the vote was being synced. The vote is then withheld.
         response.vote_granted &= request.preliminary || !may_be_led();
         if response.vote_granted {
-            // The candidate has to hear it, ask once more and be answered: two that ask at the same time elect nobody.
+            // Give the candidate time to finish its election: two simultaneous candidates would split the vote.
             let timing = replica.timeouts.timing();
-            replica.leader_contact.keep_quiet(if request.preliminary {
+            replica.leader_contact.suppress_elections(if request.preliminary {
                 timing.stagger * 2
             } else {
                 timing.retry(0)
@@ -170,11 +173,11 @@ impl RaftService for Service {
         let replica = self.0.replica(request.shard)?;
         let vote = wire::vote_from_wire(request.vote)?;
         let last = request.last.map(wire::position_from_wire);
-        if !replica.may_stand() {
+        if !replica.may_start_election() {
             return Err(Status::unavailable("the replica is not ready to lead"));
         }
         let transfer = TransferLeaderRequest::new(vote, request.target, last);
-        replica.leader_contact.keep_quiet(replica.timeouts.timing().retry(0));
+        replica.leader_contact.suppress_elections(replica.timeouts.timing().retry(0));
         let mut response = pb::TransferResponse::default();
         match replica.raft.handle_transfer_leader(transfer).await.map_err(stopped)? {
             Ok(()) => response.set_status(pb::TransferStatus::Ok),

@@ -1,7 +1,7 @@
-//! Snapshots: writing them, keeping the newest, sending it to a replica that is too far behind for the log.
+//! Writes and stores snapshots, and sends them to replicas that are too far behind to catch up from the log.
 //!
-//! A file holds the state machine's chunks, each behind its length, cut into blocks of even size. A transfer that breaks
-//! off goes on with the next block.
+//! A file holds the state machine's chunks, each prefixed with its length, split into blocks of equal size. An
+//! interrupted transfer resumes at the next block.
 
 mod build;
 mod frames;

@@ -1,12 +1,12 @@
-//! How old the state of a replica is at most, without comparing clocks.
+//! Bounds the staleness of a follower's state without comparing clocks between nodes.
 //!
-//! A node that follows asks, in the answers that it sends anyway: how far are the shards now? It remembers when it asked.
-//! The other node reads how far its replicas are, then makes sure that they still lead, and answers. By then nobody had
-//! acknowledged anything behind that place. So once the replica that asked has applied its log up to there, it has all that
-//! was acknowledged before the question.
+//! A follower's node piggybacks a numbered query on its append responses and remembers when it sent it. The other node
+//! reads the applied index of its replicas, then checks that they still lead, and answers with those indexes. No later
+//! entry had been acknowledged by then. So once the follower has applied that index, it has every write acknowledged
+//! before the query.
 //!
-//! That holds whatever clocks show, for a shard that nobody writes to, and for a leader that was deposed without knowing it:
-//! it does not answer.
+//! This holds regardless of clock offsets, for an idle shard, and for a leader that was deposed without knowing it,
+//! because that leader has no lease and does not answer.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -20,31 +20,31 @@ use parking_lot::Mutex;
 
 use crate::{host::OpenReplicas, replica::RaftReplica};
 
-/// Questions are so far apart at least.
+/// The minimum interval between queries.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Questions that are remembered: an answer that takes longer than so many intervals says nothing.
+/// The number of queries remembered. An answer to an older one is ignored.
 const PROBES_MAX: usize = 512;
-/// Answers that wait until the replica is so far. With more, those in the middle are left out.
+/// The most answers that wait for the replica to apply their index. Beyond that, a new one replaces the newest.
 const UNAPPLIED_REPLIES_MAX: usize = 64;
-/// For so long after a read the replica counts as one that answers reads.
+/// For this long after a read, the replica counts as serving follower reads.
 const READER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often it is looked which replicas do.
+/// How often to check which replicas serve follower reads.
 const READER_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a replica knows of its age.
+/// A replica's staleness samples, and the time of its last follower read.
 #[derive(Debug)]
 pub(crate) struct Staleness {
     known: Mutex<StalenessSamples>,
     epoch: Instant,
-    /// When somebody has last read at this replica: milliseconds after the epoch, and one more. 0: never.
+    /// The time of the last read at this replica, in milliseconds after `epoch` plus one. 0: never.
     read_at_ms: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct StalenessSamples {
-    /// The state is complete as of this moment, since the log was applied up to that index.
+    /// The newest applied sample: a state at this index has every write acknowledged before this moment.
     complete: Option<(u64, Moment)>,
-    /// It will be as of these moments, once it is applied so far.
+    /// Samples whose index is not applied yet.
     ahead: VecDeque<(u64, Moment)>,
 }
 
@@ -55,27 +55,27 @@ impl Default for Staleness {
 }
 
 impl Staleness {
-    /// The leader was at `index` at a moment after `asked_at`.
+    /// Records that the leader was at `index` at some moment after `asked_at`.
     fn observe(&self, index: u64, asked_at: Moment) {
         let ahead = &mut self.known.lock().ahead;
-        // Under a new leader as well, a later question's answer is no earlier place.
+        // The indexes stay sorted: even under a new leader, a later query never gets a lower one.
         if ahead.len() == UNAPPLIED_REPLIES_MAX {
             ahead.pop_back();
         }
         ahead.push_back((index, asked_at));
     }
 
-    /// A leader has no one to ask. It notes how far it is, so that it knows its age once it is cut off.
+    /// Records a sample on the leader itself, so that it has a staleness bound if it is partitioned.
     pub(crate) fn note_own(replica: &RaftReplica) {
-        // In this order, as in `reached`.
+        // Read the index before checking the lease, as in `reached`.
         let (now, index) = (Moment::now(), replica.progress.shown());
         if replica.can_read() {
             replica.age.observe(index, now);
         }
     }
 
-    /// How old a state is at most that the log was applied to up to `applied`. `None`: that was never found out since the
-    /// replica was opened.
+    /// An upper bound on the staleness of the state at index `applied`. `None` if no sample since the replica was
+    /// opened covers it.
     pub(crate) fn at(&self, applied: u64, now: &Moment) -> Option<Duration> {
         let mut known = self.known.lock();
         while let Some(next) = known.ahead.front().copied().filter(|(index, _)| *index <= applied) {
@@ -89,31 +89,33 @@ impl Staleness {
         Some(now.longest_since(&complete))
     }
 
-    /// Somebody reads at this replica.
+    /// Notes a follower read at this replica.
     pub(crate) fn note_read(&self, now: &Moment) {
         let ms = now.instant.saturating_duration_since(self.epoch).as_millis();
         self.read_at_ms.store(u64::try_from(ms).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
     }
 
-    /// Whether somebody has read here lately. Otherwise nobody asks how far the shard is, and the age only grows.
+    /// Whether this replica has served a read recently. Otherwise the leader does not answer every query for this
+    /// shard, and the bound may keep growing.
     pub(crate) fn is_read(&self) -> bool {
         let at = self.read_at_ms.load(Ordering::Relaxed);
         at > 0 && self.epoch.elapsed() < Duration::from_millis(at) + READER_IDLE_TIMEOUT
     }
 }
 
-/// What a node asks one of the others, on one stream.
+/// The staleness queries that this node has sent to one peer, on one stream.
 #[derive(Debug, Default)]
 pub(crate) struct StalenessProbes {
     asked: VecDeque<(u64, Moment)>,
     count: u64,
-    /// The shards of which the peer knows that their replicas here answer reads, and when that was last looked up.
+    /// The shards last announced to the peer as serving follower reads here; `scanned_at` is when that was last
+    /// checked.
     reads: BTreeSet<u32>,
     scanned_at: Option<Instant>,
 }
 
 impl StalenessProbes {
-    /// Asks, unless that was done just now. 0: not asked.
+    /// Starts a query and returns its number, or 0 if the previous one is too recent.
     pub(crate) fn ask(&mut self) -> u64 {
         let now = Moment::now();
         if self.asked.back().is_some_and(|(_, last)| now.instant < last.instant + PROBE_INTERVAL) {
@@ -127,7 +129,7 @@ impl StalenessProbes {
         self.count
     }
 
-    /// The shards whose replicas here answer reads, if these are others than the peer knows.
+    /// The shards that serve follower reads here, if they have changed since they were last announced.
     pub(crate) fn reads(&mut self, groups: &OpenReplicas) -> Option<pb::ReadShards> {
         let now = Instant::now();
         if self.scanned_at.is_some_and(|scanned_at| now < scanned_at + READER_SCAN_INTERVAL) {
@@ -143,12 +145,12 @@ impl StalenessProbes {
         Some(pb::ReadShards { shards: read.into_iter().collect() })
     }
 
-    /// The peer has answered a question.
+    /// Records the peer's answer to query `asked`.
     pub(crate) fn answered(&mut self, asked: u64, reached: &[pb::Reached], groups: &OpenReplicas) {
         while self.asked.front().is_some_and(|(question, _)| *question < asked) {
             self.asked.pop_front();
         }
-        // Kept: shards that this answer does not tell of may be in the next.
+        // The query is kept: the next message may answer it for other shards.
         let Some((_, asked_at)) = self.asked.front().copied().filter(|(question, _)| *question == asked)
         else {
             return;
@@ -161,13 +163,14 @@ impl StalenessProbes {
     }
 }
 
-/// How far those of `shards` are that this node leads. To be called after the question was received.
+/// The applied index of each of `shards` that this node leads. Must be called after the query was received.
 pub(crate) fn reached(groups: &OpenReplicas, shards: impl IntoIterator<Item = u32>) -> Vec<pb::Reached> {
     let shards: BTreeSet<u32> = shards.into_iter().collect();
     let reached = shards.into_iter().filter_map(|shard| {
         let replica = groups.get(shard)?;
         let index = replica.progress.shown();
-        // In this order: whoever leads no more may have missed what others have acknowledged by now.
+        // Check the lease after reading the index: a deposed leader may lack writes that its successor has
+        // acknowledged.
         replica.can_read().then_some(pb::Reached { shard, index })
     });
     reached.collect()

@@ -1,12 +1,11 @@
-//! One clock for all replicas of a node: the heartbeats of those that lead, the candidacies of those that follow.
+//! Runs one timer for all replicas of a node: it sends the leaders' heartbeats and starts the followers' elections.
 //!
-//! openraft has a timer per group; its ticks cost more than the heartbeats themselves when nothing happens, and spread
-//! the heartbeats of the groups over time so that each is a message of its own. Here all groups beat together.
+//! openraft has a timer per group. On an idle node its ticks cost more than the heartbeats themselves, and they spread
+//! the heartbeats over time so that each needs its own message. Here all groups send theirs together.
 //!
-//! A candidacy asks first whether it would succeed (a preliminary vote), and voters refuse while a leader's lease
-//! lasts. So standing for election too early costs nothing but the messages, and no randomness is needed: the voters
-//! stand one after the other, in an order that depends on the shard, so that a lost node's shards spread over the
-//! others.
+//! An election begins with a pre-vote, which voters refuse while a leader's lease lasts. So starting too early costs
+//! only the messages, and no randomness is needed: the voters take turns in an order that depends on the shard, so
+//! that a failed node's shards spread over the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,12 +22,12 @@ use crate::{
     host::OpenReplicas, link::PeerLinks, pre_vote, replica::RaftReplica, staleness::Staleness, timing::Timing,
 };
 
-/// A voter's lease starts when it has dealt with a message, a little after we see it.
+/// Added to the election timeout: a voter's lease starts when it has processed a message, slightly after we see it.
 const LEASE_SLACK: Duration = Duration::from_millis(5);
 
-/// A fenced replica lets so many election timeouts pass before it stands: all others have tried by then.
+/// A fenced replica waits this many extra election timeouts, so that all others try first.
 const FENCED_ELECTION_TIMEOUTS: u32 = 4;
-/// How long messages take is looked at once in so many beats.
+/// Round-trip times are sampled once in this many ticks.
 const TICKS_PER_MEASUREMENT: u32 = 10;
 
 /// How often a replica has stood for election since it last heard a leader.
@@ -38,10 +37,10 @@ struct ElectionAttempts {
     count: u32,
 }
 
-/// Beats until `stop`.
+/// Runs the timer until `stop` is cancelled.
 pub(crate) async fn run(groups: Arc<OpenReplicas>, links: Arc<PeerLinks>, stop: CancellationToken) {
     let mut attempts: BTreeMap<u32, ElectionAttempts> = BTreeMap::new();
-    // As the quickest group needs it: others are heard more often than they need.
+    // Tick at the interval of the fastest group; the others get more heartbeats than they need.
     let mut beat = tokio::time::interval(Timing::default().heartbeat);
     let mut beats_since = 0;
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -94,7 +93,7 @@ fn leads(replica: &RaftReplica) -> bool {
     replica.with_metrics(|metrics| metrics.state == ServerState::Leader)
 }
 
-/// Stands for election if it is time, and says when it will be time next.
+/// Starts an election if one is due. Returns when the next one is due.
 fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Instant) -> Option<Instant> {
     let timing = replica.timeouts.timing();
     let (voters, last_leader) = replica.with_metrics(|metrics| {
@@ -109,7 +108,7 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     if !voters.contains(&replica.node.0) {
         return None;
     }
-    if !replica.may_stand() {
+    if !replica.may_start_election() {
         replica.held_back.fetch_add(1, Ordering::Relaxed);
         return Some(now + timing.election_max);
     }
@@ -134,7 +133,7 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
         return Some(due);
     }
     attempts.count += 1;
-    // Said once: a minority goes on trying for as long as it is one.
+    // Log only the first attempt at info level: a minority retries for as long as it is partitioned.
     if attempts.count == 1 {
         tracing::info!(shard = %replica.shard, rank, "no leader heard: standing for election");
     } else {
@@ -144,8 +143,7 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     Some(first.max(now) + timing.retry(voters.len()))
 }
 
-/// Which of the voters that may be alive stands first: those at home, and among them a turn that starts elsewhere for every
-/// shard.
+/// A voter's place in the election order: home voters first, rotated by shard id, and the last leader at the end.
 fn rank(
     voters: &BTreeSet<u64>,
     at_home: &BTreeSet<u64>,
@@ -159,7 +157,7 @@ fn rank(
         let position = among.iter().position(|voter| *voter == node)?;
         Some((position + shard as usize) % among.len())
     };
-    // The last leader itself, after a restart: after all others.
+    // A restarted last leader goes after all others.
     let rank = turn(&home).or_else(|| Some(home.len() + turn(&away)?)).unwrap_or(home.len() + away.len());
     u32::try_from(rank).unwrap_or(u32::MAX)
 }

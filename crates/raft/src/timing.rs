@@ -1,20 +1,20 @@
-//! The times that failure detection and leases are made of.
+//! Defines the timeouts for heartbeats, elections and leases.
 
 use std::time::Duration;
 
-/// How often leaders are heard, and how long silence is tolerated.
+/// The heartbeat interval and timeouts of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a leader that has nothing to send is heard nevertheless.
+    /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
-    /// How long an answer to a vote may take. Longer than two heartbeats, shorter than `election_max`.
+    /// The timeout of a vote request. Longer than two heartbeats, shorter than `election_max`.
     pub election_min: Duration,
-    /// A leader's lease: nobody else is elected for so long after a majority last heard the leader.
+    /// The leader's lease: no other node is elected for this long after a majority last heard from the leader.
     pub election_max: Duration,
-    /// Once a lease is over the voters stand for election one after the other, so far apart.
-    /// Longer than an election takes: two round trips and two syncs.
+    /// The interval at which the voters start elections one after another once a lease has expired. Longer than an
+    /// election takes: two round trips and two syncs.
     pub stagger: Duration,
-    /// A stream between two nodes whose messages are not received for so long is broken off.
+    /// A stream between two nodes is dropped if its messages stay unconfirmed for this long.
     pub receipt: Duration,
 }
 
@@ -32,10 +32,10 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Replicas whose messages take longer there and back are treated as if they took so long.
+    /// Longer round-trip times are capped at this.
     pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 
-    /// For replicas whose messages take `round_trip` there and back.
+    /// The timing for replicas with this round-trip time.
     pub fn for_round_trip(round_trip: Duration) -> Self {
         let local = Timing::default();
         Timing {
@@ -47,28 +47,28 @@ impl Timing {
         }
     }
 
-    /// What [`Timing::for_round_trip`] was given.
+    /// The round-trip time that was passed to [`Timing::for_round_trip`].
     pub(crate) fn round_trip(&self) -> Duration {
         self.heartbeat.saturating_sub(Timing::default().heartbeat)
     }
 
-    /// The times of a leader that asks for such a lease.
+    /// The timing of a leader that requests this lease.
     pub(crate) fn of_lease(lease: Duration) -> Timing {
         Timing::for_round_trip(lease.saturating_sub(Timing::default().election_max) / 5)
     }
 
-    /// The lease that a leader asks its followers for, in milliseconds. Each of them grants what it is asked for, so nodes may
-    /// have different times.
+    /// The lease that a leader requests, in milliseconds. Followers grant exactly that, so nodes may have different
+    /// timings.
     pub(crate) fn lease_ms(&self) -> u64 {
         u64::try_from(self.election_max.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
     }
 
-    /// A follower that was not heard for so long is not to lead: three heartbeats.
+    /// A follower that has been silent for this long (three heartbeats) is no target for a leadership transfer.
     pub(crate) fn silence(&self) -> Duration {
         self.heartbeat * 3
     }
 
-    /// How far apart one voter's attempts are.
+    /// The interval between one voter's election attempts.
     pub(crate) fn retry(&self, voters: usize) -> Duration {
         self.stagger * u32::try_from(voters.max(3) + 1).unwrap_or(u32::MAX)
     }

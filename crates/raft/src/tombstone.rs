@@ -1,11 +1,11 @@
-//! What a removed replica leaves behind: for whom it voted, and how much it knew.
+//! Replaces a removed replica with a tombstone that keeps its vote and its last log position.
 //!
-//! A voter's promises bind the node, not the replica. Its vote counts once in a term, and goes to nobody whose log is
-//! older than its own (Raft thesis, 3.6.1). A replica that comes back empty would have forgotten both. And while it catches
-//! up, its log passes through lists of voters that are long out of force, in the end perhaps one that names nobody but this
-//! node. So, until it knows what its predecessor knew, a replica neither votes for who knows less than that, nor stands for
-//! election ([`crate::replica::RaftReplica::may_stand`]). To the others it is then like a replica that was never removed and has
-//! only been slow: that is why elections stay safe.
+//! A voter's promises bind the node, not the replica: it votes once per term, and never for a candidate whose log is
+//! older than its own (Raft thesis, 3.6.1). A replica that came back empty would have forgotten both. And while it
+//! catches up, its log passes through obsolete memberships, perhaps one in which this node is the only voter. So until
+//! its log reaches its predecessor's position, a replica neither votes for a candidate behind that position nor starts
+//! an election ([`crate::replica::RaftReplica::may_start_election`]). To the others it then looks like a slow replica that was
+//! never removed, which keeps elections safe.
 
 use std::io;
 
@@ -17,12 +17,12 @@ use crate::{
     vote_record::VoteRecord,
 };
 
-/// Removes a replica's log and snapshots, but for a tombstone.
+/// Deletes a replica's log and snapshots, leaving a tombstone.
 pub(crate) async fn write_tombstone(log: &Log, snapshots: &SnapshotStore, shard: u32) -> io::Result<()> {
     let group = log.group(shard);
     let (vote, record) = VoteRecord::load(&group)?;
     let Some(vote) = vote else {
-        // It has promised nothing.
+        // A replica that has never voted needs no tombstone.
         wait(|done| log.remove_group(shard, None, done)).await?;
         return snapshots.clear();
     };
@@ -34,7 +34,7 @@ pub(crate) async fn write_tombstone(log: &Log, snapshots: &SnapshotStore, shard:
     wait(|done| group.save_vote(tombstone.encode(&vote), done)).await
 }
 
-/// Whether a group has anything on disk that a replica needs, or that is to be removed.
-pub(crate) fn has_tombstone(group: &GroupLog) -> io::Result<bool> {
+/// Whether a group has log entries or leftovers of an unfinished removal on disk. A finished tombstone does not count.
+pub(crate) fn has_replica_data(group: &GroupLog) -> io::Result<bool> {
     Ok(group.state().last.is_some() || VoteRecord::load(group)?.1.has_leftovers)
 }

@@ -1,6 +1,7 @@
-//! What openraft is told about our types.
+//! Binds openraft's type parameters to this crate's types.
 //!
-//! One entry carries one opaque [`Proposal`]: the same bytes go to the log, to every follower and to the state machine.
+//! One entry carries one opaque [`Proposal`]: the same bytes go to the log, to every follower and to the state
+//! machine.
 
 use std::{any::Any, fmt};
 
@@ -51,7 +52,7 @@ pub(crate) type AppendResult = openraft::raft::StreamAppendResult<RaftTypeConfig
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<RaftTypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<RaftTypeConfig>;
 
-/// What was proposed, as the proposer encoded it.
+/// The payload of an entry, as the proposer encoded it.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
@@ -67,9 +68,9 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What the state machine answered; empty for entries that are not proposals.
+/// The state machine's reply; empty for entries that are not proposals.
 ///
-/// The lock is never contended: it only makes the type `Sync`, which openraft wants.
+/// The lock is never contended: it only makes the type `Sync`, which openraft requires.
 #[derive(Default)]
 pub(crate) struct ApplyReply(Mutex<Option<Reply>>);
 
@@ -83,7 +84,7 @@ impl ApplyReply {
     }
 }
 
-/// Runs a closure with the outcome of an entry, on the apply path; with `None` if the outcome was lost.
+/// Runs a closure with the outcome of an entry, on the apply path; with `None` if the outcome is unknown.
 pub(crate) struct ProposalResponder<T: Send + 'static>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
 impl<T: Send + 'static> ProposalResponder<T> {
@@ -104,14 +105,14 @@ impl<T: Send + 'static> Drop for ProposalResponder<T> {
     fn drop(&mut self) {
         let Some(done) = self.0.take() else { return };
         let lost = LostOutcomeGuard(Some(done));
-        // Whoever proposes may hold what `done` wants to lock.
+        // Run it in another task: the proposer may hold a lock that `done` takes.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { drop(lost) });
         }
     }
 }
 
-/// Reports that the outcome is lost when it is dropped, as also happens to tasks that never run.
+/// Reports an unknown outcome when dropped, which also covers a task that never runs.
 struct LostOutcomeGuard<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
 impl<T> Drop for LostOutcomeGuard<T> {

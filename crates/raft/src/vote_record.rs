@@ -1,4 +1,4 @@
-//! What is saved with a replica's vote: promises that outlive the process, and some that outlive the replica.
+//! Persists a replica's vote together with its other promises, which outlive the process and in part the replica.
 
 use std::{
     io,
@@ -19,7 +19,7 @@ use crate::{
 /// Written with every vote of a replica.
 #[derive(Default)]
 pub(crate) struct VoteRecord {
-    /// The last entry that replicas of the shard had which were removed from this node, see [`crate::tombstone`].
+    /// The last entry of any earlier replica of the shard that was removed from this node, see [`crate::tombstone`].
     pub(crate) removed: Option<LogId>,
     /// Snapshots of a removed replica may still be there.
     pub(crate) has_leftovers: bool,
@@ -30,7 +30,8 @@ pub(crate) struct VoteRecord {
 }
 
 impl VoteRecord {
-    /// What a group's log holds, with the vote. An empty record and no vote if the replica has never voted nor followed.
+    /// Loads the vote and its record from a group's log. Returns no vote and an empty record if the replica has never
+    /// voted or followed a leader.
     pub(crate) fn load(log: &GroupLog) -> io::Result<(Option<Vote>, VoteRecord)> {
         let Some(bytes) = log.state().vote else { return Ok((None, VoteRecord::default())) };
         let saved = wire::saved_vote_from_log(&bytes)?;
@@ -44,7 +45,8 @@ impl VoteRecord {
         Ok((Some(vote), record))
     }
 
-    /// What is left of it when the replica is removed, whose last entry was `removed`. A new one has forgotten nothing.
+    /// The tombstone record for a removed replica whose last entry was `removed`. Clears the forgetful flag, since a
+    /// new replica has lost nothing.
     pub(crate) fn of_removed(&self, removed: Option<LogId>) -> VoteRecord {
         VoteRecord {
             removed,
@@ -54,7 +56,7 @@ impl VoteRecord {
         }
     }
 
-    /// The record with a vote, as it is logged.
+    /// Encodes the record and a vote for the log.
     pub(crate) fn encode(&self, vote: &Vote) -> Bytes {
         let pb::Vote { term, node, committed } = wire::vote_to_wire(vote);
         let saved = pb::SavedVote {
@@ -80,7 +82,7 @@ impl VoteRecord {
         Duration::from_millis(self.lease_ms.load(Ordering::Relaxed))
     }
 
-    /// The replica has lost what it had confirmed.
+    /// Marks the replica as having lost data that it had acknowledged.
     pub(crate) fn make_forgetful(&self) {
         self.is_forgetful.store(true, Ordering::Release);
     }

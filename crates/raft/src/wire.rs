@@ -1,7 +1,6 @@
-//! Between openraft's types and those of the wire and the log.
+//! Converts between openraft's types and those of the wire and the log.
 //!
-//! Everything that comes from a socket or a disk is checked here, so that openraft's assertions are never reached by
-//! what somebody else wrote.
+//! Everything from a socket or a disk is validated here, so that malformed input never reaches openraft's assertions.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +79,7 @@ pub(crate) fn membership_from_wire(membership: &pb::Membership) -> Result<Member
     Membership::new(sets, nodes).map_err(|_| MalformedMessage("a membership without voters"))
 }
 
-/// Entries as they are sent: the proposal's bytes are shared, not copied.
+/// Converts an entry for sending. The proposal's bytes are shared, not copied.
 pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
     let (term, index) = (term_of(&entry.log_id), entry.log_id.index());
     let (kind, data) = match entry.payload {
@@ -112,7 +111,7 @@ fn entry_from_parts(
     Ok(Entry::new(log_id(term, index), payload))
 }
 
-/// Entries as they are logged; `kind` is the wire's [`pb::EntryKind`].
+/// Converts an entry for the log; `kind` is the wire's [`pb::EntryKind`].
 pub(crate) fn entry_to_log(entry: Entry) -> LogEntry {
     let wire = entry_to_wire(entry);
     LogEntry {
@@ -128,7 +127,7 @@ pub(crate) fn entry_from_log(entry: LogEntry) -> Result<Entry, MalformedMessage>
     entry_from_parts(entry.term, entry.index, kind, entry.data)
 }
 
-/// A whole request, its parts put together again.
+/// Validates and converts a reassembled append request.
 pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendRequest, MalformedMessage> {
     let vote = vote_from_wire(request.vote)?;
     if !vote.is_committed() {
@@ -143,7 +142,7 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendReque
         }
         let next = log_id(entry.term, entry.index);
         if last.as_ref().is_some_and(|last| term_of(last) > entry.term) || entry.term > vote.leader_id.term {
-            return Err(MalformedMessage("entries whose terms run back"));
+            return Err(MalformedMessage("entries whose terms decrease"));
         }
         let kind = pb::EntryKind::try_from(entry.kind).unwrap_or(pb::EntryKind::Unspecified);
         entries.push(entry_from_parts(entry.term, entry.index, kind, entry.data)?);
@@ -176,7 +175,7 @@ pub(crate) fn snapshot_meta_from_wire(bytes: &[u8]) -> Result<SnapshotMeta, Malf
     })
 }
 
-/// A vote as it is logged, with what is saved beside it.
+/// Decodes a logged vote with its record.
 pub(crate) fn saved_vote_from_log(bytes: &[u8]) -> Result<pb::SavedVote, MalformedMessage> {
     pb::SavedVote::decode(bytes).map_err(|_| MalformedMessage("a vote record"))
 }

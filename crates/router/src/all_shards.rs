@@ -1,8 +1,9 @@
-//! Commands that write on every shard: those about whole databases, scripts, functions and replicated settings.
+//! Executes commands that write on every shard: those on whole databases, scripts, functions and replicated settings.
 //!
-//! No shard gets such a command before each of them has just taken something through its log. That also keeps slots where they are
-//! until the command is over: it is executed once for every key, wherever that is about to go. Once it is begun it goes on until
-//! every shard has executed it, whatever becomes of its client: a SWAPDB on some of the shards would mix two databases.
+//! Such a command is sent only after every shard has committed a probe, which shows that it accepts writes. The probe
+//! also holds off slot migrations until the command has finished, so the command is executed exactly once for every
+//! key, even one that is about to migrate. Once started, the command is retried until every shard has executed it,
+//! even if its client disconnects: a SWAPDB on only some of the shards would mix two databases.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -18,53 +19,53 @@ use crate::{
     peer::PeerEvents,
 };
 
-/// Pause before a shard gets its part again that has refused it, as one whose disk is full.
+/// Pause before the command is resent to a shard that has rejected it, for example because its disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a shard may take that has to execute its part: longer than a process runs.
+/// Timeout of a started command on one shard. In effect unlimited: it exceeds the lifetime of a process.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1 << 30);
-/// Pause before this process says again that a command is under way.
+/// How often the hold on slot migrations is renewed while a command is in flight.
 const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(4);
-/// For so long slots stay where they are after it has last said so, beyond the time that it may take to say it.
+/// How long a hold outlasts the command timeout, which is the time that its renewal may take.
 const HOLD_GRACE: Duration = Duration::from_secs(5);
 
 /// Commands for all shards of a database.
 #[derive(Clone, Debug)]
 pub struct AllShardsCall {
-    /// The database.
+    /// The database that the commands act on.
     pub database: DatabaseId,
-    /// Shards without slots of the database get them too.
+    /// Also send the commands to shards that own no slots of the database.
     pub everywhere: bool,
-    /// The client of this process whose commands they are; 0 for none.
+    /// The id of the client connection in this process that sent the commands; 0 for none.
     pub client: u64,
-    /// How many commands there are.
+    /// The number of commands.
     pub count: u32,
-    /// Their records.
+    /// The encoded command records.
     pub commands: Bytes,
 }
 
 type PendingShardReply = Result<Bytes, ReplyError>;
 
-/// The shards of a database, which hand no slots over.
+/// The target shards of a command, while their slot migrations are held off.
 struct HeldShards {
-    /// With which the links were found.
+    /// The routing table from which the links were chosen.
     table: Arc<Table>,
-    /// All that execute the command.
+    /// The links to all shards that execute the command.
     links: Vec<Arc<Link>>,
-    /// Those that were told to keep their slots.
+    /// The links to the shards that own slots of the database, and so have to hold them.
     owners: Vec<Arc<Link>>,
     token: u64,
 }
 
 impl Router {
-    /// Executes commands that write on all shards or on none. Answers what every shard has replied to them.
+    /// Executes commands that write on all shards or on none, and returns the replies of each shard.
     ///
     /// # Errors
-    /// If a shard takes no writes until the deadline: nothing is applied then. Once they are begun they have the same time
-    /// again; if a shard needs longer, the error says that they go on.
+    /// Fails with nothing applied if a shard accepts no writes before the deadline. Once started, the commands get a
+    /// second command timeout; if a shard needs longer, the error says that they continue in the background.
     pub async fn call_all(self: Arc<Router>, call: AllShardsCall) -> Result<Vec<Bytes>, ReplyError> {
         let (table, links, _) = self.links_for(&call);
         if let [link] = &links[..] {
-            // Whichever shard has all slots: if it has not by now, it says so.
+            // A single shard needs no hold: if its slots have migrated meanwhile, it redirects the commands.
             let version = table.version_on(call.database, link.shard());
             let commands = ShardCall::encoded(call.database, true, call.count, call.commands.to_vec());
             return Ok(vec![
@@ -76,7 +77,7 @@ impl Router {
         }
         let held = self.hold(&call).await?;
         let deadline = self.deadline();
-        // A task of its own: whoever waits here may go away.
+        // Spawned, so that the commands complete even if the caller is cancelled.
         let task = tokio::spawn(carry_out(self, call, held, deadline));
         match tokio::time::timeout_at(deadline, task).await {
             Ok(answered) => answered.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)),
@@ -84,8 +85,8 @@ impl Router {
         }
     }
 
-    /// The links to the shards that get the commands, and to those that have slots of the database; with the table that says so,
-    /// as only its versions go with them.
+    /// Returns the current table, the links to the shards that get the commands, and the links to the owners of the
+    /// database's slots. The table is included because only its slot versions match these links.
     fn links_for(&self, call: &AllShardsCall) -> (Arc<Table>, Vec<Arc<Link>>, Vec<Arc<Link>>) {
         let table = self.table();
         let owners: Vec<Arc<Link>> =
@@ -94,7 +95,7 @@ impl Router {
         (table, links, owners)
     }
 
-    /// Has every shard take a command through its log that changes nothing, and keep its slots from there on.
+    /// Commits a no-op probe on every shard, which also holds off the shard's slot migrations from then on.
     async fn hold(&self, call: &AllShardsCall) -> Result<HeldShards, ReplyError> {
         let deadline = self.deadline();
         loop {
@@ -111,7 +112,8 @@ impl Router {
                     None => Ok(held),
                     Some(error) => {
                         self.release(call.database, &held).await;
-                        // Whether the probe was executed is all the same.
+                        // The command itself was not sent, so it is not applied even if the probe's outcome is
+                        // unknown.
                         Err(if error.is_not_applied() { error } else { ReplyError::NOT_APPLIED_NO_LEADER })
                     }
                 };
@@ -120,18 +122,19 @@ impl Router {
             if Instant::now() >= deadline {
                 return Err(ReplyError::NOT_APPLIED_NO_LEADER);
             }
-            // Slots have moved: any command for them finds out where to.
+            // Slots have migrated. Any command sent to the old owner is redirected, which updates the table.
             self.call(&held.links[refused], call.database, true, 1, wire::record(EngineCommand::Dbsize, &[]))
                 .await?;
         }
     }
 
-    /// For how long slots stay where they are if this process says no more.
+    /// How long a hold lasts unless this process renews it.
     fn held(&self) -> Duration {
         self.deadline + HOLD_GRACE
     }
 
-    /// Has a shard keep its slots for so long, if it has any and knows how.
+    /// Asks a shard to hold its slots for `time`. A shard without slots of the database, or in a cluster whose format
+    /// has no holds, gets a logged DBSIZE instead.
     async fn probe(
         &self,
         link: &Link,
@@ -150,23 +153,23 @@ impl Router {
         self.call(link, database, true, 1, record).await
     }
 
-    /// Says again and again that the command is under way.
+    /// Renews the hold periodically, until the future is dropped.
     async fn renew(&self, database: DatabaseId, held: &HeldShards) -> Infallible {
         loop {
             tokio::time::sleep(HOLD_RENEW_INTERVAL).await;
             let probes = held.owners.iter().map(|link| self.probe(link, database, held, self.held()));
             for error in join_all(probes).await.into_iter().filter_map(Result::err) {
-                tracing::debug!(%database, error = %error.text(), "a shard was not told that its slots have to stay");
+                tracing::debug!(%database, error = %error.text(), "failed to renew the hold on a shard's slots");
             }
         }
     }
 
-    /// The command is over: slots may move again. A shard that is not told finds out after a while.
+    /// Releases the hold, so that slots may migrate again. On a shard that cannot be reached, the hold expires.
     async fn release(&self, database: DatabaseId, held: &HeldShards) {
         let probes = held.owners.iter().map(|link| self.probe(link, database, held, Duration::ZERO));
         for answer in join_all(probes).await {
             if let Err(error) = answer {
-                tracing::debug!(%database, error = %error.text(), "a shard was not told that its slots may move");
+                tracing::debug!(%database, error = %error.text(), "failed to release the hold on a shard's slots");
             }
         }
     }
@@ -188,7 +191,7 @@ impl Router {
     }
 }
 
-/// Executes the commands on every shard, however long that takes.
+/// Executes the commands on every shard, without a timeout.
 async fn carry_out(
     router: Arc<Router>,
     call: AllShardsCall,
@@ -208,7 +211,7 @@ async fn carry_out(
     let (router, database) = (Arc::clone(&router), call.database);
     tokio::spawn(async move { router.release(database, &held).await });
     if Instant::now() > deadline {
-        tracing::info!("a command for all shards is over that not every shard had executed in time");
+        tracing::info!("a command for all shards finished after its deadline");
     }
     let executed = answers.iter().map(|answer| answer.as_ref().map(|_| &b"+OK\r\n"[..]));
     match failure(true, &executed.collect::<Vec<_>>()) {
@@ -217,7 +220,7 @@ async fn carry_out(
     }
 }
 
-/// The answer of one shard, which gets its part again for as long as it refuses it.
+/// Awaits the reply of one shard, and resends the commands for as long as the shard rejects them as not applied.
 async fn until_done(
     router: &Router,
     link: &Link,
@@ -227,14 +230,14 @@ async fn until_done(
     loop {
         match answer.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)) {
             Err(error) if error.is_not_applied() => {
-                tracing::warn!(shard = %link.shard(), %error, "a command for all shards is missing here, and sent again");
+                tracing::warn!(shard = %link.shard(), %error, "this shard rejected a command for all shards; retrying");
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 answer = router.submit(link, call);
             }
             Err(error) => {
                 tracing::error!(
                     shard = %link.shard(), %error,
-                    "a command that the other shards have executed may be missing here"
+                    "a command that the other shards have executed may not have been applied on this shard"
                 );
                 return Err(error);
             }

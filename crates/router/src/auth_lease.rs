@@ -1,7 +1,8 @@
-//! Knows whether the map of this process is fresh enough to let a token in.
+//! Tracks whether the cluster map of this process is fresh enough to authenticate tokens.
 //!
-//! A process that was paused or cut off may have missed a revocation, and its clients' commands are there before the newer map
-//! is. So tokens count only under a lease, which the answer of any other node renews. The meta group plays no part in it.
+//! A process that was paused or partitioned may have missed a revocation, and its clients' commands arrive before the
+//! newer map does. So tokens are accepted only under a lease, which a response from any other node renews. The meta
+//! group is not involved.
 
 use std::{
     sync::{
@@ -20,23 +21,24 @@ use meridian_topology::{ClusterMap, Epoch, NodeId, ShardId};
 
 use crate::Router;
 
-/// An answer counts for this long from its question on. `meridian db token revoke` waits at least as long for a silent process.
+/// A response extends the lease to this long after its request was sent. `meridian db token revoke` waits at least as
+/// long for an unresponsive process.
 const LEASE_DURATION: Duration = Duration::from_secs(2);
-/// How often the nodes are asked.
+/// How often the other nodes are polled.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The lease.
+/// The lease under which this process accepts tokens.
 #[derive(Debug)]
 pub(crate) struct AuthLease {
     began: Instant,
-    /// Its end, in milliseconds since `began`.
+    /// When the lease expires, in milliseconds since `began`.
     until_ms: AtomicU64,
-    /// The newest epoch that a node has answered.
+    /// The highest map epoch that a node has reported.
     epoch: AtomicU64,
 }
 
 impl AuthLease {
-    /// A process begins with a lease: it asks for the newest map before it serves clients.
+    /// A process starts with a valid lease, because it fetches the newest map before it serves clients.
     pub(crate) fn new() -> AuthLease {
         let auth_lease =
             AuthLease { began: Instant::now(), until_ms: AtomicU64::new(0), epoch: AtomicU64::new(0) };
@@ -55,7 +57,8 @@ impl AuthLease {
 }
 
 impl Router {
-    /// The epoch that the users of this process must have for tokens to count. `None`: no node has answered lately.
+    /// The map epoch that this process's users must have reached before tokens are accepted. `None` if the lease has
+    /// expired because no node has responded lately.
     pub fn confirmed_epoch(&self) -> Option<Epoch> {
         let auth_lease = &self.auth_lease;
         let holds = auth_lease.ms(Instant::now()) < auth_lease.until_ms.load(Ordering::Acquire);
@@ -68,7 +71,8 @@ pub(crate) async fn keep_renewed(router: Weak<Router>) {
     while let Some(held) = router.upgrade() {
         let (map, this) = (held.map(), held.local.as_ref().map(|(node, _)| *node));
         if needs_others(&map, this) {
-            for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.is_decommissioned(**node)) {
+            for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.is_decommissioned(**node))
+            {
                 tokio::spawn(tokio::time::timeout(LEASE_DURATION, ask(Arc::clone(&held), *node)));
             }
         } else {
@@ -79,7 +83,8 @@ pub(crate) async fn keep_renewed(router: Weak<Router>) {
     }
 }
 
-/// Without users there is nothing to revoke, and the only voter of a shard has to serve it alone.
+/// Whether the lease needs responses from other nodes. It does not if there are no users to revoke, if there is no
+/// other node, or if this node is the only voter of a data shard and so must be able to serve alone.
 fn needs_others(map: &ClusterMap, this: Option<NodeId>) -> bool {
     let mut data = map.shards.iter().filter(|(id, _)| **id != ShardId::META);
     map.databases.values().any(|database| !database.users.is_empty())
@@ -91,7 +96,7 @@ async fn ask(router: Arc<Router>, node: NodeId) -> Option<()> {
     let asked_at = Instant::now();
     let request =
         AwaitEpochRequest { cluster: bytes_of_u128(router.map().cluster.0), ..AwaitEpochRequest::default() };
-    // A node that does not answer just renews nothing.
+    // An error needs no handling: the lease is just not renewed.
     let answer = AdminServiceClient::new(router.channel(node)?).await_epoch(request).await.ok()?;
     router.auth_lease.renew(asked_at, Epoch(answer.into_inner().epoch));
     Some(())

@@ -53,7 +53,8 @@ impl ShardCall {
         self.count += 1;
     }
 
-    /// Chooses between the shard's log and the leader's read path, whatever the commands are. Call it after the last `push`.
+    /// Chooses between the shard's log and the leader's read path, regardless of the commands. Call it after the last
+    /// `push`.
     #[must_use]
     pub fn logged(self, logged: bool) -> ShardCall {
         ShardCall { logged, ..self }
@@ -118,7 +119,7 @@ impl Router {
     }
 }
 
-/// One call that somebody awaits.
+/// Passes the replies of one part to a task that awaits them.
 #[derive(Debug)]
 pub(crate) struct CallWaiter {
     sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
@@ -126,7 +127,7 @@ pub(crate) struct CallWaiter {
 }
 
 impl CallWaiter {
-    /// Whom a link has to tell, and where the result arrives.
+    /// Returns the waiter to put in the part, and the receiver of the result.
     #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
     pub(crate) fn new() -> (Waiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
@@ -138,7 +139,7 @@ impl CallWaiter {
 impl WaitFor for CallWaiter {
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Some(sender) = self.sender.lock().take() {
-            // Whoever called may have gone away.
+            // The caller may have been cancelled.
             drop(sender.send(std::mem::take(&mut *self.collected.lock()).finish(result)));
         }
     }

@@ -1,7 +1,7 @@
-//! Copies a whole database as it is at one moment, whichever shards it is on.
+//! Exports a consistent point-in-time copy of a database, across all of its shards.
 //!
-//! First every shard stops to write and begins its copy, then all go on. So what one shard's copy has was written before
-//! anything that another's lacks.
+//! Every shard first pauses writes and starts its copy, and only then do all of them resume. So every write in one
+//! shard's copy happened before any write that another shard's copy lacks.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,35 +18,35 @@ use tonic::{Code, Status, Streaming};
 
 use crate::Router;
 
-/// How long it is tried to begin: a shard may have no leader for a moment, or the database may be on its way.
+/// How long starting an export is retried: a shard may briefly have no leader, or the database may be migrating.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
-/// How long one try may take, with shards that are far away.
+/// Timeout of one attempt; it allows for shards in distant regions.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Backoff between attempts. Its jitter separates two exports that start at once and abort each other.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(120));
 
-/// Why a database was not copied, or not wholly.
+/// The reason why an export failed to start or to complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the database cannot be copied now: {0}")]
 pub struct DatabaseExportError(String);
 
-/// A copy of a database that is being read. While it is, the shards keep what is overwritten.
+/// An export in progress. While it is being read, the shards retain the old values of keys that are overwritten.
 #[derive(Debug)]
 pub struct DatabaseExport {
-    /// The texts of its libraries of functions.
+    /// The source code of the database's function libraries.
     pub libraries: Vec<Bytes>,
-    /// The least version of Redis' snapshot files that can hold its keys; 0 if no shard has said so.
+    /// The lowest RDB version that can hold the database's keys; 0 if no shard has reported one.
     pub rdb_version: u32,
-    /// One of each shard, read one after the other: a value may come in several pieces.
+    /// One stream per shard. They are read one after the other, because a value may span several messages.
     rest: Vec<Streaming<CopyResponse>>,
 }
 
 impl DatabaseExport {
-    /// The next piece of what a snapshot file of Redis has between its beginning and its end, and how many keys begin in it.
-    /// `None` after the last.
+    /// Returns the next chunk of the body of an RDB file (without header and trailer), and the number of keys that
+    /// begin in it. `None` after the last chunk.
     ///
     /// # Errors
-    /// If a shard's leader is lost: then the copy is of no use.
+    /// Fails if a shard's leader is lost. The copy is then unusable.
     pub async fn next(&mut self) -> Result<Option<(Bytes, u64)>, DatabaseExportError> {
         while let Some(shard) = self.rest.last_mut() {
             match shard.message().await {
@@ -63,7 +63,7 @@ fn reason(status: &Status) -> DatabaseExportError {
     DatabaseExportError(status.message().to_owned())
 }
 
-/// A shard that has begun and holds its writes back.
+/// A shard that has started its copy and has paused its writes.
 struct PausedShard {
     go_on: mpsc::Sender<CopyRequest>,
     libraries: Vec<Bytes>,
@@ -71,20 +71,20 @@ struct PausedShard {
     rest: Streaming<CopyResponse>,
 }
 
-/// The slots that some shards had in one version of a database's slots.
+/// A subset of a database: the slots that some shards owned at one slot version.
 #[derive(Clone, Debug)]
 pub struct DatabasePart {
-    /// The shards.
+    /// The shards whose slots belong to the subset.
     pub shards: Vec<ShardId>,
-    /// The version.
+    /// The database's slot version at which the shards were chosen.
     pub slot_version: u64,
 }
 
 impl Router {
-    /// Begins to copy a database, or `only` a part of it. Its writes wait for a moment.
+    /// Starts an export of a database, or of `only` a part of it. Writes to the database pause briefly.
     ///
     /// # Errors
-    /// If that is impossible for some seconds, because a shard has no leader; or if slots have moved since `only` was chosen.
+    /// Fails if a shard has no leader for several seconds, or if slots have migrated since `only` was chosen.
     pub async fn export_database(
         &self,
         database: DatabaseId,
@@ -138,9 +138,9 @@ impl Router {
             let went = one.go_on.send(CopyRequest::default()).await;
             went.map_err(|_| Status::unavailable("a shard's leader was lost"))?;
         }
-        // All have to say that nothing was written since they had begun.
+        // Every shard must confirm that it has applied no write since it started its copy.
         try_join_all(begun.iter_mut().map(|one| answer(&mut one.rest))).await?;
-        // Every shard knows the same.
+        // All shards have the same libraries.
         let libraries =
             begun.first_mut().map(|first| std::mem::take(&mut first.libraries)).unwrap_or_default();
         let rdb_version = begun.iter().map(|one| one.rdb_version).max().unwrap_or(0);
@@ -151,7 +151,7 @@ impl Router {
         let channel = self.leader(shard).and_then(|leader| self.channel(leader));
         let channel = channel.ok_or_else(|| Status::unavailable(format!("shard {shard} has no leader")))?;
         let (go_on, requests) = mpsc::channel(2);
-        // There is room for both.
+        // Cannot fail: the channel has capacity for both requests.
         let _ = go_on.try_send(request);
         let requests = futures_util::stream::unfold(requests, |mut requests| async {
             Some((requests.recv().await?, requests))

@@ -1,8 +1,8 @@
-//! Reads at the replica that is nearest, whether or not it leads its shard.
+//! Serves follower reads: sends reads to the nearest replica of a shard, whether or not it is the leader.
 //!
-//! They change nothing and have no order among each other, so they need neither a link's session nor its stream: the replica
-//! in this process answers by a function call, any other one by a call of its own. A replica that cannot answer says so, and
-//! the reader asks the leader.
+//! These reads change nothing and are not ordered among each other, so they need neither the link's session nor its
+//! stream. A replica in this process is read by a function call, any other by a separate RPC. A replica that cannot
+//! serve a read rejects it, and the caller falls back to the leader.
 
 mod distance;
 
@@ -17,24 +17,25 @@ use tonic::Status;
 use crate::{
     Link, Router,
     limits::MESSAGE_BYTES,
-    local::{FollowerReadReply, Replica, ReadPoint, ReadBound},
+    local::{FollowerReadReply, ReadBound, ReadPoint, Replica},
     peer::{PeerEvents, meant_for},
 };
 pub(crate) use distance::Distances;
 
-/// What a read may take at another node beyond the way there and back: it waits for an entry there.
+/// Time allowed for a read at another node on top of the network round trips: the replica may have to wait for a log
+/// entry.
 const READ_TIMEOUT_MARGIN: Duration = Duration::from_millis(30);
-/// A replica that has let a read wait in vain, or has not answered in time, is not asked for so long.
+/// How long a replica is skipped after it has failed to catch up for a read, or to respond in time.
 const REPLICA_COOLDOWN: Duration = Duration::from_secs(1);
 
 impl Router {
-    /// Whether replicas may answer reads: all nodes know how.
+    /// Whether follower reads are available, that is, whether the cluster's format supports them.
     pub fn allows_follower_reads(&self) -> bool {
         PeerEvents::format(self) >= READ_LEVELS
     }
 
-    /// The newest version of a database's slots that this process has heard of, that of a move under way included: commands may
-    /// have been executed as it says.
+    /// The highest slot version of a database that this process knows of. It includes the version of a migration in
+    /// progress, because commands may already have been executed under it.
     pub fn newest_slot_version(&self, database: DatabaseId) -> u64 {
         let map = self.map();
         let known = map.databases.get(&database).map_or(0, |database| {
@@ -43,7 +44,7 @@ impl Router {
         known.max(self.redirects.heard(database))
     }
 
-    /// Answers reads from the replica in this process, if it can at once.
+    /// Serves reads from the replica in this process, if that is possible without waiting.
     pub fn follower_read(
         &self,
         link: &Link,
@@ -58,8 +59,8 @@ impl Router {
         }
     }
 
-    /// Answers reads from the nearest replica, which may wait a moment until it is as new as is wanted. `None`: the leader is to
-    /// be asked, as it is nearer or no other replica can answer.
+    /// Serves reads from the nearest replica, which may wait briefly until it is as fresh as `wanted`. `None` means
+    /// that the caller must read from the leader, because it is nearer or no other replica can serve the reads.
     pub async fn read_nearest_replica(
         &self,
         link: &Link,
@@ -109,7 +110,8 @@ impl Router {
         self.local.as_ref()?.1.replica(shard)
     }
 
-    /// The replica in another process that answers soonest, if it is nearer than the leader.
+    /// The remote replica to read from and its round-trip time: one in this node's zone if possible, then the fastest.
+    /// `None` if that is the leader, or if none is usable.
     fn nearest(&self, link: &Link) -> Option<(NodeId, Duration)> {
         let (shard, leader) = (link.shard(), link.target());
         let map = self.map();
@@ -151,16 +153,16 @@ impl Router {
             before.extend_from_slice(&piece.replies);
             return Ok(Some((before.freeze(), shown)));
         }
-        Err(Status::unavailable("the answer has no end"))
+        Err(Status::unavailable("the response stream ended before its last piece"))
     }
 }
 
-/// Finds out how far away nodes are.
+/// Measures the round-trip times to nodes.
 async fn measure(router: Arc<Router>, nodes: Vec<NodeId>) {
     let measured = nodes.into_iter().map(|node| {
         let router = &router;
         async move {
-            // The first call may have to open the connection.
+            // Measure twice: the first call may have to open the connection.
             for _ in 0..2 {
                 let begun = Instant::now();
                 let answer = router.call_replica(node, ExecRequest::default());

@@ -1,11 +1,12 @@
-//! The way of a command from a proxy to the shards and of the replies back.
+//! Routes commands from a proxy to the shards, and their replies back.
 //!
-//! [`plan`] and [`merge`] are pure. A [`Link`] keeps the order and the exactly-once promise towards one shard: it sends
-//! to whichever node leads, finds the leader again when that changes, and resends what has no answer. A peer carries the
-//! requests of all links to one node over one stream.
+//! [`plan`] and [`merge`] are pure. A [`Link`] guarantees ordering and exactly-once execution towards one shard: it
+//! sends to the current leader, finds the new one after a failover, and resends unanswered commands. A peer
+//! multiplexes the requests of all links to one node over one stream.
 //!
-//! Exactly once: what goes through a shard's log carries (session, sequence); a link has one session, its
-//! sequences are contiguous, and the shard answers a repeated one from memory. So resending is always safe.
+//! Exactly once: every command that goes through a shard's log carries a (session, sequence) pair. A link has one
+//! session with contiguous sequence numbers, and the shard answers a duplicate from its reply cache. So resending is
+//! always safe.
 
 mod all_shards;
 mod auth_lease;
@@ -34,17 +35,16 @@ pub use meridian_proto::{
     },
     meta::{DatabaseLoad, DatabaseUsage},
 };
-/// The statistics that a leader reports of its shard.
-pub use rate_shares::{RateLimited, RateShares, LimitShare};
+pub use rate_shares::{LimitShare, RateLimited, RateShares};
 pub use users::unconfirmed;
 
 pub use all_shards::AllShardsCall;
 pub use call::{ShardCall, ShardReplies};
 pub use databases::{ManageError, TOO_EARLY};
-pub use export::{DatabaseExportError, DatabaseExport, DatabasePart};
-pub use link::{BlockedReplyFuture, ClientCaches, BlockedReply, Link, Part, WaitFor, Waiter};
+pub use export::{DatabaseExport, DatabaseExportError, DatabasePart};
+pub use link::{BlockedReply, BlockedReplyFuture, ClientCaches, Link, Part, WaitFor, Waiter};
 pub use router::{Router, RouterOptions};
-pub use stats::usage::{UsageMeter, ServedUsage};
+pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::warnings::CrossSlotWarnings;
 pub use table::Table;
 pub use users::UsersChanged;

@@ -1,14 +1,14 @@
-//! How large commands, log entries and messages may be. Each limit is made of another one, so that what one place lets
-//! through has room in the next.
+//! Size limits of commands, log entries and messages. The limits are derived from each other, so that data accepted at
+//! one stage fits into the next.
 
-/// A log entry, with all that is in it. A log takes no longer one.
+/// The maximum size of a log entry, including headers. The log rejects larger ones.
 pub const ENTRY_BYTES: usize = 1 << 30;
-/// What an entry or a message has room for besides the commands of its largest part.
+/// The space that an entry or a message reserves in addition to the commands of its largest part.
 pub const ENTRY_ROOM: usize = 1 << 20;
-/// The commands of one part, as they are encoded. Longer ones are refused before they are sent.
+/// The maximum size of the encoded commands of one part. Larger parts are rejected before they are sent.
 pub const PART_BYTES: usize = ENTRY_BYTES - ENTRY_ROOM;
-/// Larger requests and answers travel in pieces of this size, so that others pass them by.
+/// Larger requests and responses are sent in pieces of this size, so that small ones can overtake them.
 pub const PIECE_BYTES: usize = 256 << 10;
-/// A message between two processes, as they accept it. Requests stay below half of it; answers may also name all keys
-/// that an entry has changed.
+/// The maximum size of a message that a process accepts from another. Requests stay below half of it; responses may
+/// also list all keys that an entry has changed.
 pub const MESSAGE_BYTES: usize = 2 * ENTRY_BYTES;

@@ -1,9 +1,10 @@
-//! The way to one shard: keeps the order, finds the leader, resends.
+//! Delivers commands to one shard: keeps their order, finds the leader, and resends after a failover.
 //!
-//! Parts are sent in the order in which they are submitted. When the node they went to refuses, breaks off or is no
-//! longer the leader, everything without an answer is sent again, in order, to the node that leads now: a new *attempt*.
-//! Answers of earlier attempts are ignored. A part that was never sent and runs out of time is answered "not applied";
-//! one that was sent, "unknown".
+//! The unit of delivery is a *part*: the commands of one connection for this shard. Parts are sent in the order of
+//! submission. When the target node rejects a part, disconnects or loses leadership, all unanswered parts are resent,
+//! in order, to the current leader. That starts a new *attempt*, and responses to earlier attempts are ignored. On
+//! timeout, a read or a write that was never sent fails with "not applied"; a write that was sent fails with "outcome
+//! unknown".
 
 mod blocked;
 mod lanes;
@@ -38,102 +39,107 @@ use tracing::Span;
 
 use crate::{
     limits::PART_BYTES,
-    local::{Batch, Outcome, LocalReadReply, Replica, OutcomeSink, BatchTicket},
+    local::{Batch, BatchTicket, LocalReadReply, Outcome, OutcomeSink, Replica},
     peer::Peer,
     router::LeaderFinder,
 };
 use blocked::BlockedPolls;
-pub use blocked::{BlockedReplyFuture, BlockedReply};
+pub use blocked::{BlockedReply, BlockedReplyFuture};
 use lanes::Lanes;
 pub(crate) use slices::CollectedReplies;
 pub use tracking::ClientCaches;
 use tracking::LinkTracking;
 
-/// How long it counts that a leader elsewhere has said that its memory is full: nobody may ask it again, and keys go.
+/// How long a remote leader's report of full memory is trusted. It must expire, because keys get deleted and no
+/// further request may be sent that would refresh it.
 const MEMORY_FULL_TTL: Duration = Duration::from_millis(100);
-/// Parts wait for room while a link holds more than this.
+/// Backpressure: new parts should wait while a link holds this many bytes of commands.
 const LINK_BYTES: usize = 64 << 20;
-/// When nothing was answered in a session for so long, the link takes a new one: the shard may have forgotten the old one,
-/// and would take its first command for a new one.
+/// A link starts a new session after this long without a reply in the old one. The shard may have expired the old
+/// session, and would then treat a resend of its first command as a new command.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Low bits of a wire ticket name the part, the rest the attempt.
+/// The number of low bits in a wire ticket that identify the part. The higher bits hold the attempt.
 const TICKET_BITS: u32 = 40;
 const TICKET_MASK: u64 = (1 << TICKET_BITS) - 1;
-/// The two highest bits are for other tickets: probes of peers, and questions for late replies.
+/// The two highest bits are reserved for other tickets: leader probes, and polls for the replies of blocked commands.
 const ATTEMPT_MASK: u64 = (1 << (62 - TICKET_BITS)) - 1;
 
 /// Commands of one connection for one shard.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// The database of all of them.
+    /// The database that the commands act on.
     pub database: DatabaseId,
     /// Whether they go through the shard's log.
     pub logged: bool,
-    /// Of reads: they need a place in the log, behind what the client has sent before and in front of what it sends next.
+    /// For reads: they need a position in the log, after the client's earlier commands and before its later ones.
     pub placed: bool,
-    /// How many commands there are.
+    /// The number of commands.
     pub count: u32,
-    /// Their records.
+    /// The encoded command records.
     pub commands: Bytes,
-    /// Version of the database's slots that they were planned with; 0 for none.
+    /// The database's slot version with which the commands were routed; 0 for none.
     pub slot_version: u64,
-    /// When the client gets an error instead.
+    /// When the part times out and the client gets an error.
     pub deadline: Instant,
-    /// The client of this process whose commands they are; 0 for none.
+    /// The id of the client connection in this process that sent the commands; 0 for none.
     pub client: u64,
-    /// Whom to tell.
+    /// The recipient of the replies.
     pub waiter: Waiter,
 }
 
-/// Who waits for a part.
+/// The recipient of a part's replies.
 #[derive(Clone, Debug)]
 pub struct Waiter {
-    /// Takes the replies.
+    /// Receives the replies.
     pub target: Arc<dyn WaitFor>,
-    /// Which part of the target this is.
+    /// The index by which the target tells its parts apart.
     pub part: usize,
 }
 
-/// Takes the replies to a part: for every command, length (u32 little endian) and reply. Or one error for all of them.
+/// Receives the result of a part: for every command the reply's length (u32 little endian) and the reply, or one error
+/// for all commands.
 pub trait WaitFor: Send + Sync + fmt::Debug {
-    /// Called once for every part, from whichever task the replies arrive at.
+    /// Called once for every part, on the task that receives the replies.
     fn part_done(self: Arc<Self>, part: usize, result: Result<Bytes, ReplyError>);
 
-    /// Takes the replies to the first commands of a part whose rest the shard has deferred. Later calls, and the one of
-    /// [`WaitFor::part_done`], concern only the commands behind them.
+    /// Receives the replies to the first commands of a part whose remainder the shard has deferred. Later calls,
+    /// including that of [`WaitFor::part_done`], cover only the remaining commands.
     fn part_advanced(&self, part: usize, replies: Bytes);
 
-    /// Whether more replies to the part may be made now. Called with the link's lock: must take no lock.
+    /// Backpressure: whether the recipient can accept more replies to the part now. Called with the link's lock held,
+    /// so it must not take a lock.
     fn has_room(&self, part: usize) -> bool {
         let _ = part;
         true
     }
 
-    /// Waits until they may.
+    /// Waits until the recipient can accept more replies.
     fn room(self: Arc<Self>, part: usize) -> BoxFuture<'static, ()> {
         let _ = part;
         Box::pin(std::future::ready(()))
     }
 
-    /// Whether somebody is left to get them.
+    /// Whether the replies are still needed; `false` once the client has gone, for example.
     fn is_wanted(&self) -> bool {
         true
     }
 
-    /// Of a part that a shard has sent away before because slots had moved: its place among all of those, and who waits.
+    /// For a part that has been redirected before by a slot migration: its position in the redirect queue, and the
+    /// wrapped waiter.
     fn redirect(&self) -> Option<(Vec<u64>, Waiter)> {
         None
     }
 }
 
-/// The way to one shard.
+/// The ordered, exactly-once channel from this process to the leader of one shard.
 pub struct Link {
     shard: ShardId,
     this: Weak<Link>,
     finder: Arc<dyn LeaderFinder>,
     state: Mutex<LinkState>,
     room: Notify,
-    /// The number of the target's node; 0: there is none. For those who ask with every command.
+    /// The node id of the target, or 0 for none. Duplicated here so that the per-command path can read it without the
+    /// lock.
     leader: AtomicU64,
 }
 
@@ -156,25 +162,26 @@ struct LinkState {
     found_at: Option<Instant>,
     attempt: u64,
     items: VecDeque<QueuedPart>,
-    /// Ticket of the first item; those behind it count up.
+    /// The ticket of the first item. The following items have consecutive tickets.
     first_ticket: u64,
     /// How many items at the front have been sent in this attempt.
     sent: usize,
     session: u64,
-    /// The one before.
+    /// The previous session.
     last_session: u64,
     next_sequence: u64,
     watermark: u64,
     bytes: usize,
-    /// Bytes of what the shard has sent away and is not answered yet.
+    /// Bytes of the parts that the shard has redirected and that are still unanswered.
     away: usize,
-    /// How many items the shard has sent away that wait for others here.
+    /// The number of redirected items that still wait here for earlier items of their client.
     moved: usize,
-    /// When the session was begun, or the last answer in it arrived. The shard goes on while this machine is suspended.
+    /// When the session started or last received a reply. A `Moment`, because the shard's time goes on while this
+    /// machine is suspended.
     session_seen: Moment,
-    /// When a leader elsewhere has last said that its memory is full, if that was its last word.
+    /// When a remote leader reported full memory, if its latest response did so.
     memory_full: Option<Instant>,
-    /// See [`Link::index`]; without what the replica in this process has answered since it became the target.
+    /// See [`Link::index`]. While the target is the replica in this process, this lags until `note_index` is called.
     index: u64,
     lanes: Lanes,
     waiting: BlockedPolls,
@@ -190,31 +197,33 @@ struct QueuedPart {
     slot_version: u64,
     deadline: Instant,
     client: u64,
-    /// Taken when the client has its answer.
+    /// Taken when the client gets its reply or an error.
     waiter: Option<Waiter>,
     /// 0 until it is first sent, and for reads outside the log.
     first_sequence: u64,
-    /// Of a read that needs a place in the log: the sequence of what it must not see; otherwise 0.
+    /// For a read that needs a position in the log: the first sequence number whose write it must not see. Otherwise 0.
+    ///
     before: u64,
     sends: u32,
     resolved: bool,
-    /// It is a slice of a deferred part: its lane does not order it, and its answer is handed out as it is.
+    /// The item is a slice of a deferred part: it bypasses its client's lane, and its replies are delivered unchanged.
     is_slice: bool,
-    /// An answer that waits for the answers to earlier items of its client.
+    /// Replies held back until the earlier items of the same client are answered.
     parked: Option<Bytes>,
-    /// The shard has sent it away, and it waits for others of its client that were sent before it.
+    /// Set if the shard has redirected the item. It is forwarded once the earlier items of its client are resolved.
     moved_to: Option<SlotOwner>,
     /// The root span of a write. Disabled unless traces are exported.
     span: Span,
 }
 
 impl QueuedPart {
-    /// The lane of its client; 0 for none. Two clients may share one: that makes them wait for each other, nothing else.
+    /// The lane id of the item's client; 0 for none. Two clients may get the same id, which only makes them wait for
+    /// each other.
     fn lane(&self) -> u32 {
         (self.client as u32).max(u32::from(self.client != 0))
     }
 
-    /// The part that it was made of, unless its waiter has an answer already.
+    /// Converts the item back into a part, unless its waiter has already been answered.
     fn take_part(&mut self) -> Option<Part> {
         Some(Part {
             database: self.database,
@@ -230,16 +239,16 @@ impl QueuedPart {
     }
 }
 
-/// What a leader elsewhere says of its shard with every answer.
+/// The shard state that a remote leader attaches to every response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderReport {
-    /// It refuses commands that need memory.
+    /// The shard rejects commands that need memory.
     pub(crate) memory_full: bool,
-    /// The log up to here is contained in what the answer shows; 0 if it does not say.
+    /// The response reflects the log up to this index; 0 if the leader does not report it.
     pub(crate) index: u64,
 }
 
-/// Answers that are handed out after the lock is released.
+/// Results that are delivered to their waiters after the lock is released.
 type CompletedParts = Vec<(Waiter, Result<Bytes, ReplyError>)>;
 
 fn hand_out(answers: CompletedParts) {
@@ -281,13 +290,13 @@ impl Link {
         })
     }
 
-    /// The shard it leads to.
+    /// The shard that this link sends to.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// Reads at once if the shard is led by this process; otherwise the reads must be submitted.
-    /// They were planned with this version of the slots.
+    /// Executes reads at once if this process leads the shard. On `false` the caller must submit them instead.
+    /// `slot_version` is the version with which they were routed.
     pub fn read_here(
         &self,
         database: DatabaseId,
@@ -305,8 +314,8 @@ impl Link {
         replica.read(database, slot_version, commands, replies) == LocalReadReply::Done
     }
 
-    /// Whether the shard is known to refuse commands that need memory: by its replica if this process leads it, otherwise by
-    /// its last answer, which counts for [`MEMORY_FULL_TTL`].
+    /// Whether the shard is known to reject commands that need memory. If this process leads the shard, the replica is
+    /// asked. Otherwise the leader's last response decides, for up to [`MEMORY_FULL_TTL`].
     pub fn is_memory_full(&self) -> bool {
         let state = self.state.lock();
         match &state.target {
@@ -319,8 +328,8 @@ impl Link {
         }
     }
 
-    /// An index up to which the shard's log is contained in whatever this process has been answered by the shard; 0 if the
-    /// leaders did not say, as those of earlier versions.
+    /// A log index that covers every reply this process has received from the shard; 0 if the leaders have reported
+    /// none, as older versions do not.
     pub fn index(&self) -> u64 {
         let mut state = self.state.lock();
         state.note_index();
@@ -344,7 +353,7 @@ impl Link {
         state.bytes + state.away >= LINK_BYTES
     }
 
-    /// Sends a part behind all that was submitted before. One that no log entry has room for is refused.
+    /// Sends a part after all parts that were submitted earlier. A part too large for a log entry is rejected.
     pub fn submit(&self, part: Part) {
         let mut answers = CompletedParts::new();
         if part.commands.len() > PART_BYTES {
@@ -365,7 +374,7 @@ impl Link {
         self.state.lock().target.as_ref().map(|(node, _)| *node)
     }
 
-    /// The same, without waiting for those who send.
+    /// Like `target`, but without taking the link's lock.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let leader = self.leader.load(Ordering::Acquire);
         (leader != 0).then_some(NodeId(leader))
@@ -376,7 +385,7 @@ impl Link {
         self.state.lock().found_at
     }
 
-    /// Looks for the leader if it is not known, before somebody has something to send.
+    /// Starts a leader search if the leader is unknown, without waiting for a part to need it.
     pub(crate) fn seek(&self, hint: Option<NodeId>) {
         let mut state = self.state.lock();
         if state.target.is_none() {
@@ -384,7 +393,7 @@ impl Link {
         }
     }
 
-    /// Sends everything that has no answer to another node.
+    /// Switches to a new leader and resends all unanswered parts to it.
     pub(crate) fn retarget(&self, node: NodeId, target: LinkTarget) {
         let mut answers = CompletedParts::new();
         {
@@ -399,7 +408,7 @@ impl Link {
             state.note_index();
             state.target = Some((node, target));
             self.leader.store(node.0, Ordering::Release);
-            // Before anything is read there.
+            // Key tracking must start before any read is sent to the new leader.
             self.begin_tracking(&mut state);
             self.pump(&mut state, &mut answers);
             self.advance(&mut state, &mut answers);
@@ -408,7 +417,7 @@ impl Link {
         hand_out(answers);
     }
 
-    /// The node is known not to lead or is out of reach: looks for the leader if it was the target.
+    /// Handles a node that has lost leadership or is unreachable: starts a leader search if it was the target.
     pub(crate) fn lost(&self, node: NodeId) {
         let mut state = self.state.lock();
         if state.target.as_ref().is_some_and(|(target, _)| *target == node) {
@@ -416,7 +425,7 @@ impl Link {
         }
     }
 
-    /// Takes an answer from the wire or from a local replica, which says nothing besides.
+    /// Handles a response from a remote leader or from the local replica. For the latter, `report` is empty.
     pub(crate) fn complete(&self, wire_ticket: u64, outcome: Outcome, report: LeaderReport) {
         let mut answers = CompletedParts::new();
         {
@@ -435,7 +444,7 @@ impl Link {
         hand_out(answers);
     }
 
-    /// Answers what has run out of time.
+    /// Fails the parts whose deadline has passed.
     pub(crate) fn expire(&self, now: Instant) {
         let mut answers = CompletedParts::new();
         {
@@ -446,7 +455,8 @@ impl Link {
                     continue;
                 }
                 let Some(waiter) = item.waiter.take() else { continue };
-                // A write with a sequence stays, even if it was refused: without it the shard would take none of the next.
+                // A write that has sequence numbers stays queued, even if it was rejected: the gap would make the
+                // shard reject all later writes.
                 if item.sends == 0 && item.first_sequence == 0 || !item.logged {
                     state.close(index);
                     answers.push((waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
@@ -464,7 +474,7 @@ impl Link {
         self.send_acks_if_due(now);
     }
 
-    /// Sends what has not been sent in this attempt.
+    /// Sends the items that have not been sent in this attempt.
     fn pump(&self, state: &mut LinkState, answers: &mut CompletedParts) {
         while state.sent < state.items.len() {
             let Some((_, target)) = state.target.clone() else {
@@ -477,8 +487,9 @@ impl Link {
                 continue;
             }
             if state.items[index].placed {
-                // Nothing has this sequence yet, so it is true; and a read with a condition takes its place in the queue. If a
-                // write before it fails, this link hears of that first, and sends both again.
+                // No write has this sequence number yet, so the condition holds; and a read with a condition goes
+                // through the leader's queue. If an earlier write fails, this link learns of that first and resends
+                // both.
                 state.items[index].before = state.next_sequence;
             }
             let wire_ticket = state.mark_sent(index);
@@ -498,7 +509,7 @@ impl Link {
         state.pop_resolved();
     }
 
-    /// Hands an item to the replica in this process. `Some(Some(_))`: it has its outcome already.
+    /// Passes an item to the replica in this process. `Some(Some(_))` means that its outcome is known at once.
     fn send_here(
         &self,
         replica: &dyn Replica,
@@ -507,7 +518,7 @@ impl Link {
         wire_ticket: u64,
     ) -> Option<Option<Outcome>> {
         let item = &state.items[index];
-        // A read that waits in the queue must not be overtaken by a later one.
+        // A read that waits in the queue must not be overtaken by a later read of the same client.
         let is_queued = |other: &QueuedPart| other.client == item.client && !other.logged && !other.resolved;
         let overtakes = || state.items.range(..index).any(is_queued);
         let mut aside = false;
@@ -591,7 +602,8 @@ impl Link {
             }
             Outcome::Moved(place) => self.send_away(state, index, place),
             Outcome::NotLeader(hint) => self.search(state, hint),
-            // All earlier writes were acknowledged, so the shard has lost some: `meridian recover` went on with an older copy.
+            // All earlier writes were acknowledged, so the shard has lost some: `meridian recover` resumed from an
+            // older replica.
             Outcome::Gap if index == 0 => {
                 state.renew_session(index, answers);
                 self.pump(state, answers);
@@ -599,8 +611,8 @@ impl Link {
             Outcome::Unknown | Outcome::Gap => self.search(state, None),
             Outcome::Busy => {
                 let item = &mut state.items[index];
-                // It was not taken, so a refusal after this is still sure that nothing was applied. A read keeps the count:
-                // writes sent behind it may have been executed.
+                // The write was not accepted, so a later rejection can still report that nothing was applied. A read
+                // keeps its count: writes sent after it may have been executed.
                 if item.logged {
                     item.sends = item.sends.saturating_sub(1);
                 }
@@ -633,7 +645,7 @@ impl Link {
         write.close_root(std::mem::replace(&mut item.span, Span::none()), name, self.shard.0);
     }
 
-    /// Gives up the target and looks for the leader, unless that is under way.
+    /// Drops the target and starts a leader search, unless one is already running.
     fn search(&self, state: &mut LinkState, hint: Option<NodeId>) {
         state.restart();
         self.give_up_tracking(state);

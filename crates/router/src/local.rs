@@ -1,4 +1,5 @@
-//! What a node in the same process offers to the router, so that a command for a shard led here takes no network hop.
+//! Defines the interface that a node offers to the router in the same process, so that commands for a locally led
+//! shard need no network hop.
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
@@ -13,24 +14,24 @@ use crate::{CrossSlotWarnings, ServedUsage, ShardStatistics, pubsub::Hub};
 /// Commands of one shard, in the order in which they are to be executed.
 #[derive(Debug)]
 pub struct Batch {
-    /// The database of all of them.
+    /// The database that the commands act on.
     pub database: DatabaseId,
-    /// Session of the proxy on this shard; 0: the batch only reads.
+    /// The proxy's session on this shard; 0 if the batch only reads.
     pub session: u64,
-    /// Sequence of the first command in the session. Of reads: nothing is read once the session `watermark` has executed
-    /// this sequence, unless it is 0.
+    /// The sequence number of the first command in the session. For reads it is a condition, unless 0: they are
+    /// rejected once the session named in `watermark` has executed this sequence number.
     pub first_sequence: u64,
-    /// Replies up to this sequence need not be remembered.
+    /// The shard may discard its cached replies up to this sequence number.
     pub watermark: u64,
-    /// How many commands there are.
+    /// The number of commands.
     pub count: u32,
-    /// Their records.
+    /// The encoded command records.
     pub commands: Bytes,
     /// Batches of one connection have the same lane; 0 for none.
     pub lane: u32,
-    /// Version of the database's slots with which they were planned; 0 for none.
+    /// The database's slot version with which the commands were routed; 0 for none.
     pub slot_version: u64,
-    /// Whom to tell.
+    /// The recipient of the outcome.
     pub ticket: BatchTicket,
 }
 
@@ -48,112 +49,113 @@ pub trait OutcomeSink: Send + Sync + Debug {
     /// Takes the outcome of the batch with that ticket number.
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome);
 
-    /// Whether nobody is left to get outcomes.
+    /// Whether the recipient of the outcomes has gone.
     fn is_gone(&self) -> bool {
         false
     }
 }
 
-/// What became of a batch.
+/// The outcome of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Executed; for every command, the length of its reply (u32 little endian) and the reply.
     Done(Bytes),
-    /// Not executed: another node leads, perhaps the one named.
+    /// Not executed: this node is not the leader. Names the leader, if known.
     NotLeader(Option<NodeId>),
-    /// It was proposed and then lost from sight: it may or may not be executed.
+    /// The batch was proposed, but its outcome is unknown: it may or may not have been applied.
     Unknown,
-    /// Not executed: commands with earlier sequences are missing.
+    /// Not executed: commands with earlier sequence numbers are missing.
     Gap,
-    /// Not executed: the shard has forgotten the session.
+    /// Not executed: the shard has expired the session.
     SessionExpired,
     /// Not executed: the queue is full.
     Busy,
     /// Not executed: the disk of the leader is full.
     DiskFull,
-    /// Not executed: the bytes are no commands, or no reads.
+    /// Not executed: the bytes are not valid commands, or a batch of reads contains other commands.
     Malformed,
-    /// No client waits under that command any more, and none was served.
+    /// The shard no longer knows the blocked command, and has not served it.
     WaiterUnknown,
-    /// Not read: a command that it had to come before is executed.
+    /// Not read: a write that the read must not see has already been executed.
     Overtaken,
-    /// Not executed, nor will it be when it is sent again: the database is served there, or will be.
+    /// Not executed, and a resend will not be either: the database's slots have migrated, or are migrating, to the
+    /// given shard.
     Moved(SlotOwner),
 }
 
-/// What became of an attempt to read without the log.
+/// The result of an attempt to read without the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalReadReply {
-    /// The replies are written.
+    /// The replies have been written to the buffer.
     Done,
-    /// It must go through the log.
+    /// The reads must go through the log.
     Queue,
-    /// It takes long: [`Replica::read_aside`] does it.
+    /// The reads are slow: use [`Replica::read_aside`].
     Aside,
-    /// The bytes are no reads.
+    /// The bytes are not valid read commands.
     Malformed,
 }
 
-/// How new the state of a replica has to be for a read.
+/// The freshness that a follower read requires of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadBound {
-    /// The shard's log up to here is applied.
+    /// The replica must have applied the shard's log up to this index.
     pub index: u64,
-    /// It was the newest so short a time ago.
+    /// The maximum staleness of the replica's state; `None` for no bound.
     pub max_age: Option<Duration>,
-    /// The replica knows that its shard has the database since this version of the slots.
+    /// The replica must know that its shard serves the database as of this slot version.
     pub slot_version: u64,
 }
 
-/// How new what a replica has answered is.
+/// The freshness of the state from which a replica has served a follower read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadPoint {
-    /// The shard's log up to here is contained in it, and nothing behind that is.
+    /// The state reflects the shard's log exactly up to this index.
     pub index: u64,
-    /// It was the newest so short a time ago, at the latest.
+    /// An upper bound on the staleness of the state.
     pub age: Duration,
 }
 
-/// What became of an attempt to read at a replica that need not lead.
+/// The result of an attempt to serve a follower read without waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowerReadReply {
-    /// The replies are written.
+    /// The replies have been written to the buffer.
     Done(ReadPoint),
-    /// It is not at once that the replica can tell: [`Replica::read_near_soon`] does.
+    /// The replica cannot decide without waiting: use [`Replica::read_near_soon`].
     Later,
-    /// Only the leader can answer.
+    /// Only the leader can serve the reads.
     Behind,
 }
 
-/// What one command did to keys that clients may have cached.
+/// The effects of one command on keys that clients may have cached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TouchedKeys {
-    /// The command's session; 0 if it came through none.
+    /// The command's session; 0 if it has none.
     pub session: u64,
-    /// Its sequence in the session.
+    /// The command's sequence number in the session.
     pub sequence: u64,
-    /// Keys that changed, came or went.
+    /// Keys that were modified, created or deleted.
     pub changed: Vec<Bytes>,
     /// Keys that a script has read.
     pub read: Vec<Bytes>,
-    /// All keys of a numbered database are gone.
+    /// A numbered database was flushed.
     pub flushed: bool,
-    /// Whose keys they are.
+    /// The database that the keys belong to.
     pub database: DatabaseId,
 }
 
-/// Hears which keys of a shard change. Called from the apply path: must be quick and must not block.
+/// Receives the key changes of a shard. Called from the apply path: must be quick and must not block.
 pub trait Tracker: Send + Sync + Debug {
-    /// What the commands of an entry did, before any of them is answered.
+    /// Reports the keys that the commands of a log entry touched, before any of the commands is answered.
     fn touched(&self, touched: &[TouchedKeys]);
 
-    /// The replica tells no more.
+    /// Reports that the replica has ended the subscription.
     fn ended(&self);
 }
 
 /// A replica in this process.
 pub trait Replica: Send + Sync + Debug {
-    /// Answers a batch of reads at once, or says what else to do with it.
+    /// Serves a batch of reads at once, or returns how it must be executed instead.
     fn read(
         &self,
         database: DatabaseId,
@@ -162,7 +164,8 @@ pub trait Replica: Send + Sync + Debug {
         replies: &mut Vec<u8>,
     ) -> LocalReadReply;
 
-    /// Answers reads at once, whether or not this node leads the shard, if the state is as new as is wanted.
+    /// Serves follower reads at once if the replica's state is as fresh as `wanted`. This node need not lead the
+    /// shard.
     fn follower_read(
         &self,
         database: DatabaseId,
@@ -174,7 +177,8 @@ pub trait Replica: Send + Sync + Debug {
         FollowerReadReply::Behind
     }
 
-    /// The same, and waits a moment for the state to get there. `None`: only the leader can answer.
+    /// Like `read_near`, but waits briefly for the replica to catch up. `None` means that only the leader can serve
+    /// the reads.
     fn read_near_soon(
         self: Arc<Self>,
         database: DatabaseId,
@@ -185,44 +189,45 @@ pub trait Replica: Send + Sync + Debug {
         std::future::ready(None).boxed()
     }
 
-    /// Queues a batch for the log, behind all that was queued before.
+    /// Queues a batch for the log, after all batches queued earlier.
     ///
     /// # Errors
-    /// The reason, if it is not queued; its ticket is not used then.
+    /// The reason why the batch was not queued. Its ticket is then not used.
     fn enqueue(&self, batch: Batch) -> Result<(), Outcome>;
 
-    /// Answers reads that take long, away from the caller's thread. What is queued or read later sees no older state.
+    /// Serves slow reads off the caller's thread. Batches that are queued or read later see no older state than these
+    /// reads.
     ///
     /// # Errors
-    /// The reason, if nobody will; its ticket is not used then.
+    /// The reason why the batch was not accepted. Its ticket is then not used.
     fn read_aside(&self, batch: Batch) -> Result<(), Outcome> {
         self.enqueue(batch)
     }
 
-    /// Hands the ticket the reply to a command whose client waits, once there is one.
+    /// Completes the ticket with the reply to a blocked command, once there is one.
     ///
     /// # Errors
-    /// The outcome if there is one already; the ticket is not used then.
+    /// The outcome, if it is already known. The ticket is then not used.
     fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), Outcome> {
         let _ = (session, sequence, ticket);
         Err(Outcome::WaiterUnknown)
     }
 
-    /// Tells the tracker of all keys that change from now on, until this node no longer leads the shard.
+    /// Reports all key changes to the tracker from now on, until this node loses leadership of the shard.
     ///
     /// # Errors
-    /// The leader that this replica knows of, if it does not lead.
+    /// Fails if this replica is not the leader, and names the leader if known.
     fn track(&self, tracker: Arc<dyn Tracker>) -> Result<(), Option<NodeId>> {
         drop(tracker);
         Err(None)
     }
 
-    /// Tells the tracker no more.
+    /// Stops reporting key changes to the tracker.
     fn untrack(&self, tracker: &Arc<dyn Tracker>) {
         let _ = tracker;
     }
 
-    /// The log up to here is contained in all that the replica has answered; 0 if it does not know.
+    /// A log index that covers every reply this replica has given; 0 if unknown.
     fn index(&self) -> u64 {
         0
     }
@@ -232,13 +237,13 @@ pub trait Replica: Send + Sync + Debug {
         false
     }
 
-    /// Whether this node leads the shard and takes commands for it; otherwise who leads, if known.
+    /// Checks that this node leads the shard and accepts commands for it.
     ///
     /// # Errors
-    /// The leader that this replica knows of.
+    /// Fails if it does not, and names the leader if known.
     fn leads(&self) -> Result<(), Option<NodeId>>;
 
-    /// Follows who leads: the value changes with every change of leader or term.
+    /// Watches the shard's leader. The receiver is notified on every change of leader or term.
     fn leader_changes(&self) -> watch::Receiver<Option<NodeId>>;
 }
 
@@ -247,38 +252,38 @@ pub trait Replicas: Send + Sync + Debug {
     /// The replica of a shard, if there is one here.
     fn replica(&self, shard: ShardId) -> Option<Arc<dyn Replica>>;
 
-    /// Where messages are published in this process.
+    /// The pub/sub hub of this process.
     fn hub(&self) -> Arc<Hub>;
 
-    /// Ends the scripts or functions of a database that run here without writing; whether there are any.
+    /// Kills the read-only scripts or functions of a database that run on this node. Returns whether there were any.
     fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
         let _ = (database, functions);
         false
     }
 
-    /// Looks for the keys that are used most in what is executed here.
+    /// Handles a request to track or report the most used keys among the commands that this node executes.
     fn hot_keys(&self, request: HotKeysRequest) -> HotKeysResponse {
         let _ = request;
         HotKeysResponse::default()
     }
 
-    /// Bytes of the data in this process.
+    /// The size of the data in this process, in bytes.
     fn data_bytes(&self) -> u64 {
         0
     }
 
-    /// What the shards hold that this node leads, of the first database and of these.
+    /// Statistics of the shards that this node leads, for the default database and for `databases`.
     fn statistics(&self, databases: &[DatabaseId]) -> Vec<ShardStatistics> {
         let _ = databases;
         Vec::new()
     }
 
-    /// What the process has refused because of keys on several shards.
+    /// This process's counters of commands rejected with `CROSSSLOT`.
     fn cross_slot(&self) -> Arc<CrossSlotWarnings> {
         Arc::default()
     }
 
-    /// What the process serves to the users of databases.
+    /// This process's usage counters per database.
     fn served(&self) -> Arc<ServedUsage> {
         Arc::default()
     }

@@ -1,28 +1,28 @@
-//! Makes one reply of the replies of several shards. Pure.
+//! Merges the replies of several shards into one reply. Pure.
 
 use bytes::Bytes;
 use meridian_command::{Merge, Protocol, ReplyError, ReplyWriter, wire::Replies};
 use meridian_resp::elements;
 use smallvec::SmallVec;
 
-/// What a shard answered to its share of a call: its reply, or why there is none.
+/// One shard's result for its share of a command: the reply, or the error that prevented one.
 pub type Answer<'a> = Result<&'a [u8], &'a ReplyError>;
 
-/// First byte of a reply that stands for those of all shards: one of them has sent the command away, and all have executed it
-/// again. No reply to a client begins with it.
+/// The first byte of a reply that supersedes the replies of all other shards: one shard redirected the command, and it
+/// was executed again on all shards. No reply to a client begins with this byte.
 const WHOLE: u8 = 4;
 
-/// Appends the mark of a reply that stands for those of all shards.
+/// Appends the mark of a reply that supersedes the replies of all other shards.
 pub(crate) fn mark_whole(out: &mut Vec<u8>) {
     out.push(WHOLE);
 }
 
-/// A reply as the client gets it.
+/// Strips the internal mark from a reply, so that it can be sent to the client.
 pub fn without_mark(reply: &[u8]) -> &[u8] {
     reply.strip_prefix(&[WHOLE]).unwrap_or(reply)
 }
 
-/// The same for replies with their lengths.
+/// Strips the internal marks from a sequence of length-prefixed replies.
 pub(crate) fn without_marks(replies: Bytes) -> Bytes {
     if !Replies::new(&replies).any(|reply| reply.first() == Some(&WHOLE)) {
         return replies;
@@ -32,10 +32,10 @@ pub(crate) fn without_marks(replies: Bytes) -> Bytes {
     out.into()
 }
 
-/// Merges the answers to the shares of one call, in the order of the shares.
+/// Merges the shards' results for one command, which are given in the order of its shares.
 ///
-/// `writes` tells whether the call may have changed something where it was executed, `by_key` for every key of the call
-/// the index of its share. If a share has failed, the merged reply is the error of [`failure`].
+/// `writes` says whether the command may have changed data on the shards that executed it. `by_key` has, for every key
+/// of the command, the index of its share. If a share has failed, the merged reply is the error from [`failure`].
 pub fn merge(
     how: Merge,
     writes: bool,
@@ -78,10 +78,10 @@ pub fn merge(
     }
 }
 
-/// The error of a call of which a share has failed; none if all were executed.
+/// The error for a command of which at least one share has failed; `None` if all were executed.
 ///
-/// Of a call that writes it says that nothing was applied only if that is true of every share. If some have been executed,
-/// or may have been, it is a `TIMEOUT` that says so.
+/// For a write, the error says that nothing was applied only if that is true of every share. If some shares were
+/// executed, or may have been, it is a `TIMEOUT` that says so.
 pub fn failure(writes: bool, answers: &[Answer<'_>]) -> Option<ReplyError> {
     let error_of = |answer: &Answer<'_>| match answer {
         Ok(reply) => reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec())),

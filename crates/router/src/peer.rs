@@ -1,7 +1,8 @@
-//! One stream to one node: the requests of all links, and the answers.
+//! Multiplexes the requests of all links to one node, and their responses, over one gRPC stream.
 //!
-//! What gathers while a message is on its way leaves with the next one; large requests and answers travel in pieces. When the stream breaks, every link that sends to
-//! the node is told, and the stream is opened again with a growing pause.
+//! Requests that accumulate while a message is being sent are batched into the next one. Large requests and responses
+//! are sent in pieces. When the stream breaks, every link that targets the node is notified, and the stream is
+//! reopened with backoff.
 
 mod outgoing;
 
@@ -40,29 +41,29 @@ use crate::{
     local::{Outcome, TouchedKeys},
 };
 
-/// Since this format nodes put requests together that come in pieces.
+/// The first format in which nodes reassemble requests that are sent in pieces.
 const REQUESTS_IN_PIECES: Format = Format(2);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before the stream is opened again: first, and at most.
+/// Initial and maximum backoff before the stream is reopened.
 const RECONNECT_BACKOFF_FIRST: Duration = Duration::from_millis(5);
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// Tickets from here on belong to probes.
+/// Tickets from this value on belong to leader probes.
 const FIRST_PROBE_TICKET: u64 = 1 << 63;
 
-/// What the router does with what a peer receives.
+/// The callbacks through which a peer reports to the router and reads the cluster map.
 pub(crate) trait PeerEvents: Send + Sync {
-    /// The answer to a request of a link, and what the shard's leader says besides.
+    /// Delivers the response to a link's request, with the shard state that the leader has attached.
     fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, report: LeaderReport);
-    /// What the commands of an entry did to keys.
+    /// Delivers the keys that the commands of a log entry touched.
     fn touched(&self, shard: ShardId, touched: Vec<TouchedKeys>);
-    /// The stream is gone: nothing sent on it will be answered.
+    /// Reports that the stream has broken: no request sent on it will be answered.
     fn lost(&self, node: NodeId);
     /// `host:port` of the node, as far as it is known.
     fn address(&self, node: NodeId) -> Option<String>;
-    /// The cluster that its node must belong to.
+    /// The cluster that the peer's node must belong to.
     fn cluster(&self) -> ClusterId;
-    /// What every node of the cluster can read.
+    /// The cluster's format, which every node supports.
     fn format(&self) -> Format;
 }
 
@@ -103,7 +104,7 @@ impl Peer {
         self.up.load(Ordering::Acquire) && self.sender.send(request).is_ok()
     }
 
-    /// Asks whether the node leads a shard. `None` if it cannot be asked.
+    /// Asks the node whether it leads a shard. `None` if the stream is down.
     pub(crate) async fn probe(&self, shard: ShardId) -> Option<Outcome> {
         let ticket = self.next_probe.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -126,7 +127,7 @@ impl Peer {
         if ticket < FIRST_PROBE_TICKET {
             events.answered(shard, ticket, outcome, report);
         } else if let Some(probe) = self.probes.lock().remove(&ticket) {
-            // Whoever asked may have stopped waiting.
+            // The probe may have timed out.
             drop(probe.send(outcome));
         }
     }
@@ -149,10 +150,9 @@ fn outcome_of(response: ExecResponse) -> Outcome {
         ExecStatus::DiskFull => Outcome::DiskFull,
         ExecStatus::WaiterUnknown => Outcome::WaiterUnknown,
         ExecStatus::Overtaken => Outcome::Overtaken,
-        ExecStatus::Elsewhere => Outcome::Moved(SlotOwner {
-            shard: ShardId(response.elsewhere),
-            version: response.slot_version,
-        }),
+        ExecStatus::Elsewhere => {
+            Outcome::Moved(SlotOwner { shard: ShardId(response.elsewhere), version: response.slot_version })
+        }
         ExecStatus::TrackingEnded | ExecStatus::Behind => Outcome::NotLeader(None),
         ExecStatus::Unspecified | ExecStatus::Touched => Outcome::Malformed,
     }
@@ -171,7 +171,7 @@ async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents
             let (Some(peer), Some(events)) = (peer.upgrade(), events.upgrade()) else { return };
             (events.address(peer.node), events.cluster())
         };
-        // Ends the request stream when this turn is over: a dropped response stream alone does not.
+        // Ends the request stream at the end of this iteration: dropping the response stream alone does not.
         let (_ended, stop) = watch::channel(());
         let requests = requests(Arc::clone(&queue).lock_owned().await, stop, Weak::clone(&events));
         let requests = meant_for(cluster, requests);
@@ -181,7 +181,7 @@ async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents
         }
         drop(_ended);
         let Some(node) = peer.upgrade().map(|peer| peer.node) else { return };
-        // The request stream gives the queue back once it has seen the end.
+        // The request stream releases the queue once it has seen the stop signal.
         let mut queue = queue.lock().await;
         if let Some(peer) = peer.upgrade() {
             peer.went_down(&mut queue);
@@ -196,7 +196,7 @@ async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents
     }
 }
 
-/// A call that only a node of this cluster answers.
+/// Builds a request with the cluster id in a header, so that nodes of other clusters reject it.
 pub(crate) fn meant_for<T>(cluster: ClusterId, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let cluster = cluster.to_string().parse().expect("hexadecimal digits are a header");
@@ -213,7 +213,7 @@ async fn open(
     let channel: Channel = match dialer.channel(&address) {
         Ok(channel) => channel,
         Err(error) => {
-            tracing::warn!(%address, %error, "not an address");
+            tracing::warn!(%address, %error, "invalid node address");
             return None;
         }
     };
@@ -254,12 +254,12 @@ async fn receive(peer: &Weak<Peer>, events: &Weak<dyn PeerEvents>, mut responses
     }
 }
 
-/// Puts large responses together again.
+/// Reassembles large responses from their pieces.
 #[derive(Debug, Default)]
 struct ResponseAssembler(BTreeMap<(u32, u64), BytesMut>);
 
 impl ResponseAssembler {
-    /// The response, if it is whole.
+    /// Adds a piece, and returns the response once it is complete.
     fn join(&mut self, mut response: ExecResponse) -> Option<ExecResponse> {
         let key = (response.shard, response.ticket);
         if response.more {
@@ -274,7 +274,8 @@ impl ResponseAssembler {
     }
 }
 
-/// The messages of one stream: each holds what has gathered while the last one was taken.
+/// The outgoing messages of one stream. Each batches the requests that have accumulated since the previous one was
+/// taken.
 fn requests(
     queue: OwnedMutexGuard<PeerQueue>,
     stop: watch::Receiver<()>,
@@ -290,7 +291,7 @@ fn requests(
             };
             outgoing.push(first);
             if last > 1 {
-                // Connections that are ready to run join this message.
+                // Yield, so that runnable connection tasks can add their requests to this message.
                 tokio::task::yield_now().await;
             }
         } else if stop.has_changed().is_err() {

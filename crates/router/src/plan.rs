@@ -1,7 +1,7 @@
-//! Chooses where a command goes. Pure: no sockets, no clock.
+//! Decides which shards a command is sent to. Pure: no sockets, no clock.
 //!
-//! Owns the mapping (row, call, table) to [`Plan`]. Does not own retries ([`crate::Link`]) or the merging of replies
-//! ([`crate::merge`]).
+//! Maps a command's spec, its arguments and the routing table to a [`Plan`]. Retries ([`crate::Link`]) and the merging
+//! of replies ([`crate::merge`]) are done elsewhere.
 
 use meridian_command::{CURSOR_HASH_BITS, CommandSpec, ReplyError, Route};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, hash_tag, slot_of};
@@ -12,21 +12,22 @@ use crate::Table;
 /// Where a command goes. Links are given by their index in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Plan {
-    /// As it is, to one shard.
+    /// Send the command unchanged to one shard.
     One(usize),
-    /// Cut up: every shard gets its share of the keys.
+    /// Split the command: every shard gets its share of the keys.
     Split(Box<SplitCommand>),
-    /// As it is, to all shards of the database; the replies are merged.
+    /// Send the command unchanged to all shards of the database, and merge the replies.
     All,
-    /// To the shard that a scan has arrived at, with the last slot of its run as an additional first argument.
+    /// Send the command to the shard that a scan has reached, with the last slot of the current slot range as an extra
+    /// first argument.
     Cursor { link: usize, last_slot: Slot },
-    /// To one shard, with the slots that it has as an additional first argument.
+    /// Send the command to one shard, with that shard's slots as an extra first argument.
     Within { link: usize, slots: String },
-    /// To a shard drawn by its number of keys.
+    /// Send the command to a random shard, weighted by its number of keys.
     Random,
 }
 
-/// A command cut up by the owners of its keys.
+/// A command that is split by the shards that own its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitCommand {
     /// The shares, in order of their first key.
@@ -35,22 +36,24 @@ pub struct SplitCommand {
     pub by_key: ByKey,
 }
 
-/// For every key of a call, the index of the share that it went with.
+/// For every key of a call, the index of the share that contains it.
 pub type ByKey = SmallVec<[u16; 16]>;
 
-/// What one shard gets of a command.
+/// The portion of a split command that one shard gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardShare {
     /// The shard's link.
     pub link: usize,
-    /// Positions in the call of the arguments it gets.
+    /// The positions in the call of the arguments that the shard gets.
     pub arguments: SmallVec<[usize; 8]>,
 }
 
-/// Plans a call, its name first. `name_length` counts the leading arguments that are the name.
+/// Plans a call, which starts with the command's name. `name_length` is the number of leading arguments that form the
+/// name.
 ///
 /// # Errors
-/// `CROSSSLOT` for keys of several shards where the command cannot be cut up, and what is wrong with the keys or cursor.
+/// `CROSSSLOT` if the keys are on several shards and the command cannot be split. Also fails if a SORT pattern may
+/// refer to another shard, or if the table does not have the database.
 pub fn plan(
     spec: &CommandSpec,
     call: &[&[u8]],
@@ -84,8 +87,8 @@ fn keys(spec: &CommandSpec, call: &[&[u8]], table: &Table, database: DatabaseId)
     if let Some(position) = spec.single_key() {
         return owner(table, database, call[position]).map(Plan::One);
     }
-    // A call without keys, or whose keys cannot be counted, is one that its handler refuses, in its own words; any
-    // shard does.
+    // A call without keys, or with an invalid key count, is rejected by its handler with the proper error, so any
+    // shard will do.
     let named = spec.key_positions(call).unwrap_or_default().into_iter().map(|position| call[position]);
     let link = common_owner(named, table, database)?;
     if only_one(table, database).is_none() {
@@ -94,7 +97,7 @@ fn keys(spec: &CommandSpec, call: &[&[u8]], table: &Table, database: DatabaseId)
     Ok(Plan::One(link))
 }
 
-/// The shard that has all the keys; any if there are none.
+/// The link to the shard that owns all the keys; to the first shard if there are no keys.
 fn common_owner<'k>(
     keys: impl IntoIterator<Item = &'k [u8]>,
     table: &Table,
@@ -110,8 +113,8 @@ fn common_owner<'k>(
     found.or_else(|| table.owners(database).next()).ok_or(ReplyError::NO_MAP)
 }
 
-/// Refuses patterns whose keys may live on another shard: those without a hash tag in front of the star, and those of
-/// another one.
+/// Rejects SORT patterns whose keys may be on another shard: those without a hash tag before the `*`, and those whose
+/// tag belongs to another shard.
 fn patterns(
     spec: &CommandSpec,
     call: &[&[u8]],
@@ -136,7 +139,7 @@ fn script(
     table: &Table,
     database: DatabaseId,
 ) -> Result<Plan, ReplyError> {
-    // A script that needs fewer keys than it has names for gets empty ones: they say nothing about where it belongs.
+    // Callers pass empty strings for keys that a script does not use. Those must not affect routing.
     let positions = spec.key_positions(call).unwrap_or_default().into_iter();
     let named = positions.map(|position| call[position]).filter(|key| !key.is_empty());
     let link = common_owner(named, table, database)?;
@@ -153,7 +156,7 @@ fn split_keys(
         return Ok(Plan::One(link));
     }
     let Ok(positions) = spec.key_positions(call) else {
-        // Its handler knows the words.
+        // Any shard will do: the handler replies with the proper error.
         return table.owners(database).next().map(Plan::One).ok_or(ReplyError::NO_MAP);
     };
     let step = match positions.as_slice() {
@@ -163,7 +166,7 @@ fn split_keys(
         [] => 1,
     };
     if step == 0 || !(call.len() - positions.first().copied().unwrap_or_default()).is_multiple_of(step) {
-        // An odd number of arguments to MSET: its handler knows the words.
+        // An odd number of arguments to MSET: the handler replies with the proper error.
         return table.owners(database).next().map(Plan::One).ok_or(ReplyError::NO_MAP);
     }
     let behind_keys = positions.last().map_or(call.len(), |last| last + step)..call.len();
@@ -177,7 +180,7 @@ fn split_keys(
         split.shares[share].arguments.extend(position..position + step);
         split.by_key.push(share as u16);
     }
-    // What stands behind the keys (the path of JSON.MGET) is for every share.
+    // Every share gets the arguments after the keys, such as the path of JSON.MGET.
     for share in &mut split.shares {
         share.arguments.extend(behind_keys.clone());
     }
@@ -187,17 +190,18 @@ fn split_keys(
     }
 }
 
-/// The shard of a slot; of what is none, any: its handler refuses it, in its own words.
+/// Routes to the owner of a slot. An invalid slot goes to any shard, whose handler replies with the proper error.
 fn slot(text: &[u8], table: &Table, database: DatabaseId) -> Result<Plan, ReplyError> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     let slot = number.and_then(Slot::new).unwrap_or_default();
     table.owner(database, slot).map(Plan::One).ok_or(ReplyError::NO_MAP)
 }
 
-/// The shard at which a scan goes on; of what is no cursor, any: its handler refuses it, in its own words.
+/// Routes to the shard at which a scan continues. An invalid cursor goes to any shard, whose handler replies with the
+/// proper error.
 fn cursor(text: &[u8], table: &Table, database: DatabaseId) -> Result<Plan, ReplyError> {
     let cursor: u64 = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or_default();
-    // A cursor behind the last slot is one that nobody gave out: the scan is over.
+    // A cursor beyond the last slot was never issued: it ends the scan.
     let number = (cursor >> CURSOR_HASH_BITS).min(u64::from(SLOT_COUNT - 1));
     let slot = u16::try_from(number).ok().and_then(Slot::new).unwrap_or_default();
     let link = table.owner(database, slot).ok_or(ReplyError::NO_MAP)?;

@@ -1,12 +1,12 @@
-//! Messages on channels, over all processes of a cluster.
+//! Delivers pub/sub messages across all processes of a cluster.
 //!
-//! Every node has a [`Hub`]. A process with subscribers follows the hub of every node ([`HubClient`]): it tells which
-//! names its subscribers want and gets the messages on them. A message is published at one hub, which hands it to all
-//! followers that want it, in the order in which it took them, and adds up how many subscribers each has handed it to.
-//! Delivery is at most once, as in Redis: what is under way when a stream breaks is lost.
+//! Every node has a [`Hub`]. A process with subscribers is a client of every node's hub ([`Follower`]): it registers
+//! the channels and patterns of its subscribers, and receives the matching messages. A message is published at one
+//! hub, which forwards it, in publication order, to all interested processes and sums their receiver counts. Delivery
+//! is at most once, as in Redis: messages in flight are lost when a stream breaks.
 //!
-//! Questions about clients of other processes go the same ways ([`QueryHandler`]): a process also tells the hubs the names
-//! that it answers to.
+//! Queries about clients of other processes use the same streams ([`Answers`]): a process also registers with the hubs
+//! the names under which it can be queried.
 
 mod client;
 mod hub;
@@ -19,13 +19,13 @@ use meridian_proto::pubsub::Space as WireSpace;
 use meridian_topology::DatabaseId;
 
 pub use client::HubClient;
-pub use hub::{HubRegistration, Hub, InFlightPublish};
-pub use questions::{QueryOutcome, QueryHandler, InFlightQuery};
+pub use hub::{Hub, HubRegistration, InFlightPublish};
+pub use questions::{InFlightQuery, QueryHandler, QueryOutcome};
 
-/// How long a publisher waits for the processes that got a message to say to how many they handed it.
+/// How long a publisher waits for the receiving processes to report their receiver counts.
 pub(crate) const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a name is the name of.
+/// The namespace of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChannelSpace {
     /// SUBSCRIBE.
@@ -37,8 +37,9 @@ pub enum ChannelSpace {
 }
 
 impl ChannelSpace {
-    /// All of them.
-    pub const ALL: [ChannelSpace; 3] = [ChannelSpace::Channels, ChannelSpace::Patterns, ChannelSpace::ShardChannels];
+    /// All namespaces.
+    pub const ALL: [ChannelSpace; 3] =
+        [ChannelSpace::Channels, ChannelSpace::Patterns, ChannelSpace::ShardChannels];
 
     pub(crate) fn to_wire(self) -> WireSpace {
         match self {
@@ -48,7 +49,7 @@ impl ChannelSpace {
         }
     }
 
-    /// `None` for what has no subscribers.
+    /// Converts from the wire type. `None` for namespaces that have no subscribers.
     pub fn of_wire(space: WireSpace) -> Option<ChannelSpace> {
         match space {
             WireSpace::Unspecified | WireSpace::Processes => None,
@@ -59,10 +60,10 @@ impl ChannelSpace {
     }
 }
 
-/// What is handed to subscribers.
+/// A published message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Only its users hear of it.
+    /// Only subscribers of this database receive the message.
     pub database: DatabaseId,
     /// Channels (patterns match these too) or shard channels.
     pub space: ChannelSpace,
@@ -70,15 +71,15 @@ pub struct Message {
     pub payload: Bytes,
 }
 
-/// The subscribers of this process.
+/// Delivers messages to the subscribers of this process.
 pub trait Deliver: Send + Sync + Debug {
-    /// Hands a message to all that want it and says how many those are. `publisher` is the client of this process that
-    /// published it, or 0. Must be quick and must not block.
+    /// Delivers a message to all matching subscribers and returns their number. `publisher` is the client of this
+    /// process that published it, or 0. Must be quick and must not block.
     fn deliver(&self, message: &Message, publisher: u64) -> u64;
 
     /// How many subscribers a channel has; patterns do not count.
     fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64;
 
-    /// All names that users of a database want.
+    /// All channels or patterns in a namespace that have subscribers in a database.
     fn names(&self, database: DatabaseId, space: ChannelSpace) -> Vec<Bytes>;
 }

@@ -1,8 +1,9 @@
-//! Shares the rate limit of a database among the processes that serve it.
+//! Divides the rate limit of a database among the processes that serve it.
 //!
-//! Five times a second every process that has had commands for a limited database tells one node how many, and gets its share
-//! back. All processes ask the same node, so the shares add up to the limit. That node keeps nothing that the next requests
-//! would not tell another one. A process that reaches none keeps its share.
+//! Five times a second, every process that has recently had commands for a rate-limited database reports its demand to
+//! one node and gets its share back. All processes use the same node, so the shares add up to the limit. That node
+//! holds only soft state, which another node can rebuild from the next requests. A process that reaches no node keeps
+//! its share.
 
 use std::{
     collections::BTreeMap,
@@ -23,33 +24,34 @@ use crate::{Router, peer::meant_for};
 const REBALANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may take to answer.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
-/// The demand of a process that is silent for so long does not count.
+/// The demand of a process is discarded after this long without a report.
 const DEMAND_TTL: Duration = Duration::from_millis(1500);
-/// A process keeps asking for a share for so long after its last command.
+/// A process keeps requesting a share for this long after its last command.
 const DEMAND_LINGER: Duration = Duration::from_secs(30);
-/// Every process may use this part of the limit, however busy the others are.
+/// The fraction of the limit that every process may use, however busy the others are.
 const SHARE_MIN: f64 = 0.001;
 
-/// The parts of a database's rate and burst that one process may use, between 0 and 1.
+/// The fractions of a database's rate and burst that one process may use, between 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LimitShare {
-    /// The shares of all processes add up to 1.
+    /// The fraction of the rate. These add up to 1 over all processes.
     pub rate: f64,
-    /// The part that the other processes do not use.
+    /// The fraction of the burst. It includes capacity that the other processes do not use.
     pub burst: f64,
 }
 
 impl LimitShare {
-    /// The share of a process that is alone.
+    /// The share of a process that serves the database alone.
     pub const WHOLE: LimitShare = LimitShare { rate: 1.0, burst: 1.0 };
 }
 
 /// The rate limiter of one database in this process.
 pub trait RateLimited: Send + Sync + Debug {
-    /// Commands that were let through or refused since the last call, and the limit per second. `None` without a limit.
+    /// Returns the number of commands admitted or rejected since the last call, and the limit per second. `None` if
+    /// there is no limit.
     fn take_asked(&self) -> Option<(u64, u64)>;
 
-    /// Puts a share into force.
+    /// Applies a new share.
     fn set_share(&self, share: LimitShare);
 }
 
@@ -57,19 +59,20 @@ pub trait RateLimited: Send + Sync + Debug {
 #[derive(Debug, Default)]
 pub struct RateShares {
     own: Mutex<BTreeMap<DatabaseId, LocalLimiter>>,
-    /// At the node that is asked: by database and process, the demand as a part of the limit, and when it was told.
+    /// Used on the coordinating node: by database and process, the demand as a fraction of the limit and when it was
+    /// reported.
     demands: Mutex<BTreeMap<(u32, u64), (f64, Instant)>>,
 }
 
 #[derive(Debug)]
 struct LocalLimiter {
     limiter: Weak<dyn RateLimited>,
-    /// A moving average, and when there was a command last.
+    /// The moving average of the demand, and the time of the last command.
     demand: Option<(f64, Instant)>,
 }
 
 impl RateShares {
-    /// Sees to the share of a limiter as long as that lives.
+    /// Registers a limiter, whose share is kept up to date until it is dropped.
     pub fn add(&self, database: DatabaseId, limiter: Weak<dyn RateLimited>) {
         self.own.lock().insert(database, LocalLimiter { limiter, demand: None });
     }
@@ -98,7 +101,7 @@ impl RateShares {
         demands
     }
 
-    /// Takes the demands of a process, and answers with its shares.
+    /// Records the demands of a process and returns its shares.
     pub fn share(&self, request: &ShareRatesRequest) -> ShareRatesResponse {
         let (mut all, now) = (self.demands.lock(), Instant::now());
         all.retain(|_, (_, reported_at)| now < *reported_at + DEMAND_TTL);
@@ -122,7 +125,7 @@ impl RateShares {
     }
 }
 
-/// Max-min fairness: no process gets more than another that wants more. Spare capacity is split evenly.
+/// Max-min fairness: no process gets more than another with a higher demand. Spare capacity is split evenly.
 fn fair_share(own: f64, others: Vec<f64>) -> LimitShare {
     let mut all = others;
     all.push(own);
@@ -132,7 +135,7 @@ fn fair_share(own: f64, others: Vec<f64>) -> LimitShare {
         let level = left / (count - served as f64);
         if *demand >= level {
             let rate = own.min(level).max(SHARE_MIN);
-            // A modest process may rise to the level of the others at once.
+            // A process with low demand may burst up to the fair level at once.
             return LimitShare { rate, burst: level.max(rate) };
         }
         left -= demand;
@@ -140,7 +143,7 @@ fn fair_share(own: f64, others: Vec<f64>) -> LimitShare {
     LimitShare { rate: (own + left / count).max(SHARE_MIN), burst: own + left }
 }
 
-/// Keeps the shares of this process up to date as long as there is the router.
+/// Keeps the shares of this process up to date for as long as the router lives.
 pub(crate) async fn follow(router: Weak<Router>) {
     let (process, mut measured) = (random::next_u64(), Instant::now());
     loop {
@@ -156,7 +159,7 @@ pub(crate) async fn follow(router: Weak<Router>) {
     }
 }
 
-/// Asks the leader of the meta group, or else the first node that answers.
+/// Requests shares from the leader of the meta group, or else from the first node that responds.
 async fn ask(router: &Arc<Router>, request: ShareRatesRequest) -> Option<ShareRatesResponse> {
     let map = router.map();
     let leader = map.shards.get(&ShardId::META).and_then(|meta| meta.leader_hint);
@@ -170,7 +173,7 @@ async fn ask(router: &Arc<Router>, request: ShareRatesRequest) -> Option<ShareRa
             .await
         {
             Ok(Ok(response)) => return Some(response.into_inner()),
-            _ => tracing::debug!(%node, "no share of rate limits from this node"),
+            _ => tracing::debug!(%node, "failed to get rate limit shares from this node"),
         }
     }
     None

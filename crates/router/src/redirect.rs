@@ -1,14 +1,17 @@
-//! Commands that a shard has sent away because their slots have moved, or others of the database: they wait here until it is known
-//! who serves theirs.
+//! Queues commands that a shard has redirected because slots of their database have migrated, and resends them once
+//! the new owner is known.
 //!
-//! From an entry of its log on a shard serves the slots no more, and refuses what was planned before. Another one serves them
-//! from an entry of its own on; between the two nobody does. So this process asks the first shard what has gone where, and the
-//! other one until it has opened the slots, once for all who wait. What is for slots that are served is planned anew
-//! ([`crate::replan`]) and sent, in the order in which each client has sent it. Once all slots are served the router's table is
-//! that of the shards' word ([`crate::overrides`]): connections send their commands there themselves, when all before is answered.
+//! From one entry of its log on, the source shard stops serving the slots and rejects commands routed with an older
+//! slot version. The target shard serves them from an entry of its own log on; in between, no shard does. So this
+//! process asks the source where the slots went, and polls the target until it has opened them, once on behalf of all
+//! waiting commands. Commands whose slots are served are planned again ([`crate::redirect::replan`]) and sent in each
+//! client's order. Once all slots are served, the router's table is corrected with the shards' reports
+//! ([`crate::redirect::slot_overrides`]). Connections then send directly to the new owner, as soon as their earlier
+//! commands are answered.
 //!
-//! **Order.** What a client has under way by a detour all has the same destination; something for another one waits for it.
-//! Should the slots move again meanwhile, what was sent is answered or comes back before anything is sent elsewhere.
+//! **Order.** All redirected parts that a client has in flight go to the same shard; a part for another shard waits
+//! for them. If the slots migrate again meanwhile, the parts in flight are answered or redirected again before
+//! anything is sent elsewhere.
 
 mod lookup;
 mod replan;
@@ -36,43 +39,43 @@ use crate::{
 use lookup::SlotLookup;
 use waiters::{CountedWaiter, RedirectWaiter, ReplyGatherer};
 
-/// A place among all that waits: a part that comes back takes its own again. The pieces of a part have its place, and
-/// one number more.
+/// A position in the redirect queue. A part that is redirected again keeps its position. The pieces of a part have its
+/// position with one more number appended.
 pub(crate) type QueuePosition = Vec<u64>;
 
-/// By database.
+/// The redirect queues and slot corrections of all databases.
 #[derive(Debug, Default)]
 pub(crate) struct Redirects {
     databases: Mutex<BTreeMap<DatabaseId, RedirectQueue>>,
-    /// What shards have told of slots that the map does not know.
+    /// Slot ownership that shards have reported and that the cluster map does not have yet.
     overrides: Mutex<SlotOverrides>,
-    /// As much of it as all shards have confirmed that are concerned: connections go by that.
+    /// The subset of `overrides` that all shards involved have confirmed. Connections route by it.
     confirmed: Mutex<SlotOverrides>,
-    /// The newest versions of databases' slots that shards have named.
+    /// By database, the highest slot version that a shard has named in a redirect.
     heard: Mutex<BTreeMap<DatabaseId, u64>>,
 }
 
 #[derive(Debug, Default)]
 struct RedirectQueue {
-    /// What waits, in the order in which it was sent.
+    /// The parts waiting to be resent, in their original order.
     waiting: BTreeMap<QueuePosition, Part>,
     next: u64,
-    /// What is known of who serves the slots.
+    /// The state of the lookups of slot ownership.
     known: SlotLookup,
-    /// Grows with every answer.
+    /// Counts lookup responses, to detect one that arrives while a table is being built.
     answers: u64,
-    /// What is under way, by client.
+    /// The resent parts that are in flight, by client.
     in_flight: BTreeMap<u64, InFlightRedirects>,
-    /// Somebody sends what waits.
+    /// A task is running that resends the waiting parts.
     is_served: bool,
     changed: Arc<Notify>,
 }
 
-/// Parts of one client that were sent by a detour.
+/// The redirected parts of one client that are in flight.
 #[derive(Debug)]
 struct InFlightRedirects {
     parts: usize,
-    /// The shard that has them all; `None`: there are several.
+    /// The shard that all of them were sent to; `None` if there are several.
     to: Option<ShardId>,
 }
 
@@ -89,7 +92,7 @@ impl RedirectQueue {
         }
     }
 
-    /// A part that was under way is answered, or has come back.
+    /// Records that a part in flight has been answered or redirected again.
     fn settled(&mut self, client: u64) {
         if let Some(in_flight) = self.in_flight.get_mut(&client) {
             in_flight.parts -= 1;
@@ -105,7 +108,7 @@ impl RedirectQueue {
         self.next
     }
 
-    /// Takes out what may be sent now, planned anew: client by client in its order.
+    /// Removes the parts that may be sent now and returns them with their new plans, in each client's order.
     fn take_ready(
         &mut self,
         table: &Table,
@@ -134,7 +137,7 @@ impl RedirectQueue {
                     ready.push((place, part, planned));
                 }
                 None => {
-                    // Commands of no client are each for itself.
+                    // Parts without a client are not ordered among each other.
                     held_up.extend(Some(part.client).filter(|client| *client != 0));
                     self.waiting.insert(place, part);
                 }
@@ -144,7 +147,7 @@ impl RedirectQueue {
     }
 }
 
-/// Cuts a part into parts with so many commands, which keep their order like all parts of a client.
+/// Splits a part into parts of `counts` commands each. They keep their order, like all parts of a client.
 fn split(place: &QueuePosition, part: &Part, counts: &[u32]) -> Vec<(QueuePosition, Part)> {
     let gather = ReplyGatherer::new(part.waiter.clone(), Replanned::in_sequence(counts), counts.len());
     let mut rest = part.commands.clone();
@@ -162,7 +165,7 @@ fn within(place: &QueuePosition, at: usize) -> QueuePosition {
 type PlannedRedirect = Result<Replanned, ReplyError>;
 
 impl Redirects {
-    /// The newest version of a database's slots that a shard has named; 0: none has.
+    /// The highest slot version of a database that a shard has named in a redirect; 0 for none.
     pub(crate) fn heard(&self, database: DatabaseId) -> u64 {
         self.heard.lock().get(&database).copied().unwrap_or_default()
     }
@@ -173,27 +176,27 @@ impl Redirects {
         *known = version.max(*known);
     }
 
-    /// What shards have told that a map does not know, and as much of it as is confirmed.
+    /// The slot ownership that shards have reported and that `map` does not have yet, whether confirmed or not.
     fn overrides(&self, map: &ClusterMap) -> SlotOverrides {
         let mut overrides = self.overrides.lock();
         overrides.follow(map);
         overrides.clone()
     }
 
-    /// As much of [`Redirects::overrides`] as is confirmed.
+    /// The confirmed subset of [`Redirects::overrides`].
     pub(crate) fn confirmed(&self, map: &ClusterMap) -> SlotOverrides {
         let mut confirmed = self.confirmed.lock();
         confirmed.follow(map);
         confirmed.clone()
     }
 
-    /// All shards serve what was told of them.
+    /// Marks the overrides of a database as confirmed: all shards serve the slots that were reported for them.
     fn confirm(&self, database: DatabaseId) {
         let overrides = self.overrides.lock().clone();
         self.confirmed.lock().copy(database, &overrides);
     }
 
-    /// Nobody asks any more whether they do.
+    /// Discards the unconfirmed overrides of a database, because the lookup that would confirm them was abandoned.
     fn doubt(&self, database: DatabaseId) {
         let confirmed = self.confirmed.lock().clone();
         self.overrides.lock().copy(database, &confirmed);
@@ -205,7 +208,7 @@ impl Redirects {
         }
     }
 
-    /// Answers what has run out of time, and forgets databases that nobody sends anything to by a detour.
+    /// Fails the parts whose deadline has passed, and removes idle redirect queues.
     pub(crate) fn expire(&self, now: Instant) {
         let mut expired = Vec::new();
         self.databases.lock().retain(|_, redirect| {
@@ -221,13 +224,13 @@ impl Redirects {
 }
 
 impl Router {
-    /// The table as it is by what shards have told, be it that some do not serve yet what they are to have.
+    /// Builds a table with all overrides applied, even if some shards do not serve their new slots yet.
     fn corrected_table(&self) -> Table {
         let map = self.map();
         self.table_of(&map, &self.redirects.overrides(&map))
     }
 
-    /// Takes a part that a shard has sent away, and what it has said of the slots.
+    /// Queues a part that a shard has redirected. `owner` is the shard's hint about the slots.
     pub(crate) fn redirect(&self, mut part: Part, from: Arc<Link>, owner: SlotOwner) {
         let Some(this) = self.this() else { return };
         let database = part.database;
@@ -238,7 +241,7 @@ impl Router {
         let before = part.waiter.target.redirect();
         let was_asked = before.is_some();
         let place = match before {
-            // It comes back, and takes its place again.
+            // The part was redirected before, and returns to its old position.
             Some((place, inner)) => {
                 redirect.settled(part.client);
                 part.waiter = inner;
@@ -265,14 +268,14 @@ impl Router {
         }
     }
 
-    /// Sends a part to a link of a table, planned with that.
+    /// Submits a part to a link, with the slot version of the table that chose the link.
     fn send_part(&self, table: &Table, link: usize, part: Part) {
         let link = table.link(link);
         let slot_version = table.version_on(part.database, link.shard());
         link.submit(Part { slot_version, ..part });
     }
 
-    /// Sends what was one part to several shards.
+    /// Sends the pieces of a replanned part to their shards, and gathers the replies.
     fn send_pieces(
         self: &Arc<Router>,
         table: &Table,
@@ -299,7 +302,7 @@ impl Router {
     }
 }
 
-/// Sends what waits for a database where it belongs, until nothing waits.
+/// Resends the waiting parts of a database to their new shards, until the queue is empty.
 async fn send_on(router: Weak<Router>, database: DatabaseId) {
     loop {
         let Some(held) = router.upgrade() else { return };
@@ -310,7 +313,7 @@ async fn send_on(router: Weak<Router>, database: DatabaseId) {
             let mut all = held.redirects.databases.lock();
             let Some(redirect) = all.get_mut(&database) else { return };
             if redirect.answers != before {
-                // The table may not know of it yet.
+                // A lookup response has arrived meanwhile, which the table may not reflect.
                 continue;
             }
             let ready = redirect.take_ready(&table, database);
@@ -326,7 +329,7 @@ async fn send_on(router: Weak<Router>, database: DatabaseId) {
                 Ok(mut planned) => match planned.only_link() {
                     Some(link) => {
                         let waiter = RedirectWaiter::wrap(&held, &part, place, part.waiter.clone());
-                        // Scans and scripts have been told the slots of their new shard.
+                        // Use the re-encoded commands: scans and scripts now carry the slots of their new shard.
                         let commands = planned.pieces.swap_remove(0).commands.into();
                         held.send_part(&table, link, Part { commands, waiter, ..part });
                     }

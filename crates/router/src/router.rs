@@ -1,4 +1,4 @@
-//! Holds the links and peers, follows the cluster map, finds leaders.
+//! Implements the router, which owns the links and peers, follows the cluster map and finds shard leaders.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,28 +33,28 @@ use crate::{
     stats::{queries::poll_shard_stats, shards::ShardStatsCache},
 };
 
-/// How often parts are looked through for those that ran out of time.
+/// How often parts are checked for expired deadlines.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a node may take to say whether it leads a shard.
+/// How long a node may take to answer whether it leads a shard.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
-/// Pause between two rounds of questions: first, and at most.
+/// Initial and maximum backoff between two rounds of leader probes.
 const LEADER_SEARCH_BACKOFF_FIRST: Duration = Duration::from_millis(2);
 const LEADER_SEARCH_BACKOFF_MAX: Duration = Duration::from_millis(20);
 
-/// What a router is made of.
+/// The inputs for creating a router.
 #[derive(Debug)]
 pub struct RouterOptions {
-    /// The cluster map, as it changes.
+    /// The cluster map and its updates.
     pub map: watch::Receiver<Arc<ClusterMap>>,
     /// The node in this process and its replicas, if there is one.
     pub local: Option<(NodeId, Arc<dyn Replicas>)>,
     /// How other nodes are reached.
     pub dialer: Dialer,
-    /// After this long a command without an answer gets an error.
+    /// The command timeout: a command without a reply fails after this long.
     pub deadline: Duration,
 }
 
-/// Finds the way of every command.
+/// Routes the commands of this process to the shards.
 #[derive(Debug)]
 pub struct Router {
     this: Weak<Router>,
@@ -67,35 +67,37 @@ pub struct Router {
     watched: Mutex<BTreeSet<ShardId>>,
     table: RwLock<Arc<Table>>,
     version: AtomicU64,
-    /// The map that the table was made from.
+    /// The epoch of the map that the table was built from.
     followed: watch::Sender<Epoch>,
-    /// Held while a command for all shards is submitted: two of them reach every shard in the same order.
+    /// Held while a command for all shards is submitted, so that two such commands reach every shard in the same
+    /// order.
     pub(crate) submits_to_all: Mutex<()>,
-    /// The clients of this process that cache.
+    /// The recipient of invalidations for client-side caching.
     caches: OnceLock<Weak<dyn ClientCaches>>,
     tracks: AtomicBool,
-    /// What the other nodes have told of their shards.
+    /// The latest shard statistics from the other nodes.
     pub(crate) shard_stats: ShardStatsCache,
     pub(crate) auth_lease: AuthLease,
-    /// Which replicas are near.
+    /// Round-trip times to nodes, for follower reads.
     pub(crate) distances: Distances,
     cross_slot: Arc<CrossSlotWarnings>,
     served: Arc<ServedUsage>,
-    /// Commands whose slots have moved.
+    /// Commands whose slots have migrated.
     pub(crate) redirects: Redirects,
 }
 
-/// Looks for the leader of a link's shard and tells the link.
+/// The services that a link needs from the router, chiefly the search for its shard's leader.
 pub(crate) trait LeaderFinder: Send + Sync {
     fn find(&self, link: Arc<Link>, hint: Option<NodeId>);
 
-    /// When a part that is sent now has run out of time.
+    /// The deadline of a part that is sent now.
     fn deadline(&self) -> Instant;
 
-    /// Who hears of keys that change.
+    /// The recipient of key invalidations, if there is one.
     fn caches(&self) -> Option<Arc<dyn ClientCaches>>;
 
-    /// Sends a part where its slots are. Called with the lock of the link that it was sent to, in the order of its client.
+    /// Forwards a part to the new owner of its slots. Called in the client's order, with the lock of the link `from`
+    /// held.
     fn redirect(&self, part: Part, from: Arc<Link>, owner: SlotOwner);
 }
 
@@ -123,7 +125,7 @@ impl LeaderFinder for RouterFinder {
 }
 
 impl Router {
-    /// Starts to follow the map. Must be called inside a tokio runtime.
+    /// Creates a router and starts its background tasks. Must be called inside a tokio runtime.
     pub fn new(options: RouterOptions) -> Arc<Router> {
         let cross_slot = options.local.as_ref().map(|(_, replicas)| replicas.cross_slot());
         let served = options.local.as_ref().map(|(_, replicas)| replicas.served());
@@ -158,20 +160,20 @@ impl Router {
         router
     }
 
-    /// Grows whenever [`Router::table`] sends what went to one shard to another. A new database changes nothing for those who
-    /// use others.
+    /// A counter that grows whenever [`Router::table`] changes an existing route. A new database does not raise it,
+    /// because it does not affect the users of other databases.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Where slots go now.
+    /// The current routing table.
     pub fn table(&self) -> Arc<Table> {
         Arc::clone(&self.table.read())
     }
 
-    /// Returns once [`Router::table`] is that of a map of this epoch, or a newer one.
+    /// Returns once [`Router::table`] has been built from a map of at least this epoch.
     pub async fn follows(&self, epoch: Epoch) {
-        // The sender lives as long as this does.
+        // Cannot fail: the sender lives as long as the router.
         drop(self.followed.subscribe().wait_for(|followed| *followed >= epoch).await);
     }
 
@@ -180,27 +182,27 @@ impl Router {
         Arc::clone(&self.map.borrow())
     }
 
-    /// The cluster map, as it changes.
+    /// Watches the cluster map for changes.
     pub fn map_changes(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.clone()
     }
 
-    /// Where messages are published in this process, if it is a node.
+    /// The pub/sub hub of this process, if it is a node.
     pub fn hub(&self) -> Option<Arc<Hub>> {
         self.local.as_ref().map(|(_, replicas)| replicas.hub())
     }
 
-    /// Bytes of the data in this process.
+    /// The size of the data in this process, in bytes.
     pub fn data_bytes(&self) -> u64 {
         self.local.as_ref().map_or(0, |(_, replicas)| replicas.data_bytes())
     }
 
-    /// What this process has refused because of keys on several shards.
+    /// This process's counters of commands rejected with `CROSSSLOT`.
     pub fn cross_slot(&self) -> &CrossSlotWarnings {
         &self.cross_slot
     }
 
-    /// What this process serves to the users of databases.
+    /// This process's usage counters per database.
     pub fn served(&self) -> &Arc<ServedUsage> {
         &self.served
     }
@@ -210,12 +212,13 @@ impl Router {
         self.local.as_ref()?.1.clock_offset_ms()
     }
 
-    /// Milliseconds since 1970 as most nodes have them, if that is known; otherwise by the clock of this machine.
+    /// Unix time in milliseconds, corrected to the clocks of most nodes if the offset is known; otherwise by this
+    /// machine's clock.
     pub fn wall_ms(&self) -> u64 {
         clock::wall_ms().saturating_add_signed(-self.clock_offset_ms().unwrap_or(0))
     }
 
-    /// When a command that arrives now has run out of time.
+    /// The deadline of a command that arrives now.
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.deadline
     }
@@ -234,7 +237,7 @@ impl Router {
         self.this.upgrade()
     }
 
-    /// Sends commands for a shard to a node that says that it leads the shard, if they go elsewhere.
+    /// Retargets a shard's link to `leader`, if the link has another target and that node confirms its leadership.
     pub(crate) async fn follow_leader_hint(&self, shard: ShardId, leader: NodeId) {
         let link = self.links.read().get(&shard).cloned();
         if let Some(link) = link.filter(|link| link.target() != Some(leader)) {
@@ -253,13 +256,13 @@ impl Router {
         }
     }
 
-    /// Who hears of keys that change, once [`Router::track`] has asked for it. Counts once.
+    /// Sets the recipient of key invalidations, which start with [`Router::track`]. Only the first call has an effect.
     pub fn attach(&self, caches: Weak<dyn ClientCaches>) {
-        // A process has one table of what its clients cache.
+        // A process has only one table of tracked keys.
         drop(self.caches.set(caches));
     }
 
-    /// Has the leaders of all shards tell which keys change, or no more.
+    /// Turns the subscription to key changes on or off, for all shards.
     pub fn track(&self, wanted: bool) {
         self.tracks.store(wanted, Ordering::Release);
         for link in self.all_links() {
@@ -267,10 +270,10 @@ impl Router {
         }
     }
 
-    /// Returns once every shard tells which keys change.
+    /// Returns once the leader of every shard has confirmed the subscription to key changes.
     ///
     /// # Errors
-    /// If that takes too long.
+    /// Fails if that takes longer than the command timeout.
     pub async fn tracked(&self) -> Result<(), ReplyError> {
         let deadline = self.deadline();
         for link in self.all_links() {
@@ -285,7 +288,7 @@ impl Router {
         self.links.read().get(&shard).cloned()
     }
 
-    /// The links to all data shards of the cluster map, whatever databases they have.
+    /// The links to all data shards in the cluster map, regardless of their databases.
     pub fn data_links(&self) -> Vec<Arc<Link>> {
         let map = self.map();
         let links = self.links.read();
@@ -296,7 +299,8 @@ impl Router {
             .collect()
     }
 
-    /// The link that has a session: where a client waits, wherever its command was sent at first.
+    /// The link that owns a session. It finds the shard on which a client is blocked, even if the command was
+    /// redirected.
     pub fn link_of(&self, session: u64) -> Option<Arc<Link>> {
         self.all_links().into_iter().find(|link| link.has_session(session))
     }
@@ -305,10 +309,10 @@ impl Router {
         self.links.read().values().cloned().collect()
     }
 
-    /// Executes commands of one shard that name no keys, and waits for their replies.
+    /// Executes commands without keys on one shard, and waits for their replies.
     ///
     /// # Errors
-    /// The error reply if there is no answer in time.
+    /// The error reply if the shard does not answer before the command timeout.
     pub async fn call(
         &self,
         link: &Link,
@@ -321,11 +325,11 @@ impl Router {
         self.call_for(0, (link, slot_version), database, logged, count, commands).await
     }
 
-    /// As [`Router::call`], for a client of this process, or none (0), and for whatever commands. They were planned with a table
-    /// that has this version for the link ([`Table::version_on`]): there may be a newer one by now.
+    /// Like [`Router::call`], but for any commands, and on behalf of a client of this process (0 for none).
+    /// `slot_version` comes from the table that chose the link ([`Table::version_on`]), which may be outdated by now.
     ///
     /// # Errors
-    /// The same.
+    /// The error reply if the shard does not answer before the command timeout.
     pub async fn call_for(
         &self,
         client: u64,
@@ -345,7 +349,7 @@ impl Router {
         meridian_admin::Client::from_map(self.map.clone(), self.pool.clone())
     }
 
-    /// A channel to a node for calls that are not commands.
+    /// A gRPC channel to a node, for calls other than Redis commands.
     pub fn channel(&self, node: NodeId) -> Option<Channel> {
         self.pool.channel(&self.address(node)?).ok()
     }
@@ -355,12 +359,12 @@ impl Router {
         self.links.read().get(&shard)?.target()
     }
 
-    /// The node to which clients may go that want to ask the leader of a shard themselves. `None`: this process takes their
-    /// commands, because it leads the shard, or because nobody is known to.
+    /// The node to which a cluster-aware client may be redirected for a shard. `None` means that this process handles
+    /// the commands, because it leads the shard or no reachable leader is known.
     pub fn remote_leader(&self, link: &Link) -> Option<NodeId> {
         let leader = link.leader().filter(|leader| self.node() != Some(*leader))?;
-        // A replica hears before the link who leads now, or that nobody does: two nodes that each take the other one for the leader
-        // would send clients in circles.
+        // A local replica learns of a new or lost leader before the link does. Prefer its view: two nodes that each
+        // take the other for the leader would redirect clients in a loop.
         let leader = match self.replica_here(link.shard()) {
             Some(replica) => replica.leads().err()??,
             None => leader,
@@ -377,7 +381,7 @@ impl Router {
         let map = self.map();
         let links = {
             let mut links = self.links.write();
-            // Nobody looks for the leader of a shard that is gone. What waits there is answered when its time is over.
+            // The link to a removed shard is kept until it is idle. It finds no leader, so its parts time out.
             links.retain(|shard, link| map.shards.contains_key(shard) || !link.is_idle());
             for shard in map.shards.keys().filter(|shard| **shard != ShardId::META) {
                 let finder = || Arc::new(RouterFinder(Weak::clone(&self.this)));
@@ -398,13 +402,14 @@ impl Router {
                     tokio::spawn(verify(Weak::clone(&self.this), Arc::clone(link), hint));
                 }
                 (_, Some(_)) => {}
-                // The first command need not wait for it, and CLUSTER INFO tells of shards that nobody has used yet.
+                // Search now, so that the first command need not wait and CLUSTER INFO also covers shards that have
+                // not been used yet.
                 (hint, None) => link.seek(hint),
             }
         }
     }
 
-    /// Makes the table that connections go by.
+    /// Builds and installs the table by which connections route.
     fn make_table(&self, map: &ClusterMap, links: &BTreeMap<ShardId, Arc<Link>>) {
         let is_same = {
             let mut table = self.table.write();
@@ -418,19 +423,19 @@ impl Router {
         }
     }
 
-    /// Has connections go by what shards have told.
+    /// Rebuilds the routing table, so that connections use the confirmed slot overrides.
     pub(crate) fn install_table(&self) {
         let links = self.links.read().clone();
         self.make_table(&self.map(), &links);
     }
 
-    /// A table of its own, by what shards have told.
+    /// Builds a table with the given overrides, without installing it.
     pub(crate) fn table_of(&self, map: &ClusterMap, overrides: &SlotOverrides) -> Table {
         let links = self.links.read().clone();
         Table::new(map, overrides, &links, &self.table())
     }
 
-    /// Follows the replica in this process: it hears of a new leader first.
+    /// Follows the leader changes seen by the replica in this process, which learns of a new leader first.
     fn watch_replica(&self, shard: ShardId, link: &Arc<Link>) {
         let Some((_, replicas)) = &self.local else { return };
         if self.watched.lock().contains(&shard) {
@@ -463,7 +468,7 @@ impl Router {
         Arc::clone(peer)
     }
 
-    /// Asks one node; the answer is a target, or who leads instead.
+    /// Probes one node. Returns a target if it leads the shard, and otherwise fails with its leader hint.
     pub(crate) async fn ask(&self, shard: ShardId, node: NodeId) -> Result<LinkTarget, Option<NodeId>> {
         if let Some((this, replicas)) = &self.local
             && *this == node
@@ -480,7 +485,7 @@ impl Router {
         }
     }
 
-    /// Asks every node that has a replica, at the same time; the first that leads is it.
+    /// Probes all replicas of a shard concurrently, and returns the first that claims leadership.
     pub(crate) async fn ask_all(&self, shard: ShardId) -> Option<(NodeId, LinkTarget)> {
         let map = self.map();
         let nodes: Vec<NodeId> = map.shards.get(&shard)?.replicas.keys().copied().collect();
@@ -530,7 +535,8 @@ impl PeerEvents for Router {
 }
 
 async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<NodeId>) {
-    // A leader may refuse a retry again at once, as with a full queue or before it has its lease.
+    // Avoid a busy loop: a leader may reject a retry at once, for example with a full queue or before it has its
+    // lease.
     if let Some(earliest) =
         link.found_at().map(|at| at + LEADER_SEARCH_BACKOFF_FIRST).filter(|at| *at > Instant::now())
     {
@@ -540,7 +546,7 @@ async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<Nod
     loop {
         let Some(held) = router.upgrade() else { return };
         if !held.map().shards.contains_key(&link.shard()) && link.is_idle() {
-            // The shard is gone, and so is the link.
+            // The shard has been removed, and its link is no longer used.
             return;
         }
         let found = match hint.take() {
@@ -564,7 +570,7 @@ async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<Nod
     }
 }
 
-/// Sends a link to a node that is said to lead, if the node says so too.
+/// Retargets a link to a presumed leader, if that node confirms its leadership.
 async fn verify(router: Weak<Router>, link: Arc<Link>, node: NodeId) {
     let Some(router) = router.upgrade() else { return };
     if let Ok(target) = router.ask(link.shard(), node).await

@@ -1,4 +1,4 @@
-//! The cluster map as the hot path wants it: from slot to link without a look-up.
+//! Defines the routing table: the cluster map in a form that the hot path can index directly, from slot to link.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,7 +6,7 @@ use meridian_topology::{ClusterMap, Database, DatabaseId, Epoch, Format, ShardId
 
 use crate::{Link, redirect::slot_overrides::SlotOverrides};
 
-/// Where every slot of every database goes, at one epoch.
+/// Maps every slot of every database to a link, at one map epoch.
 #[derive(Debug, Default)]
 pub struct Table {
     epoch: Epoch,
@@ -17,16 +17,16 @@ pub struct Table {
 
 #[derive(Clone, Debug)]
 struct DatabaseRoutes {
-    /// What this was made from.
+    /// The slot assignment that these routes were built from.
     slots: SlotMap,
     version: u64,
-    /// The same of each shard, see [`Database::changed`].
+    /// The slot version of each shard, see [`Database::changed`].
     changed: BTreeMap<ShardId, u64>,
     /// Index into `links`, by slot. Empty if one link owns all.
     by_slot: Arc<[u16]>,
     /// Indexes of the links that own slots, in order of their first slot.
     all: Vec<u16>,
-    /// Those that what has no keys concerns, if not all: see [`Table::only`].
+    /// The links that commands without keys go to, if they are restricted: see [`Table::only`].
     part: Option<Vec<u16>>,
 }
 
@@ -65,7 +65,8 @@ impl DatabaseRoutes {
 }
 
 impl Table {
-    /// The table of a map, and of what shards have told since. Takes over from the one `before` what is still true.
+    /// Builds the table from a map and the overrides that shards have reported since. Reuses the unchanged routes of
+    /// the table `before`.
     pub(crate) fn new(
         map: &ClusterMap,
         overrides: &SlotOverrides,
@@ -91,7 +92,8 @@ impl Table {
         Table { epoch: map.epoch, format: map.format, databases: databases.collect(), links }
     }
 
-    /// Whether whoever has the table `before` may go on with it: all that it knows goes where it did, or is gone.
+    /// Whether holders of the table `before` may keep using it: each of its databases either has the same routes or no
+    /// longer exists.
     pub(crate) fn continues(&self, before: &Table) -> bool {
         let is_same = |(id, owners): (&DatabaseId, &Arc<DatabaseRoutes>)| {
             self.databases.get(id).is_none_or(|now| Arc::ptr_eq(now, owners))
@@ -99,7 +101,7 @@ impl Table {
         !before.databases.is_empty() && before.databases.iter().all(is_same)
     }
 
-    /// The version of the map that this was made from.
+    /// The epoch of the map that this table was built from.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -109,7 +111,7 @@ impl Table {
         self.databases.get(&database).map_or(0, |owners| owners.version)
     }
 
-    /// The version with which commands for a shard are planned: in which its slots have last changed.
+    /// The slot version to send with commands for a shard: the one in which the shard's slots last changed.
     pub fn version_on(&self, database: DatabaseId, shard: ShardId) -> u64 {
         let Some(owners) = self.databases.get(&database) else { return 0 };
         owners.changed.get(&shard).copied().unwrap_or(owners.version)
@@ -137,7 +139,7 @@ impl Table {
         all.iter().map(|index| usize::from(*index))
     }
 
-    /// The same for whoever sees these shards of a database alone: they are all that [`Table::owners`] names. Keys are found as
+    /// A view of a database that is restricted to `shards`: [`Table::owners`] returns only those. Keys are routed as
     /// before, and links keep their indexes.
     #[must_use]
     pub fn only(&self, database: DatabaseId, shards: &[ShardId]) -> Table {
@@ -154,8 +156,8 @@ impl Table {
         }
     }
 
-    /// Where a scan goes on that has come to the beginning of a slot. A run that it has begun it finishes; of the next ones it
-    /// passes over those of shards that are not seen. `None`: it is over.
+    /// The slot at which a scan continues that has reached the start of `slot`. It finishes a slot range that it has
+    /// begun, and skips later ranges of shards outside this view. `None` if the scan is complete.
     pub fn scan_from(&self, database: DatabaseId, slot: Slot) -> Option<Slot> {
         let owners = self.databases.get(&database)?;
         let runs = owners.slots.ranges();
@@ -167,12 +169,12 @@ impl Table {
         runs[next..].iter().map(|(range, _)| range.first).find(|first| is_seen(*first))
     }
 
-    /// Whether this is a table of [`Table::only`].
+    /// Whether this is a restricted view from [`Table::only`].
     pub fn is_part(&self, database: DatabaseId) -> bool {
         self.databases.get(&database).is_some_and(|owners| owners.part.is_some())
     }
 
-    /// The slots of the database that a link has: `0-5460,10923-16383`.
+    /// The database's slots that a link's shard owns, as text: `0-5460,10923-16383`.
     pub fn slots_text(&self, database: DatabaseId, link: usize) -> String {
         let Some(owners) = self.databases.get(&database) else { return String::new() };
         let mut text = String::new();
@@ -190,14 +192,14 @@ impl Table {
         self.format
     }
 
-    /// The last slot of the run of equal owners that a slot stands in.
+    /// The last slot of the contiguous range that contains `slot` and has a single owner.
     pub fn run_end(&self, database: DatabaseId, slot: Slot) -> Option<Slot> {
         let runs = self.databases.get(&database)?.slots.ranges();
         runs.get(runs.partition_point(|(range, _)| range.last < slot)).map(|(range, _)| range.last)
     }
 }
 
-/// Whether all links of an earlier table have kept their places.
+/// Whether all links of an earlier table have kept their indexes.
 fn has_links_of(links: &[Arc<Link>], before: &Table) -> bool {
     let pairs = links.iter().zip(&before.links);
     links.len() >= before.links.len() && pairs.into_iter().all(|(now, before)| Arc::ptr_eq(now, before))

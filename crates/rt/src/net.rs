@@ -5,19 +5,19 @@ use std::{io, time::Duration};
 use tonic::service::interceptor::InterceptedService;
 
 mod bearer;
-mod partition;
 mod dialer;
+mod keepalive;
+mod partition;
 mod pool;
 pub mod tls;
 mod unconfirmed;
-mod keepalive;
 
 pub use bearer::{AUTHORIZATION, Bearer, sha256};
-pub use partition::Partitions;
 pub use dialer::{Dialer, RoundTrip};
+pub use keepalive::KeepaliveStream;
+pub use partition::Partitions;
 pub use pool::Pool;
 use tls::{MaybeTls, PeerTls};
-pub use keepalive::KeepaliveStream;
 
 #[cfg(not(feature = "sim"))]
 pub use tokio::net::{
@@ -53,7 +53,9 @@ const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 128 << 20;
 
 /// Accepted connections of a listener, for [`tonic::transport::Server::serve_with_incoming`].
-pub fn incoming(listener: TcpListener) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<KeepaliveStream>>> {
+pub fn incoming(
+    listener: TcpListener,
+) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<KeepaliveStream>>> {
     Dialer::direct().incoming(listener)
 }
 

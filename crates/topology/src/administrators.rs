@@ -1,20 +1,20 @@
-//! The credentials of administrators, as far as the cluster map has them.
+//! Defines the administrator tokens and revoked certificates that the cluster map stores.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use crate::Token;
 
-/// So many tokens, and so many revoked certificates, a cluster keeps.
+/// Maximum number of tokens, and separately of revoked certificates.
 const ENTRIES_MAX: usize = 1024;
 
-/// The rights of an administrator. Each role has those of the roles before it.
+/// The permissions of an administrator. Each role includes those of the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AdminRole {
-    /// Sees nodes, shards and databases, but no data.
+    /// May view nodes, shards and databases, but not data.
     View,
-    /// Copies all data.
+    /// May copy all data.
     Backup,
-    /// Changes the cluster and its data.
+    /// May change the cluster and its data.
     Admin,
 }
 
@@ -42,18 +42,18 @@ impl FromStr for AdminRole {
 /// The token of an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Administrator {
-    /// Its rights.
+    /// The permissions that the token grants.
     pub role: AdminRole,
-    /// The SHA-256 of its secret, in hexadecimal digits.
+    /// The SHA-256 of the token's secret, in hexadecimal.
     pub hash: String,
-    /// Its times.
+    /// The token's creation and expiry times.
     pub token: Token,
 }
 
 /// Administrator tokens and revoked certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Administrators {
-    /// By name.
+    /// The tokens, by name.
     pub tokens: BTreeMap<String, Administrator>,
     /// The names of revoked certificates, by the SHA-256 of their public keys: a renewed certificate stays revoked.
     pub revoked: BTreeMap<String, String>,
@@ -68,16 +68,16 @@ pub enum AdministratorChange {
     Revoke(String),
     /// Revokes the certificates with a public key.
     RevokeKey {
-        /// See [`Administrators::revoked`].
+        /// The SHA-256 of the public key, as in [`Administrators::revoked`].
         key: String,
         /// The name in the certificate.
         name: String,
     },
-    /// Accepts them again.
+    /// Lifts the revocation of a public key.
     AcceptKey(String),
 }
 
-/// Why administrators were not changed.
+/// Why a change of administrators was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdministratorError {
     /// The name is taken.
@@ -86,22 +86,22 @@ pub enum AdministratorError {
     /// There is no such token.
     #[error("there is no token {0:?}")]
     Unknown(String),
-    /// Not a name.
-    #[error("{0:?} is no name for a token: it has 1 to 63 letters, digits and - _ . @")]
+    /// The token name is invalid.
+    #[error("{0:?} is not a valid token name: use 1 to 63 letters, digits and - _ . @")]
     Name(String),
     /// The certificate is not revoked.
     #[error("the certificate is not revoked")]
     NotRevoked,
-    /// There are too many.
+    /// The limit on tokens or revoked certificates is reached.
     #[error("a cluster has at most {ENTRIES_MAX} tokens of administrators, and as many revoked certificates")]
     TooMany,
 }
 
 impl Administrators {
-    /// Makes a change.
+    /// Applies a change.
     ///
     /// # Errors
-    /// If it is refused: nothing has changed then.
+    /// Fails if the change is rejected. The state is then unchanged.
     pub fn change(&mut self, change: AdministratorChange) -> Result<(), AdministratorError> {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
         match change {

@@ -1,32 +1,32 @@
-//! The addresses from which clients may use a database.
+//! Defines the allow-list of addresses from which clients may use a database.
 
 use std::{fmt, net::IpAddr};
 
 use ipnet::{IpNet, Ipv4Net};
 
-/// So many networks a list may have.
+/// Maximum number of networks in a list.
 const NETWORKS_MAX: usize = 256;
 
-/// Networks of IPv4 and IPv6. The empty list allows every address.
+/// A list of IPv4 and IPv6 networks. An empty list allows every address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowList(Vec<IpNet>);
 
-/// Why texts are no allow-list.
+/// Why an allow-list could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AllowListError {
-    /// This one is neither an address nor a network.
-    #[error("{0:?} is no IP address or network: write it like 10.0.0.0/8, 192.0.2.7 or 2001:db8::/32")]
+    /// This entry is neither an address nor a network.
+    #[error("{0:?} is not an IP address or network: write it like 10.0.0.0/8, 192.0.2.7 or 2001:db8::/32")]
     Network(String),
-    /// There are too many.
+    /// The list has too many networks.
     #[error("an allow-list has at most {NETWORKS_MAX} networks")]
     TooLong,
 }
 
 impl AllowList {
-    /// Reads networks in CIDR notation, and single addresses.
+    /// Parses networks in CIDR notation and single addresses.
     ///
     /// # Errors
-    /// If one is neither, or there are too many.
+    /// Fails if an entry is neither, or there are too many.
     pub fn parse(texts: impl IntoIterator<Item: AsRef<str>>) -> Result<AllowList, AllowListError> {
         let mut networks = Vec::new();
         for text in texts {
@@ -43,7 +43,7 @@ impl AllowList {
         Ok(AllowList(networks))
     }
 
-    /// Whether a client at this address is served.
+    /// Whether a client at this address is allowed.
     pub fn allows(&self, address: IpAddr) -> bool {
         self.0.is_empty() || self.0.iter().any(|network| network.contains(&address.to_canonical()))
     }
@@ -54,7 +54,7 @@ impl AllowList {
     }
 }
 
-/// Without host bits, and as IPv4 if it is that.
+/// Clears the host bits, and converts an IPv4-mapped network to IPv4.
 fn canonical(network: IpNet) -> IpNet {
     let mapped = match network {
         IpNet::V6(network) => network.addr().to_ipv4_mapped().zip(network.prefix_len().checked_sub(96)),

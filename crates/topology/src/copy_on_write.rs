@@ -1,4 +1,4 @@
-//! Parts of a large value that most of its copies have in common.
+//! Provides a copy-on-write pointer, so that copies of a large value share its unchanged parts.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -17,7 +17,7 @@ impl<T> Clone for CopyOnWrite<T> {
 }
 
 impl<T: Clone> CopyOnWrite<T> {
-    /// The value; a copy of it if it is shared.
+    /// Unwraps the value, cloning it if it is shared.
     pub fn into_inner(self) -> T {
         Arc::unwrap_or_clone(self.0)
     }

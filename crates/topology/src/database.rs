@@ -1,55 +1,58 @@
-//! Databases: named keyspaces with users and limits of their own.
+//! Defines databases: named keyspaces with their own users and limits.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DatabaseId, Format, SlotMigration, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
-    User,
+    AllowList, ClusterMap, DatabaseId, Format, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
+    SlotMigration, User,
 };
 
-/// Since this format a cluster may have more databases than the first.
+/// The first format that supports databases other than the default one.
 pub const DATABASES: Format = Format(3);
 
-/// A named keyspace. Whoever uses one sees nothing of the others.
+/// A named keyspace, isolated from all other databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Database {
     /// Its name; `default` for [`DatabaseId::DEFAULT`].
     pub name: String,
     /// Which shard owns which slot.
     pub slots: SlotMap,
-    /// The users that somebody has made or changed, by name.
+    /// The users that were created or changed, by name.
     pub users: BTreeMap<Vec<u8>, User>,
-    /// What its users may use up together.
+    /// The quotas that all its users share.
     pub limits: Limits,
-    /// How its users read unless they say so themselves.
+    /// The read level that applies unless the user or the connection sets another.
     pub reads: ReadLevel,
-    /// It is gone for its users, and its shards free what it held. Then it leaves the map.
+    /// The database is inaccessible, and its shards are freeing its data. Then it is removed from the map.
     pub dropped: bool,
-    /// Grows by one with every move that is over. The first is 1.
+    /// The slot version. Starts at 1 and grows by one whenever a migration ends.
     pub version: u64,
-    /// The versions in which shards have last taken over or handed on slots; nothing where that is the newest.
+    /// For each shard, the slot version at which it last gained or lost slots. A missing entry means the current
+    /// version.
     pub changed: BTreeMap<ShardId, u64>,
-    /// The move that is under way.
+    /// The migration in progress, if any.
     pub moving: Option<SlotMigration>,
-    /// The shard that is made for it alone, where it or some of its slots go once that has all of its replicas.
+    /// A new shard that is being set up exclusively for this database. All or some slots migrate there once it has all
+    /// its replicas.
     pub next: Option<ShardId>,
-    /// Where it is to live.
+    /// Where the database's replicas should be.
     pub placement: Placement,
-    /// How many shards it has for itself, with its slots spread over them; 0: it shares one with others.
+    /// The number of exclusive shards that its slots are spread over; 0: it shares a shard with other databases.
     pub spread: u32,
-    /// Grows with every change of limits, reads, placement or spread. Since format 5, as the next two.
+    /// Grows with every change of limits, read level, placement or spread. Since format 5, like the next two fields.
     pub revision: u64,
-    /// Why the last move was refused, while it is retried.
+    /// Why the last migration was rejected, while it is being retried.
     pub refusal: Option<String>,
-    /// Shards that serve their slots at a version by a decision of the meta group, because another shard was abandoned.
+    /// Shards that the meta group has ordered to serve their slots, each with the slot version, because another shard
+    /// was abandoned.
     pub reopened: BTreeMap<ShardId, u64>,
 }
 
 impl Database {
-    /// Whether a database can have this name.
+    /// Checks that a database name is valid.
     ///
     /// # Errors
-    /// [`ChangeDatabaseError::Name`] if not.
+    /// [`ChangeDatabaseError::Name`] if it is not.
     pub fn check_name(name: &str) -> Result<(), ChangeDatabaseError> {
         if is_name(name) { Ok(()) } else { Err(ChangeDatabaseError::Name(name.to_owned())) }
     }
@@ -76,60 +79,61 @@ impl Database {
     }
 }
 
-/// What the users of a database may use up together, over all processes. 0 is no limit.
+/// The quotas of a database, shared by all its users across all processes. 0 means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of data, counted once and not for every replica.
+    /// Bytes of data, counted for one replica.
     pub memory_bytes: u64,
-    /// Which keys go when that is used up: a value of `maxmemory-policy`. Empty: none, and writes are refused.
+    /// The eviction policy at the memory limit, a value of `maxmemory-policy`. Empty: no eviction, and writes are
+    /// rejected.
     pub eviction: String,
-    /// Connections at a time.
+    /// Concurrent connections.
     pub connections: u64,
     /// Commands per second.
     pub commands_per_second: u64,
-    /// Commands that may come at once after a pause. 0: as many as in a second.
+    /// The burst size of the rate limit, in commands. 0: the same as `commands_per_second`.
     pub burst: u64,
-    /// Bytes of one command.
+    /// Maximum size of one command in bytes.
     pub request_bytes: u64,
-    /// Commands on one day, in UTC.
+    /// Commands per UTC day.
     pub commands_per_day: u64,
-    /// Where its clients may be. Since format 5.
+    /// The addresses that clients may connect from. Since format 5.
     pub allowed: AllowList,
 }
 
-/// Why databases were not changed.
+/// Why a change of a database was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeDatabaseError {
-    /// There is one of that name.
+    /// A database of this name already exists.
     #[error("there is a database \"{0}\" already")]
     Exists(String),
-    /// There is none.
+    /// No database has this name.
     #[error("there is no database \"{0}\"")]
     Unknown(String),
-    /// Where the cluster's first data is, and most settings.
+    /// The default database cannot be dropped: it holds the cluster's initial data and most settings.
     #[error("the database \"default\" cannot be dropped: FLUSHALL empties it")]
     Default,
-    /// Not a name.
+    /// The database name is invalid.
     #[error(
-        "{0:?} is no name for a database: it has 1 to 63 of the characters a to z, 0 to 9, - and _, and begins with a letter"
+        "{0:?} is not a valid database name: use 1 to 63 of the characters a to z, 0 to 9, - and _, beginning with a letter"
     )]
     Name(String),
     /// Another database has a user of this name.
     #[error("there is a user \"{0}\" already: names of users are unique in the cluster")]
     UserExists(String),
-    /// It has another revision than the change was made for.
-    #[error("the database \"{0}\" was changed by somebody else meanwhile")]
+    /// The database's revision differs from the one that the change was based on.
+    #[error("the database \"{0}\" was changed concurrently")]
     Changed(String),
-    /// It cannot live there.
+    /// The placement is not possible.
     #[error(transparent)]
     Placement(#[from] PlacementError),
 }
 
 impl ClusterMap {
-    /// Whether a database can be made that has these users.
+    /// Checks that a database with this name and these users can be created.
     ///
     /// # Errors
-    /// If there is one of that name, or a user of another has the name of one of its own.
+    /// Fails if the name is invalid or taken, or another database has a user with one of these names.
     pub fn check_new_database<'n>(
         &self,
         name: &str,
@@ -156,10 +160,10 @@ impl ClusterMap {
         Ok(id)
     }
 
-    /// Takes a database from its users. It stays in the map until its shards have freed what it held.
+    /// Marks a database as dropped and removes its users. It stays in the map until its shards have freed its data.
     ///
     /// # Errors
-    /// If there is no such database, or it is the first one.
+    /// Fails if there is no such database, or it is the default one.
     pub fn drop_database(&mut self, name: &str) -> Result<DatabaseId, ChangeDatabaseError> {
         let (id, _) =
             self.database_named(name).ok_or_else(|| ChangeDatabaseError::Unknown(name.to_owned()))?;
@@ -170,8 +174,8 @@ impl ClusterMap {
             database.dropped = true;
             database.users.clear();
             database.next = None;
-            // Where it is now it is freed.
-            database.moving.iter_mut().for_each(|under_way| under_way.given_up = true);
+            // Abort any migration: the data is freed on the shard that has it now.
+            database.moving.iter_mut().for_each(|in_flight| in_flight.given_up = true);
         });
         Ok(id)
     }

@@ -1,4 +1,4 @@
-//! The format number: what the nodes of a cluster can read, and so what any of them may write.
+//! Defines the format version, which limits all nodes to writing data that every node of the cluster can read.
 
 use std::{
     fmt,
@@ -8,41 +8,43 @@ use std::{
     },
 };
 
-/// The format of all that nodes write to disk and send to each other.
+/// The version of everything that nodes write to disk or send to each other.
 ///
-/// Every node announces the newest that its build reads. The cluster's format rises once all have announced a newer one,
-/// and never falls. Until then everybody writes what the oldest build reads, so that a node can go back to it.
+/// Every node announces the newest format that its build can read. The cluster's format rises once all nodes have
+/// announced a newer one, and never falls. Until then all nodes write the format that the oldest build reads, so that
+/// a node can be rolled back to that build.
 ///
-/// | format | since |
+/// | format | introduces |
 /// |---|---|
 /// | 1 | the first release |
-/// | 2 | sections of log entries say with which slot map they were planned and on which lane; forgotten sessions leave a trace; nodes can be drained, taken out and declared lost; two nodes share a shard; large requests travel in pieces |
-/// | 3 | there are more databases than the first, with settings of their own in their shards; shards keep the answers to writes with an idempotency key |
-/// | 4 | shards and databases have placements; replicas may be there for reads only; databases move from shard to shard; there are arrays; nodes announce their named listeners; clients over HTTP may call some commands in ways that Redis refuses |
-/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in pieces; tokens have labels and expiries; databases have allow-lists; administrators have tokens; shards refuse slots that they have handed over; moves and ranges by name do not depend on memory layout; shards keep a rolling hash and the verdict of their consistency checks; idempotency records of split commands and the order of blocked clients survive moves; scripts are refused commands that see only their own shard; shards are founded with all their voters and can be abandoned; databases have revisions and are altered atomically; doubles have their shortest form; the commands and options of Redis 8.8 |
+/// | 2 | sections of log entries carry their slot map version and their lane; expired sessions leave a tombstone; nodes can be drained, decommissioned and declared lost; two nodes share a shard; large requests are sent in chunks |
+/// | 3 | databases other than the default one, with their own settings in their shards; shards store the replies to writes with an idempotency key |
+/// | 4 | placements of shards and databases; read-only replicas; migration of databases between shards; arrays; nodes announce their named listeners; HTTP clients may call some commands in ways that Redis rejects |
+/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in chunks; tokens have labels and expiries; databases have allow-lists; administrators have tokens; shards reject slots that they have handed over; migrations and ranges by name do not depend on memory layout; shards keep a rolling hash and the verdict of their consistency checks; idempotency records of split commands and the order of blocked clients survive migrations; scripts may not call commands that would see only their own shard; shards are bootstrapped with all their voters and can be abandoned; databases have revisions and are altered atomically; doubles have their shortest form; the commands and options of Redis 8.8 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Format(pub u32);
 
 impl Format {
-    /// That of clusters and nodes that say nothing of a format.
+    /// The format assumed for clusters and nodes that do not state one.
     pub const FIRST: Format = Format(1);
-    /// The newest that this build reads and writes. With it a cluster begins.
+    /// The newest format that this build reads and writes. New clusters start with it.
     pub const NEWEST: Format = Format(5);
-    /// Since this one there are placements and moves.
+    /// Introduces placements and migrations.
     pub const REGIONS: Format = Format(4);
-    /// Since this one the log has calls that are answered although Redis refuses them.
+    /// Introduces log records of calls that are accepted although Redis rejects them.
     pub const LENIENCE: Format = Format(4);
-    /// Since this one nodes announce their named listeners.
+    /// Introduces the announcement of named listeners.
     pub const LISTENERS: Format = Format(4);
-    /// Since this one commands have a budget.
+    /// Introduces command budgets.
     pub const BUDGETS: Format = Format(5);
-    /// Since this one the map has the details of tokens, allow-lists, and the access rules of administrators.
+    /// Introduces token labels and times, allow-lists, and the access rules of administrators.
     pub const ACCESS: Format = Format(5);
-    /// Since this one replicas are compared, and moves are safe to begin.
+    /// Introduces consistency checks between replicas, and makes migrations safe to start.
     pub const CONSISTENCY: Format = Format(5);
-    /// Since this one shards are founded with their voters, and the desired state of a database survives failures.
+    /// Introduces bootstrapping shards with all their voters, and makes the desired state of a database survive
+    /// failures.
     pub const CONVERGENCE: Format = Format(5);
-    /// Since this one commands and replies in the log are those of Redis 8.8.
+    /// Introduces the commands and replies of Redis 8.8 in the log.
     pub const REDIS_8: Format = Format(5);
 }
 
@@ -53,7 +55,7 @@ impl Default for Format {
 }
 
 impl From<u32> for Format {
-    /// As messages carry it, where 0 means that nothing was said.
+    /// Converts from the wire representation, in which 0 means unset.
     fn from(number: u32) -> Format {
         Format(number).max(Format::FIRST)
     }
@@ -76,12 +78,12 @@ impl Default for WrittenFormat {
 }
 
 impl WrittenFormat {
-    /// The format to write. Costs no more than reading a number.
+    /// The format to write. Costs one atomic load.
     pub fn get(&self) -> Format {
         Format(self.0.load(Ordering::Relaxed))
     }
 
-    /// From now on this one is written, unless it is a newer one already.
+    /// Raises the written format to `format`. Never lowers it.
     pub fn raise(&self, format: Format) {
         self.0.fetch_max(format.0, Ordering::Relaxed);
     }

@@ -1,8 +1,8 @@
-//! Newtypes for every identifier, so that a node never passes for a shard.
+//! Defines a newtype for every identifier, so that a node id cannot be used as a shard id.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-/// Identifies a node for the life of the cluster. Given out by meta, starts at 1, never reused.
+/// Identifies a node for the life of the cluster. Assigned by the meta group, starts at 1, never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -28,7 +28,7 @@ impl DatabaseId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
-/// Identifies a cluster for ever: 128 random bits, drawn when it is initialised.
+/// Identifies a cluster permanently: 128 random bits, generated at bootstrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -55,7 +55,7 @@ impl FromStr for ClusterId {
     }
 }
 
-/// Geography: where a failure takes everything down together.
+/// A geographic failure domain, whose nodes can all fail together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Region(pub Arc<str>);
 

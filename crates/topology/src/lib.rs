@@ -1,7 +1,7 @@
-//! The words of the system: identifiers, slots and the cluster map.
+//! Defines the types that all crates share: identifiers, slots and the cluster map.
 //!
-//! Pure data, no I/O. Everything here is shared by every other crate, so it names things once:
-//! [`Slot`], [`ShardId`], [`NodeId`], [`Region`], [`Zone`], [`Epoch`], [`DatabaseId`].
+//! Pure data, no I/O. Each concept is defined once here: [`Slot`], [`ShardId`], [`NodeId`], [`Region`], [`Zone`],
+//! [`Epoch`], [`DatabaseId`].
 
 mod administrators;
 mod allow_list;
@@ -27,10 +27,10 @@ pub use format::{Format, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
 pub use manage::{DatabaseChange, ListedDatabase, Traffic};
 pub use map::{ClusterMap, NodeInfo, NodeState, ReplicaRole, ShardInfo};
-pub use migration::{SlotMigration, MigrationError, SlotOwner, all_slots};
+pub use migration::{MigrationError, SlotMigration, SlotOwner, all_slots};
 pub use placement::{Placement, PlacementError, Survive};
-pub use reads::{NoReadLevel, READ_LEVELS, ReadLevel};
-pub use runs::{SlotRuns, are_all_slots, are_runs, have_slot, other_slots, slot_count};
+pub use reads::{ParseReadLevelError, READ_LEVELS, ReadLevel};
+pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots, slot_count};
 pub use slot::{SLOT_COUNT, Slot, hash_tag, slot_of};
 pub use slot_map::{SlotMap, SlotRange};
 pub use users::{ChangeUsersError, DEFAULT_USER, Token, User, UserChange};

@@ -1,4 +1,4 @@
-//! What administrators ask of databases, and what they are told.
+//! Defines the requests with which administrators manage databases, and the listings that they get back.
 
 use std::collections::BTreeMap;
 
@@ -6,86 +6,88 @@ use crate::{
     AdministratorChange, AllowList, Database, DatabaseId, Format, Limits, Placement, ReadLevel, UserChange,
 };
 
-/// A change that the meta group makes, or refuses as a whole.
+/// A change that the meta group applies or rejects atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseChange {
-    /// Makes a database with its first users.
+    /// Creates a database with its initial users.
     Create {
-        /// Its name.
+        /// The name of the database.
         name: String,
-        /// What its users may use up.
+        /// The quotas of the database.
         limits: Limits,
-        /// Their revisions do not matter: they are new.
+        /// The initial users. Their revisions are ignored.
         users: Vec<UserChange>,
-        /// Where it lives.
+        /// Where the database's replicas should be.
         placement: Placement,
-        /// How many shards it gets for itself; 0: it shares one.
+        /// The number of exclusive shards; 0: the database shares a shard.
         spread: u32,
-        /// How its users read unless they say so themselves.
+        /// The default read level.
         reads: ReadLevel,
     },
-    /// Changes the parts that are named, unless the database has another revision by then.
+    /// Changes the fields that are set, unless the database's revision has changed since it was read.
     Alter {
         /// The name of the database.
         name: String,
-        /// Its number and [revision](Database::revision), as they were read.
+        /// The id and [revision](Database::revision) that the change is based on.
         seen: (DatabaseId, u64),
-        /// All of its limits.
+        /// Replaces all limits.
         limits: Option<Limits>,
-        /// How its users read.
+        /// The new default read level.
         reads: Option<ReadLevel>,
-        /// Its placement and spread.
+        /// The new placement and number of exclusive shards.
         placement: Option<(Placement, u32)>,
     },
-    /// Gives the slots that a database has on abandoned shards to empty ones.
+    /// Accepts data loss: reassigns the database's slots on abandoned shards to empty shards.
     AcceptLoss {
         /// The name of the database.
         name: String,
     },
-    /// Has a database live elsewhere.
+    /// Changes the placement of a database.
     SetPlacement {
         /// The name of the database.
         name: String,
-        /// All of it.
+        /// Replaces the whole placement.
         placement: Placement,
-        /// As for a new one.
+        /// The number of exclusive shards; 0: the database shares a shard.
         spread: u32,
     },
-    /// Puts these limits in place of those that it has.
+    /// Replaces the limits of a database.
     SetLimits {
         /// The name of the database.
         name: String,
-        /// All of them.
+        /// The complete new limits.
         limits: Limits,
     },
-    /// Says how its users read unless they say so themselves.
+    /// Sets the default read level of a database.
     SetReads {
         /// The name of the database.
         name: String,
         /// The level.
         reads: ReadLevel,
     },
-    /// Takes the database from its users for ever.
+    /// Drops a database permanently.
     Drop {
-        /// Its name.
+        /// The name of the database.
         name: String,
     },
-    /// Makes, changes and removes users.
+    /// Creates, changes and removes users.
     Users {
-        /// Whose users they are.
+        /// The database that the users belong to.
         database: DatabaseId,
-        /// All of them are made, or none.
+        /// The changes, which are applied atomically.
         changes: Vec<UserChange>,
     },
-    /// Changes who may administer all databases.
+    /// Changes the cluster's administrator tokens or revoked certificates.
     Administrators(AdministratorChange),
 }
 
 impl DatabaseChange {
-    /// How often a change is made anew after a conflict. In each round one of the concurrent changes succeeds.
+    /// Maximum number of attempts for a change that conflicts with concurrent ones. In each round one of them
+    /// succeeds.
     pub const ATTEMPTS: usize = 32;
 
-    /// Whether a node of a format before [`Format::ACCESS`](crate::Format::ACCESS) would drop a restriction or a label in it.
+    /// Whether the change contains a restriction or a label that a node older than
+    /// [`Format::ACCESS`](crate::Format::ACCESS) would silently drop.
     pub fn needs_access_format(&self) -> bool {
         let is_new = |user: &UserChange| !user.token.label.is_empty() || user.token.expires_ms.is_some();
         match self {
@@ -105,8 +107,8 @@ impl DatabaseChange {
         }
     }
 
-    /// The change as commands that a cluster of this format knows. Before format 5 there may be several, the one first that is
-    /// most often refused.
+    /// Translates the change into changes that a cluster of this format supports. Before format 5 there may be
+    /// several; the one most likely to be rejected comes first.
     pub fn for_format(self, format: Format) -> Vec<DatabaseChange> {
         if format >= Format::CONVERGENCE {
             return vec![self];
@@ -134,10 +136,10 @@ impl DatabaseChange {
     }
 }
 
-/// What was used of a database.
+/// The traffic of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Commands.
+    /// The number of commands.
     pub commands: u64,
     /// Bytes of commands.
     pub input_bytes: u64,
@@ -145,27 +147,28 @@ pub struct Traffic {
     pub output_bytes: u64,
 }
 
-/// A database with what it uses, over all processes.
+/// A database with its usage, summed over all processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedDatabase {
-    /// Its number.
+    /// The id of the database.
     pub id: DatabaseId,
-    /// As the map has it.
+    /// The database's entry in the cluster map.
     pub database: Database,
-    /// Connections that there are now.
+    /// Currently open connections.
     pub connections: u64,
     /// Commands in the last second.
     pub rate: u64,
-    /// Bytes of its data, counted once and not for every replica.
+    /// Bytes of data in memory, counted for one replica.
     pub memory_bytes: u64,
-    /// Bytes that one copy of it takes on disk: its keys in the last snapshots, and its commands in the logs behind those.
+    /// Bytes on disk for one replica: the database's keys in the latest snapshots, and its commands in the logs after
+    /// them.
     pub storage_bytes: u64,
-    /// Keys that it has.
+    /// The number of keys.
     pub keys: u64,
-    /// Since it was made.
+    /// Traffic since the database was created.
     pub total: Traffic,
-    /// Since midnight in UTC.
+    /// Traffic since midnight UTC.
     pub today: Traffic,
-    /// When its users were last used, in milliseconds since 1970, to the minute.
+    /// When each user was last active, in Unix milliseconds, accurate to a minute.
     pub last_used_ms: BTreeMap<Vec<u8>, u64>,
 }

@@ -1,4 +1,4 @@
-//! The cluster map: what meta decides and everybody follows.
+//! Defines the cluster map: the state that the meta group decides and that all nodes and proxies follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,9 @@ pub struct ClusterMap {
     pub cluster: ClusterId,
     /// Version of this map.
     pub epoch: Epoch,
-    /// Keys the hash by which keys are ordered inside a slot; drawn once, equal for all shards of the cluster.
+    /// Seeds the hash that orders keys within a slot. Generated once, and the same for all shards of the cluster.
     pub hash_seed: u128,
-    /// How many voters a shard is to have, nodes permitting.
+    /// The default number of voters per shard, if there are enough nodes.
     pub replication: u32,
     /// All nodes that belong to the cluster.
     pub nodes: BTreeMap<NodeId, NodeInfo>,
@@ -24,16 +24,18 @@ pub struct ClusterMap {
     pub shards: BTreeMap<ShardId, ShardInfo>,
     /// All databases.
     pub databases: BTreeMap<DatabaseId, CopyOnWrite<Database>>,
-    /// What every node can read, and so what any of them may write.
+    /// The format that every node can read, and so the newest that any node may write.
     pub format: Format,
-    /// The numbers of nodes that were taken out of the cluster. None of them comes back.
+    /// The ids of decommissioned nodes, which can never rejoin.
     pub removed: BTreeSet<NodeId>,
-    /// Processes refuse clients of other machines while the user `default` needs no password, unless they are told otherwise.
-    /// False in clusters that a version without that made: nobody who got in then is kept out.
+    /// The default of protected mode, in which processes reject remote clients while the user `default` needs no
+    /// password. False in clusters created by a version without protected mode, so that an upgrade locks no client
+    /// out.
     pub protected: bool,
     /// Tokens of administrators, and revoked certificates. Since format 5.
     pub administrators: CopyOnWrite<Administrators>,
-    /// How many nodes `join` named at `init`, until the first shards are founded; 0 afterwards. Since format 5.
+    /// The number of nodes that `join` named at `init`, until the first shards are bootstrapped; 0 afterwards. Since
+    /// format 5.
     pub expected_nodes: u32,
 }
 
@@ -43,7 +45,7 @@ impl ClusterMap {
         self.databases.get(&database)?.slots.shard_of(slot)
     }
 
-    /// The database that a user belongs to. Names of users are unique in the cluster, so the name is enough.
+    /// The database that a user belongs to. User names are unique in the cluster.
     pub fn database_of_user(&self, name: &[u8]) -> Option<DatabaseId> {
         let mut databases = self.databases.iter();
         databases.find(|(_, database)| database.users.contains_key(name)).map(|(id, _)| *id)
@@ -56,31 +58,32 @@ impl ClusterMap {
         found.map(|(id, database)| (*id, &**database))
     }
 
-    /// Whether a node is to have replicas.
+    /// Whether a node is eligible to host replicas.
     pub fn is_active(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Active)
     }
 
-    /// Whether a shard has lost all copies for good.
+    /// Whether a shard has permanently lost all its replicas.
     pub fn is_abandoned(&self, shard: ShardId) -> bool {
         self.shards.get(&shard).is_some_and(|info| info.abandoned)
     }
 
-    /// Whether a node has no part in the cluster any more, whatever its disk says: it was taken out, or declared lost.
+    /// Whether a node was decommissioned or declared lost. It is then no longer a member, regardless of the state on
+    /// its disk.
     pub fn is_decommissioned(&self, node: NodeId) -> bool {
         let lost = || self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Lost);
         self.removed.contains(&node) || lost()
     }
 }
 
-/// A node as the map knows it.
+/// A node's entry in the cluster map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
-    /// Its identity.
+    /// The node's id.
     pub id: NodeId,
     /// `host:port` of its gRPC listener. May change between restarts.
     pub address: String,
-    /// Where it stands.
+    /// The region that the node runs in.
     pub region: Region,
     /// Failure domain inside the region.
     pub zone: Zone,
@@ -88,66 +91,69 @@ pub struct NodeInfo {
     pub client_address: String,
     /// Version of the program it last started with.
     pub version: String,
-    /// Grows with every start of the node: of two addresses, that of the higher generation is the newer.
+    /// Grows with every start of the node, so that the address with the higher generation is the newer one.
     pub generation: u64,
-    /// The newest format that this program reads.
+    /// The newest format that the node's build can read.
     pub format: Format,
-    /// What the cluster's administrator wants of it.
+    /// The node's administrative state.
     pub state: NodeState,
     /// `host:port` of its named listeners as clients reach them, by name. Since format 4.
     pub listeners: BTreeMap<String, String>,
-    /// A short fingerprint of the cluster secret that it sends and is ready to require; 0 for none. Since format 5.
+    /// A short fingerprint of the cluster secret that the node sends and is ready to require; 0 for none. Since format 5.
+    ///
     pub secret: u32,
 }
 
-/// What the cluster's administrator wants of a node.
+/// The administrative state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodeState {
-    /// It has replicas.
+    /// The node hosts replicas.
     #[default]
     Active,
-    /// It gives its replicas away and stays in the cluster.
+    /// The node's replicas move to other nodes, and it stays in the cluster.
     Drained,
-    /// It gives its replicas away and is then taken out of the cluster.
+    /// The node is being decommissioned: its replicas move to other nodes, and then it is removed.
     Leaving,
-    /// It is gone for ever: nobody listens to it, and it is taken out once no group counts on it.
+    /// The node was declared permanently lost. Its messages are rejected, and it is removed once no Raft group
+    /// includes it.
     Lost,
 }
 
-/// What a replica is to its group.
+/// The role of a replica in its Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// Counts for majorities.
+    /// Counts towards the quorum.
     #[default]
     Voter,
-    /// Follows the log only.
+    /// Replicates the log but does not vote.
     Learner,
-    /// It is to open, and its group does not know it yet. Shards without read regions call this a learner, as the first
-    /// formats do.
+    /// Assigned to a node, but not yet a member of the Raft group. Shards without read regions use `Learner` for this,
+    /// as the early formats do.
     Placed,
 }
 
-/// A shard as the map knows it.
+/// A shard's entry in the cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardInfo {
-    /// Its replicas, by node. None before it is founded, and after it is abandoned.
+    /// The replicas, by node. Empty before the shard is bootstrapped and after it is abandoned.
     pub replicas: BTreeMap<NodeId, ReplicaRole>,
-    /// Who led it when meta last heard; only a hint.
+    /// The leader last reported to the meta group. Only a hint.
     pub leader_hint: Option<NodeId>,
     /// The term in which `leader_hint` leads.
     pub leader_term: u64,
-    /// The map in which it was last given a new replica.
+    /// The epoch in which the shard was last assigned a new replica.
     pub placed_at: Epoch,
-    /// Where its replicas are to be.
+    /// Where the shard's replicas should be.
     pub placement: Placement,
-    /// It is for one database alone.
+    /// The shard is reserved for one database.
     pub exclusive: bool,
-    /// All of its copies are lost. Its slots are served by nobody until an administrator accepts the loss. Since format 5.
+    /// All replicas are lost. The shard's slots are unavailable until an administrator accepts the loss. Since format 5.
+    ///
     pub abandoned: bool,
 }
 
 impl ShardInfo {
-    /// What a replica is that was placed and is not of the group yet.
+    /// The role to record for a replica that is assigned but not yet a member of the Raft group.
     pub fn role_of_placed(&self) -> ReplicaRole {
         if self.placement.read_regions.is_empty() { ReplicaRole::Learner } else { ReplicaRole::Placed }
     }

@@ -1,83 +1,84 @@
-//! Slots of databases on their way from one shard to another.
+//! Records slot migrations between shards in the cluster map.
 
 use crate::{
-    ClusterMap, Database, DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, are_all_slots, are_runs,
+    ClusterMap, Database, DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, are_all_slots, are_valid_ranges,
 };
 
-/// Where a database is served, and since which version of its slots.
+/// The shard that serves a database, and the slot version since which it does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotOwner {
-    /// The shard; [`ShardId::META`], which serves none, stands for the one that says so.
+    /// The shard. [`ShardId::META`], which serves no database, stands for the shard that reports this location.
     pub shard: ShardId,
-    /// See [`crate::Database::version`].
+    /// The slot version. See [`crate::Database::version`].
     pub version: u64,
 }
 
-/// Slots of a database that are to go to another shard.
+/// A migration of slots of one database from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMigration {
-    /// The database's version when it is over, whatever comes of it. No two moves of a database have the same.
+    /// The database's slot version after the migration ends, whether it succeeds or not. Unique among the database's
+    /// migrations.
     pub version: u64,
-    /// The shard that has them.
+    /// The source shard.
     pub from: ShardId,
-    /// The shard that is to have them.
+    /// The target shard.
     pub to: ShardId,
-    /// Which slots.
+    /// The slot ranges to migrate.
     pub runs: Vec<SlotRange>,
-    /// Nobody wants it any more. They stay where they are unless they have arrived by then.
+    /// An abort was requested. The slots stay on the source, unless the target has already taken them over.
     pub given_up: bool,
 }
 
-/// All slots there are, as a run.
+/// The range of all slots.
 pub fn all_slots() -> SlotRange {
     let last = Slot::new(SLOT_COUNT - 1).expect("there are so many");
     SlotRange { first: Slot::default(), last }
 }
 
-/// Why a database does not begin to move.
+/// Why a migration cannot be started or aborted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MigrationError {
-    /// It is on its way already.
-    #[error("the database \"{0}\" is on its way to shard {1} already")]
+    /// A migration of the database is already in progress.
+    #[error("the database \"{0}\" is already moving to shard {1}")]
     Moving(String, ShardId),
-    /// It is on several shards.
+    /// The database spans several shards, so it cannot migrate as a whole.
     #[error("the database \"{0}\" is on several shards: only one that is on a single shard can move")]
     Spread(String),
-    /// It is there.
+    /// The slots are already on the target shard.
     #[error("the database \"{0}\" is on shard {1} already")]
     Arrived(String, ShardId),
-    /// There is no such shard, or it has no data.
+    /// The target is unknown, abandoned, or the meta group.
     #[error("there is no shard {0} for data")]
     Shard(ShardId),
-    /// There is none, or none any more.
+    /// The database does not exist or was dropped.
     #[error("there is no database {0}")]
     Unknown(DatabaseId),
-    /// It stays where it is.
-    #[error("the database \"{0}\" is not on its way anywhere")]
+    /// No migration of the database is in progress.
+    #[error("the database \"{0}\" is not being moved")]
     Still(String),
-    /// These are no slots that can move together.
-    #[error("the slots of the database \"{0}\" that are to move do not have one shard")]
+    /// The slot ranges are invalid or do not belong to a single shard.
+    #[error("the slots of the database \"{0}\" that are to move must be disjoint ranges on a single shard")]
     Runs(String),
 }
 
 impl Database {
-    /// The version in which a shard has last taken over or handed on slots: commands for it are planned with that one.
+    /// The slot version at which a shard last gained or lost slots. Commands for that shard carry this version.
     pub fn version_on(&self, shard: ShardId) -> u64 {
         self.changed.get(&shard).copied().unwrap_or(self.version)
     }
 
-    /// The shards that it has slots on, or is to have.
+    /// The shards on which the database has slots, or is going to.
     pub fn uses(&self) -> impl Iterator<Item = ShardId> {
-        let target = self.moving.as_ref().map(|under_way| under_way.to);
+        let target = self.moving.as_ref().map(|in_flight| in_flight.to);
         self.slots.shards().into_iter().chain(self.next).chain(target)
     }
 
-    /// Whether a shard is to have, by this move, more than it has already.
-    pub fn joins(&self, under_way: &SlotMigration) -> bool {
-        self.slots.shards().contains(&under_way.to)
+    /// Whether the target of this migration already owns slots of the database.
+    pub fn joins(&self, in_flight: &SlotMigration) -> bool {
+        self.slots.shards().contains(&in_flight.to)
     }
 
-    /// The shard that has all of these slots.
+    /// The shard that owns all these slots, if a single one does.
     fn owner_of(&self, runs: &[SlotRange]) -> Option<ShardId> {
         let has = |(run, _): &&(SlotRange, ShardId)| runs.iter().any(|wanted| wanted.overlaps(run));
         let mut owners = self.slots.ranges().iter().filter(has).map(|(_, shard)| *shard);
@@ -85,7 +86,8 @@ impl Database {
         owners.all(|owner| owner == first).then_some(first)
     }
 
-    /// The move is over.
+    /// Updates the slot map and the versions after a migration has ended. `arrived`: the target has taken over the
+    /// slots.
     fn settle_move(&mut self, over: &SlotMigration, arrived: bool) {
         if are_all_slots(&over.runs) {
             self.changed.clear();
@@ -107,7 +109,7 @@ impl Database {
         self.reopened.retain(|shard, _| owners.contains(shard));
     }
 
-    /// Ends the move to an abandoned shard: the source serves the slots again.
+    /// Ends a migration whose target shard was abandoned. The source serves the slots again.
     pub fn cancel_move(&mut self) {
         if let Some(over) = self.moving.take() {
             self.settle_move(&over, false);
@@ -115,7 +117,7 @@ impl Database {
         }
     }
 
-    /// Gives the slots of an abandoned shard to an empty one. No move may be under way.
+    /// Reassigns the slots of an abandoned shard to an empty one. No migration may be in progress.
     pub fn replace_shard(&mut self, from: ShardId, to: ShardId) {
         let (version, runs) = (self.version + 1, self.slots.runs_of(from));
         self.settle_move(&SlotMigration { version, from, to, runs, given_up: false }, true);
@@ -124,25 +126,30 @@ impl Database {
 }
 
 impl ClusterMap {
-    /// Begins to move slots of a database to another shard: these, or all if none are named.
+    /// Starts migrating the slots in `runs` to another shard, or all slots if `runs` is empty.
     ///
     /// # Errors
-    /// If they cannot go there now, or there is no such database.
-    pub fn begin_move(&mut self, id: DatabaseId, to: ShardId, runs: &[SlotRange]) -> Result<(), MigrationError> {
+    /// Fails if there is no such database, or the slots cannot migrate to that shard now.
+    pub fn begin_move(
+        &mut self,
+        id: DatabaseId,
+        to: ShardId,
+        runs: &[SlotRange],
+    ) -> Result<(), MigrationError> {
         if to == ShardId::META || self.shards.get(&to).is_none_or(|info| info.abandoned) {
             return Err(MigrationError::Shard(to));
         }
         let known = self.databases.get_mut(&id).filter(|database| !database.dropped);
         let database = known.ok_or(MigrationError::Unknown(id))?;
         let name = || database.name.clone();
-        if let Some(under_way) = &database.moving {
-            return Err(MigrationError::Moving(name(), under_way.to));
+        if let Some(in_flight) = &database.moving {
+            return Err(MigrationError::Moving(name(), in_flight.to));
         }
         let (from, runs) = if runs.is_empty() {
             let [from] = database.slots.shards()[..] else { return Err(MigrationError::Spread(name())) };
             (from, vec![all_slots()])
         } else {
-            let from = database.owner_of(runs).filter(|_| are_runs(runs));
+            let from = database.owner_of(runs).filter(|_| are_valid_ranges(runs));
             (from.ok_or_else(|| MigrationError::Runs(name()))?, runs.to_vec())
         };
         if from == to {
@@ -153,27 +160,28 @@ impl ClusterMap {
         Ok(())
     }
 
-    /// Whether another database than this one has slots on a shard, or is on its way there.
+    /// Whether a database other than `id` has slots on a shard, or is going to.
     pub fn is_shared(&self, id: DatabaseId, shard: ShardId) -> bool {
         let mut others = self.databases.iter().filter(|(other, _)| **other != id);
         others.any(|(_, other)| other.uses().any(|used| used == shard))
     }
 
-    /// Has a move given up. Whether the slots have arrived by then the shard decides that was to have them.
+    /// Requests the abort of a migration. The target shard decides whether it has already taken over the slots.
     ///
     /// # Errors
-    /// If the database is not on its way.
+    /// Fails if there is no such database, or no migration of it is in progress.
     pub fn give_up_move(&mut self, id: DatabaseId) -> Result<(), MigrationError> {
         let database = &mut **self.databases.get_mut(&id).ok_or(MigrationError::Unknown(id))?;
-        let under_way = database.moving.as_mut().ok_or_else(|| MigrationError::Still(database.name.clone()))?;
-        under_way.given_up = true;
+        let in_flight =
+            database.moving.as_mut().ok_or_else(|| MigrationError::Still(database.name.clone()))?;
+        in_flight.given_up = true;
         Ok(())
     }
 
-    /// The shard that was to have slots has decided whether it does. Said again, it changes nothing.
+    /// Records the target shard's decision whether it has taken over the slots. Idempotent.
     pub fn end_move(&mut self, id: DatabaseId, version: u64, arrived: bool) {
         let Some(database) = self.databases.get_mut(&id) else { return };
-        if let Some(over) = database.moving.take_if(|under_way| under_way.version == version) {
+        if let Some(over) = database.moving.take_if(|in_flight| in_flight.version == version) {
             database.settle_move(&over, arrived);
         }
     }
@@ -225,7 +233,10 @@ mod tests {
             map.begin_move(DatabaseId::DEFAULT, ShardId(2), &[]),
             Err(MigrationError::Spread("default".into()))
         );
-        assert_eq!(map.begin_move(SHOP, ShardId(1), &[]), Err(MigrationError::Arrived("shop".into(), ShardId(1))));
+        assert_eq!(
+            map.begin_move(SHOP, ShardId(1), &[]),
+            Err(MigrationError::Arrived("shop".into(), ShardId(1)))
+        );
         assert_eq!(map.begin_move(SHOP, ShardId::META, &[]), Err(MigrationError::Shard(ShardId::META)));
         assert_eq!(map.begin_move(SHOP, ShardId(9), &[]), Err(MigrationError::Shard(ShardId(9))));
     }
@@ -239,9 +250,12 @@ mod tests {
         map.end_move(SHOP, 2, true);
         let shop = &map.databases[&SHOP];
         assert_eq!((&shop.slots, shop.version_on(ShardId(1)), shop.version_on(ShardId(2))), (&halves, 2, 2));
-        // They are on two shards.
+        // This range spans two shards.
         assert_eq!(map.begin_move(SHOP, ShardId(2), &[third]), Err(MigrationError::Runs("shop".into())));
-        assert_eq!(map.begin_move(SHOP, ShardId(1), &[second, second]), Err(MigrationError::Runs("shop".into())));
+        assert_eq!(
+            map.begin_move(SHOP, ShardId(1), &[second, second]),
+            Err(MigrationError::Runs("shop".into()))
+        );
         map.shards.insert(ShardId(3), ShardInfo::default());
         assert_eq!(map.begin_move(SHOP, ShardId(3), &[second]), Ok(()));
         assert!(!map.databases[&SHOP].joins(map.databases[&SHOP].moving.as_ref().expect("one")));

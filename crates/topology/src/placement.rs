@@ -1,4 +1,4 @@
-//! Where a database lives, and what it must survive.
+//! Defines placements: the regions of a database's replicas, and the failures that it must survive.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,21 +8,22 @@ use std::{
 
 use crate::{ClusterMap, NodeId, NodeState, Region, ShardId, ShardInfo};
 
-/// Voters of a shard that is to survive the loss of a zone, and of a region: in two regions two of them, in a third the last.
+/// The number of voters needed to survive the loss of a zone, and of a region (two in each of two regions, one in a
+/// third).
 const VOTERS_FOR_ZONE: u32 = 3;
 const VOTERS_FOR_REGION: u32 = 5;
-/// More voters make every write wait for more disks, and survive what nobody has seen.
+/// More voters would make every write wait for more disks, with no practical gain in fault tolerance.
 const VOTERS_MAX: u32 = 9;
-/// Regions that a shard needs to go on without one of them.
+/// The number of regions needed to keep a quorum after losing one.
 const REGIONS_TO_LOSE_ONE: usize = 3;
 
-/// What a shard survives: it goes on, and nothing is lost.
+/// The failure that a shard must survive without losing availability or data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Survive {
-    /// The loss of a node, and of a zone where the home region has three.
+    /// The loss of a node, and of a zone if the home region has three zones.
     #[default]
     Zone,
-    /// The loss of a region, the home region too. Every write waits for another region.
+    /// The loss of any region, including the home region. Every write waits for another region.
     Region,
 }
 
@@ -47,22 +48,22 @@ impl FromStr for Survive {
     }
 }
 
-/// Where the replicas of a shard are to be. Databases with equal placements can share shards.
+/// Where the replicas of a shard should be. Databases with the same placement can share shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Placement {
-    /// The region where it is written and read fastest: its leader is there. None: voters are spread over as many regions as
-    /// there are, and any of them may lead.
+    /// The region of the leader, where reads and writes are fastest. `None`: voters are spread over as many regions as
+    /// possible, and any of them may lead.
     pub home: Option<Region>,
-    /// What it survives.
+    /// The failure that the shard must survive.
     pub survive: Survive,
-    /// Regions that get a replica to read from, if they have no voter.
+    /// Regions that get a learner for follower reads, unless they have a voter.
     pub read_regions: BTreeSet<Region>,
-    /// How many nodes vote; 0: as many as are needed for what it is to survive.
+    /// The number of voters; 0: derived from `survive`.
     pub voters: u32,
 }
 
 impl Placement {
-    /// How many nodes are to vote. `usual` is the number for shards that ask for nothing.
+    /// The desired number of voters. `usual` is the cluster's default.
     pub fn voters(&self, usual: u32) -> u32 {
         match (&self.home, self.survive) {
             _ if self.voters > 0 => self.voters,
@@ -73,10 +74,10 @@ impl Placement {
         }
     }
 
-    /// Checks that it does not contradict itself. The log of the meta group may hold placements that do.
+    /// Checks that the placement does not contradict itself. The meta group's log may contain placements that do.
     ///
     /// # Errors
-    /// If it has too few voters for what it is to survive.
+    /// Fails if it has too few voters for the failure that it must survive.
     pub fn check_consistent(&self) -> Result<(), PlacementError> {
         match (self.survive, self.voters) {
             (Survive::Region, 1) => Err(PlacementError::OneVoter),
@@ -102,24 +103,26 @@ impl fmt::Display for Placement {
 /// Why a placement is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// Not something that can be survived.
-    #[error("\"{0}\" is nothing to survive, write zone or region")]
+    /// The text is neither `zone` nor `region`.
+    #[error("\"{0}\" is not a failure domain to survive: write zone or region")]
     Survive(String),
-    /// No node is there.
+    /// The region has no active node.
     #[error("there is no node in the region \"{region}\", only in {there}")]
     UnknownRegion {
-        /// The one that was asked for.
+        /// The requested region.
         region: Region,
-        /// Those with nodes.
+        /// The regions that have active nodes, separated by commas.
         there: String,
     },
-    /// With fewer than three regions the loss of one may be that of the majority.
-    #[error("to survive the loss of a region takes nodes in three regions, and there are nodes in {0} only")]
+    /// With fewer than three regions, losing one can lose the quorum.
+    #[error(
+        "surviving the loss of a region requires nodes in three regions, and there are nodes in {0} only"
+    )]
     FewRegions(String),
     /// A single copy is lost with its region.
     #[error("one voter cannot survive the loss of a region: write 3 or more voters, or 0")]
     OneVoter,
-    /// Not a number of voters.
+    /// The number of voters is even or too large.
     #[error(
         "{0} nodes cannot vote: write an odd number up to {VOTERS_MAX}, as an even one survives no more failures"
     )]
@@ -127,14 +130,15 @@ pub enum PlacementError {
 }
 
 impl ClusterMap {
-    /// The regions in which nodes take replicas.
+    /// The regions that have active nodes.
     pub fn regions(&self) -> BTreeSet<&Region> {
         let active = self.nodes.values().filter(|node| node.state == NodeState::Active);
         active.map(|node| &node.region).collect()
     }
 
-    /// How many voters a placement asks for, whether or not there are as many nodes. To survive the loss of a region it is
-    /// the largest usual number with which the nodes of this map can.
+    /// The number of voters that a placement asks for, even if there are fewer nodes. For region survival without an
+    /// explicit number, it is the largest odd number up to the default that the active nodes can host with no majority
+    /// in one region, if there is one.
     pub fn voters_for(&self, placement: &Placement) -> usize {
         let most = usize::try_from(placement.voters(self.replication)).unwrap_or(usize::MAX);
         if placement.survive != Survive::Region || placement.voters > 0 {
@@ -153,7 +157,8 @@ impl ClusterMap {
         regions.into_iter().find(|(_, there)| all - there <= all / 2)
     }
 
-    /// The same for a shard that is to survive the loss of any region.
+    /// The critical region of a shard that should survive the loss of any region but would not, with the number of
+    /// voters there.
     pub fn region_not_survived(&self, shard: &ShardInfo) -> Option<(&Region, usize)> {
         (shard.placement.survive == Survive::Region).then(|| self.critical_region(shard.voters())).flatten()
     }
@@ -166,10 +171,10 @@ impl ClusterMap {
         counts
     }
 
-    /// Checks that there are nodes for a placement.
+    /// Checks that the cluster has the nodes that a placement needs.
     ///
     /// # Errors
-    /// Says what is missing.
+    /// Fails if a named region has no active node, there are too few regions, or the number of voters is invalid.
     pub fn check_placement(&self, placement: &Placement) -> Result<(), PlacementError> {
         let regions = self.regions();
         let there = || regions.iter().map(|region| &*region.0).collect::<Vec<_>>().join(", ");
@@ -186,7 +191,7 @@ impl ClusterMap {
         Ok(())
     }
 
-    /// The shard with this placement that fewest databases share.
+    /// The shareable shard with this placement that hosts the fewest databases.
     pub fn shared_shard(&self, placement: &Placement) -> Option<ShardId> {
         let is_open =
             |shard: &ShardInfo| !shard.exclusive && !shard.abandoned && shard.placement == *placement;
@@ -194,7 +199,7 @@ impl ClusterMap {
         fits.map(|(id, _)| *id).min_by_key(|id| (self.databases_on(*id), *id))
     }
 
-    /// How many databases besides the first have slots on a shard.
+    /// The number of databases other than the default one that have slots on a shard.
     fn databases_on(&self, shard: ShardId) -> usize {
         let others = self.databases.iter().filter(|(id, _)| **id != crate::DatabaseId::DEFAULT);
         others.filter(|(_, database)| database.slots.shards().contains(&shard)).count()

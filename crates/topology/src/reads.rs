@@ -1,31 +1,31 @@
-//! How new what is read has to be.
+//! Defines read levels: the consistency that a read requires.
 
 use std::{fmt, str::FromStr, time::Duration};
 
 use crate::{ChangeDatabaseError, ClusterMap, DatabaseId, Format};
 
-/// Since this format replicas answer reads, and databases say how their users read.
+/// The first format with follower reads and a default read level per database.
 pub const READ_LEVELS: Format = Format::REGIONS;
 
-/// How new what is read has to be. All but the first may be answered by a replica near the reader.
+/// The consistency that a read requires. All levels but `Linearizable` allow a nearby replica to answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadLevel {
-    /// The newest: what was written before, by whomever, is seen.
+    /// The read sees every write that any client completed before it.
     #[default]
     Linearizable,
-    /// No older than anything that the reader has seen or written.
+    /// The read is no older than the client's own earlier reads and writes.
     Session,
-    /// What was the newest so many milliseconds ago, or later.
+    /// Bounded staleness: the read sees every write that completed at least `age_ms` ago.
     Bounded {
-        /// The age.
+        /// The maximum staleness in milliseconds.
         age_ms: u32,
     },
-    /// Any state that there was.
+    /// The read may see any past state.
     Eventual,
 }
 
 impl ReadLevel {
-    /// How old what is read may be, if that is limited.
+    /// The maximum staleness, if the level bounds it.
     pub fn max_age(self) -> Option<Duration> {
         match self {
             ReadLevel::Linearizable => Some(Duration::ZERO),
@@ -34,7 +34,7 @@ impl ReadLevel {
         }
     }
 
-    /// Its name, without the age.
+    /// The name of the level, without the staleness bound.
     pub fn name(self) -> &'static str {
         match self {
             ReadLevel::Linearizable => "linearizable",
@@ -54,17 +54,17 @@ impl fmt::Display for ReadLevel {
     }
 }
 
-/// No level is written like that.
+/// The text is not a valid read level.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{0}\" is no read level, write linearizable, session, eventual, or bounded with an age, like bounded=500ms"
+    "\"{0}\" is not a read level: write linearizable, session, eventual, or bounded with an age, like bounded=500ms"
 )]
-pub struct NoReadLevel(String);
+pub struct ParseReadLevelError(String);
 
 impl FromStr for ReadLevel {
-    type Err = NoReadLevel;
+    type Err = ParseReadLevelError;
 
-    fn from_str(text: &str) -> Result<ReadLevel, NoReadLevel> {
+    fn from_str(text: &str) -> Result<ReadLevel, ParseReadLevelError> {
         let word = text.trim().to_ascii_lowercase();
         let bounded = |age: &str| {
             let (number, unit) = match age.strip_suffix("ms") {
@@ -80,15 +80,15 @@ impl FromStr for ReadLevel {
             "eventual" => Some(ReadLevel::Eventual),
             other => other.strip_prefix("bounded=").and_then(bounded),
         }
-        .ok_or_else(|| NoReadLevel(text.to_owned()))
+        .ok_or_else(|| ParseReadLevelError(text.to_owned()))
     }
 }
 
 impl ClusterMap {
-    /// Says how the users of a database read unless they say so themselves.
+    /// Sets the default read level of a database.
     ///
     /// # Errors
-    /// If there is no such database.
+    /// Fails if there is no such database.
     pub fn set_reads(&mut self, name: &str, reads: ReadLevel) -> Result<DatabaseId, ChangeDatabaseError> {
         let found = self.database_named(name).map(|(id, _)| id);
         let id = found.ok_or_else(|| ChangeDatabaseError::Unknown(name.to_owned()))?;

@@ -1,11 +1,11 @@
-//! Something that is said of runs of slots.
+//! Provides a map from slot ranges to values, and helpers for lists of slot ranges.
 
 use crate::{SLOT_COUNT, Slot, SlotRange, all_slots};
 
-/// What is said of slots, by runs: those of which nothing is said are in none.
+/// A partial map from slots to values, stored as ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRuns<T> {
-    /// In the order of their slots. None is empty, no slot is in two, and neighbours differ.
+    /// Sorted by slot. Ranges are non-empty and disjoint, and adjacent ranges have different values.
     runs: Vec<(SlotRange, T)>,
 }
 
@@ -16,13 +16,13 @@ impl<T> Default for SlotRuns<T> {
 }
 
 impl<T: Clone + PartialEq> SlotRuns<T> {
-    /// What is said of a slot.
+    /// The value of a slot, if it has one.
     pub fn get(&self, slot: Slot) -> Option<&T> {
         let at = self.runs.partition_point(|(run, _)| run.last < slot);
         self.runs.get(at).filter(|(run, _)| run.first <= slot).map(|(_, said)| said)
     }
 
-    /// Says something of slots, in place of what was said of them.
+    /// Sets the value of these slots, replacing any earlier one.
     pub fn set(&mut self, runs: &[SlotRange], said: &T) {
         self.clear(runs);
         self.runs.extend(runs.iter().map(|run| (*run, said.clone())));
@@ -36,7 +36,7 @@ impl<T: Clone + PartialEq> SlotRuns<T> {
         });
     }
 
-    /// Nothing is said of these slots any more.
+    /// Removes the values of these slots.
     pub fn clear(&mut self, runs: &[SlotRange]) {
         for gone in runs {
             let before = std::mem::take(&mut self.runs);
@@ -51,29 +51,29 @@ impl<T: Clone + PartialEq> SlotRuns<T> {
         }
     }
 
-    /// All runs with what is said of them, in the order of their slots.
+    /// All ranges with their values, in slot order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (SlotRange, &T)> {
         self.runs.iter().map(|(run, said)| (*run, said))
     }
 
-    /// Whether nothing is said of any slot.
+    /// Whether no slot has a value.
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
 }
 
-/// Whether one of the runs has the slot.
+/// Whether one of the ranges contains the slot.
 pub fn have_slot(runs: &[SlotRange], slot: Slot) -> bool {
     runs.iter().any(|run| (run.first..=run.last).contains(&slot))
 }
 
-/// How many slots the runs have.
+/// The total number of slots in the ranges.
 pub fn slot_count(runs: &[SlotRange]) -> u16 {
     runs.iter().map(|run| run.last.number() - run.first.number() + 1).sum()
 }
 
-/// Whether these are runs of slots that can be named together: there are some, each has slots, and none has those of another.
-pub fn are_runs(runs: &[SlotRange]) -> bool {
+/// Whether this is a valid list of ranges: at least one, none empty, and no two overlapping.
+pub fn are_valid_ranges(runs: &[SlotRange]) -> bool {
     let mut sorted = runs.to_vec();
     sorted.sort_unstable_by_key(|run| run.first);
     !runs.is_empty()
@@ -81,7 +81,7 @@ pub fn are_runs(runs: &[SlotRange]) -> bool {
         && sorted.windows(2).all(|pair| pair[0].last < pair[1].first)
 }
 
-/// The slots that are in none of the runs.
+/// The slots that are in none of the ranges.
 pub fn other_slots(runs: &[SlotRange]) -> Vec<SlotRange> {
     let mut others = SlotRuns::default();
     others.set(&[all_slots()], &());
@@ -89,7 +89,7 @@ pub fn other_slots(runs: &[SlotRange]) -> Vec<SlotRange> {
     others.iter().map(|(run, ())| run).collect()
 }
 
-/// Whether runs are all slots there are.
+/// Whether the list is the single range of all slots.
 pub fn are_all_slots(runs: &[SlotRange]) -> bool {
     matches!(runs, [run] if run.first.index() == 0 && run.last.index() + 1 == usize::from(SLOT_COUNT))
 }
@@ -113,7 +113,9 @@ mod tests {
         assert_eq!(other_slots(&ends), [run(5, 8)]);
         assert_eq!(other_slots(&[run(5, 8)]), ends);
         assert_eq!(slot_count(&ends), SLOT_COUNT - 4);
-        assert!(are_runs(&ends) && !are_runs(&[run(0, 4), run(4, 5)]) && !are_runs(&[]));
+        assert!(
+            are_valid_ranges(&ends) && !are_valid_ranges(&[run(0, 4), run(4, 5)]) && !are_valid_ranges(&[])
+        );
         assert!(are_all_slots(&[all_slots()]) && !are_all_slots(&ends) && !are_all_slots(&[]));
     }
 

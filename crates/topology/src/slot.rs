@@ -1,4 +1,4 @@
-//! Keys to slots: CRC16 (XMODEM) of the key or its hash tag, modulo 16384.
+//! Maps keys to slots: CRC16 (XMODEM) of the key or its hash tag, modulo 16384.
 //!
 //! Source: Redis cluster specification, "Key distribution model" and "Hash tags".
 
@@ -12,7 +12,7 @@ pub const SLOT_COUNT: u16 = 16_384;
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot of that number, or `None` from [`SLOT_COUNT`] on.
+    /// The slot with this number, or `None` unless it is below [`SLOT_COUNT`].
     pub fn new(number: u16) -> Option<Slot> {
         (number < SLOT_COUNT).then_some(Slot(number))
     }
@@ -39,7 +39,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The slot of a key. Only what stands between the first `{` and the next `}` counts, unless that is empty.
+/// The slot of a key. If the key has a non-empty hash tag, between the first `{` and the next `}`, only the tag is
+/// hashed.
 pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hashed_part(key)) % SLOT_COUNT)
 }
@@ -55,8 +56,8 @@ pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     (length > 0).then(|| &key[open..open + length])
 }
 
-/// Whether there is a `{` at all. Most keys have none, and looking at every byte in turn would cost more than the
-/// checksum: without an early exit the compiler compares sixteen at once.
+/// Whether the key contains a `{`. Most keys do not, and a bytewise search would cost more than the checksum. Without
+/// an early exit, the compiler compares sixteen bytes at once.
 fn may_have_tag(key: &[u8]) -> bool {
     let (chunks, rest) = key.as_chunks::<16>();
     let open = |found: bool, byte: &u8| found | (*byte == b'{');
@@ -66,7 +67,8 @@ fn may_have_tag(key: &[u8]) -> bool {
 /// Bytes that [`crc16`] takes in one step.
 const STEP: usize = 8;
 
-/// What a byte contributes to the checksum when so many bytes follow it in the same step.
+/// Slicing-by-8 tables: entry `[n][byte]` is the contribution of `byte` to the checksum when `n` bytes follow it in
+/// the same step.
 const CONTRIBUTIONS: [[u16; 256]; STEP] = contributions();
 
 const fn contributions() -> [[u16; 256]; STEP] {
@@ -100,7 +102,7 @@ const fn contributions() -> [[u16; 256]; STEP] {
 /// `crc16` crate, which takes one byte at a time.
 fn crc16(bytes: &[u8]) -> u16 {
     let (front, steps) = bytes.as_rchunks::<STEP>();
-    // The checksum begins with 0, which zeroes in front do not change: they fill the first step.
+    // The initial checksum is 0 and leading zero bytes do not change it, so the first step is padded with zeroes.
     let first = match bytes.first_chunk::<STEP>() {
         _ if front.is_empty() => 0,
         Some(head) => u64::from_be_bytes(*head) >> (8 * (STEP - front.len())),

@@ -1,10 +1,10 @@
-//! Which shard owns which slot of a database.
+//! Maps each slot of a database to the shard that owns it.
 
 use std::sync::Arc;
 
-use crate::{SlotRuns, SLOT_COUNT, ShardId, Slot};
+use crate::{SLOT_COUNT, ShardId, Slot, SlotRuns};
 
-/// First and last slot of a run, both included.
+/// An inclusive range of slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotRange {
     /// First slot.
@@ -14,16 +14,17 @@ pub struct SlotRange {
 }
 
 impl SlotRange {
-    /// Whether a slot is in both.
+    /// Whether the two ranges have a slot in common.
     pub fn overlaps(&self, other: &SlotRange) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 }
 
-/// The owner of every slot of one database, as runs: a database on one shard takes a few bytes. Clones share them.
+/// The owner of every slot of one database, stored as ranges, so a database on one shard takes a few bytes. Clones
+/// share the ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMap {
-    /// In the order of their slots. They cover every slot once, and neighbours have different owners.
+    /// Sorted by slot. The ranges cover every slot once, and adjacent ranges have different owners.
     runs: Arc<[(SlotRange, ShardId)]>,
 }
 
@@ -73,7 +74,7 @@ impl SlotMap {
         SlotMap { runs: runs.into() }
     }
 
-    /// The same map, but for these slots, which another shard has.
+    /// A copy of the map in which `owner` owns these slots.
     #[must_use]
     pub fn with(&self, runs: &[SlotRange], owner: ShardId) -> SlotMap {
         let mut owners = SlotRuns::default();
@@ -93,7 +94,7 @@ impl SlotMap {
         self.runs.get(at).map(|(_, shard)| *shard)
     }
 
-    /// The runs of equal owners, in slot order.
+    /// The slot ranges with their owners, in slot order.
     pub fn ranges(&self) -> &[(SlotRange, ShardId)] {
         &self.runs
     }

@@ -1,62 +1,63 @@
-//! Users of databases: who has which rules.
+//! Stores the users of databases and their ACL rules in the cluster map.
 //!
-//! What rules mean is not looked at: categories of commands differ between versions of the program, and every replica of
-//! the map must come to the same state. A change names the revision that it was made from, so that of two changes at the
-//! same time one is refused and made anew.
+//! Rules are not interpreted here, because command categories differ between versions and every replica of the map
+//! must reach the same state. A change names the revision that it is based on, so that one of two concurrent changes
+//! is rejected and retried.
 
 use crate::{ClusterMap, Database, DatabaseId, Format};
 
-/// The user that a connection is at first. Only the first database has it.
+/// The user of a new connection. It exists only in the default database.
 pub const DEFAULT_USER: &[u8] = b"default";
-/// Bytes that the users of a database besides the first may take together: every process has them in its map.
+/// Maximum total size in bytes of the users of a database other than the default one. Every process holds them in its
+/// map.
 const USER_BYTES_MAX: usize = 256 << 10;
 
-/// The description of a credential, given when it is made. Since format 5.
+/// The metadata of a credential, set when it is created. Since format 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
-    /// Says what it is for.
+    /// Describes the purpose of the credential.
     pub label: String,
-    /// Milliseconds since 1970; unknown for users of earlier formats.
+    /// The creation time in Unix milliseconds. `None` for users created under earlier formats.
     pub created_ms: Option<u64>,
-    /// From then on it is refused, in milliseconds since 1970.
+    /// The time from which the credential is rejected, in Unix milliseconds.
     pub expires_ms: Option<u64>,
 }
 
 impl Token {
-    /// Whether it is refused at that time.
+    /// Whether the credential has expired at `now_ms`.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
     }
 }
 
-/// A user, as it is kept: what its rules mean is known to proxies only.
+/// A user as the map stores it. Only proxies interpret its rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
-    /// The epoch in which it was made. A user that was removed and made again is another.
+    /// The epoch in which the user was created. Distinguishes a recreated user from a removed one of the same name.
     pub made: u64,
-    /// The epoch in which it was last changed.
+    /// The epoch in which the user was last changed.
     pub revision: u64,
-    /// Its rules; passwords only as hashes.
+    /// The ACL rules. Passwords appear only as hashes.
     pub rules: Vec<Vec<u8>>,
-    /// Its label and times.
+    /// The label, creation time and expiry.
     pub token: Token,
 }
 
-/// What is to become of a user.
+/// A request to create, change or remove a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserChange {
-    /// Its name.
+    /// The name of the user.
     pub name: Vec<u8>,
-    /// The revision that it has before; 0: there is no such user.
+    /// The expected current revision; 0: the user must not exist.
     pub revision: u64,
-    /// Its rules afterwards; none: it is removed.
+    /// The new rules. `None` removes the user.
     pub rules: Option<Vec<Vec<u8>>>,
-    /// Counts only if the user is made.
+    /// Used only if the change creates the user.
     pub token: Token,
 }
 
 impl UserChange {
-    /// Removes a user.
+    /// The change that removes a user.
     pub fn removal(name: &[u8], user: &User) -> UserChange {
         UserChange { name: name.to_vec(), revision: user.revision, rules: None, token: Token::default() }
     }
@@ -67,13 +68,13 @@ fn bytes_of(name: &[u8], rules: &[Vec<u8>]) -> usize {
 }
 
 impl Database {
-    /// The bytes that its users count for.
+    /// The size of the database's users in bytes, as counted against the limit.
     pub fn user_bytes(&self) -> usize {
         self.users.iter().map(|(name, user)| bytes_of(name, &user.rules)).sum()
     }
 }
 
-/// Why no user was changed.
+/// Why a change of users was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeUsersError {
     /// There is no such database.
@@ -83,9 +84,9 @@ pub enum ChangeUsersError {
     #[error("there is a user of that name already: names of users are unique in the cluster")]
     Taken,
     /// One of the users does not have the revision that was expected.
-    #[error("a user was changed by somebody else meanwhile")]
+    #[error("a user was changed concurrently")]
     Changed,
-    /// A database besides the first wants a user `default`.
+    /// Only the default database may have a user named `default`.
     #[error("the name \"default\" is taken: names of users are unique in the cluster")]
     Reserved,
     /// Without the user `default` the cluster would lose its password.
@@ -93,16 +94,17 @@ pub enum ChangeUsersError {
         "the user \"default\" cannot be removed: change its password, or switch it off with ACL SETUSER default off"
     )]
     Default,
-    /// The users of the database would take too much room.
+    /// The users of the database would exceed the size limit.
     #[error("max size of the users of a database exceeded. Limit: {USER_BYTES_MAX} bytes")]
     TooLarge,
 }
 
 impl ClusterMap {
-    /// Checks the names and the size of a change. The log does so itself from format 5 on.
+    /// Checks the user names and the resulting size of a change. From format 5 on, this also runs when the change is
+    /// applied from the log.
     ///
     /// # Errors
-    /// If the change is refused whatever the revisions are.
+    /// Fails if the change would be rejected regardless of revisions.
     pub fn check_users(&self, id: DatabaseId, changes: &[UserChange]) -> Result<(), ChangeUsersError> {
         let database = self.databases.get(&id).filter(|database| !database.dropped);
         let database = database.ok_or(ChangeUsersError::UnknownDatabase)?;
@@ -124,11 +126,11 @@ impl ClusterMap {
         if !is_first && after > before.max(USER_BYTES_MAX) { Err(ChangeUsersError::TooLarge) } else { Ok(()) }
     }
 
-    /// Changes, makes and removes users of a database: all that are named, or none. They get the epoch after the map's
-    /// own.
+    /// Atomically creates, changes and removes users of a database. Their new revision is the map's next epoch.
     ///
     /// # Errors
-    /// If there is no such database, a user is not as it was expected to be, or another database has a user of its name.
+    /// Fails if there is no such database, a user's revision is not the expected one, or another database has a user
+    /// of the same name. From format 5 on, also if `check_users` fails.
     pub fn change_users(
         &mut self,
         database: DatabaseId,
@@ -140,7 +142,7 @@ impl ClusterMap {
         let epoch = self.epoch.0 + 1;
         let elsewhere =
             |change: &UserChange| self.database_of_user(&change.name).is_some_and(|found| found != database);
-        // A cluster with one database need not look.
+        // With a single database, names cannot conflict.
         if self.databases.len() > 1
             && changes.iter().any(|change| change.rules.is_some() && elsewhere(change))
         {

@@ -15,7 +15,7 @@ use super::{
 /// First byte of a reply that has this before it.
 const MARK: u8 = 2;
 /// So many different ones are told of one command at most.
-const TOLD_MAX: usize = 64;
+const REPORTED_MAX: usize = 64;
 /// Of what was executed so many bytes are told, about: whoever looks on needs no more.
 const EXECUTED_BYTES: usize = 1 << 20;
 /// Stands for a call that was executed.
@@ -47,7 +47,7 @@ impl ScriptReport {
         let known = self.refused.iter().position(|known| known.0 == reason && known.1 == object);
         if let Some(known) = known {
             self.refused[known].2 = self.refused[known].2.saturating_add(count);
-        } else if self.refused.len() < TOLD_MAX {
+        } else if self.refused.len() < REPORTED_MAX {
             self.refused.push((reason, object, count));
         }
     }
@@ -64,7 +64,7 @@ impl ScriptReport {
     pub fn add_errors(&mut self, code: &str, count: u32) {
         if let Some(known) = self.errors.get_mut(code) {
             *known = known.saturating_add(count);
-        } else if self.errors.len() < TOLD_MAX {
+        } else if self.errors.len() < REPORTED_MAX {
             self.errors.insert(code.to_owned(), count);
         }
     }
@@ -121,7 +121,7 @@ impl ScriptReport {
     pub fn split(reply: &[u8]) -> Option<(ScriptReport, &[u8])> {
         let mut rest = reply.strip_prefix(&[MARK])?;
         let mut body = take(&mut rest)?;
-        let mut told = ScriptReport { user: take(&mut body)?.to_vec(), ..ScriptReport::default() };
+        let mut report = ScriptReport { user: take(&mut body)?.to_vec(), ..ScriptReport::default() };
         while !body.is_empty() {
             let kind = take_byte(&mut body)?;
             let (count, mut object) = (take_count(&mut body)?, take(&mut body)?);
@@ -134,18 +134,18 @@ impl ScriptReport {
                     while !object.is_empty() {
                         words.push(take(&mut object)?);
                     }
-                    told.add_executed(u8::try_from(count).ok()?, &words);
+                    report.add_executed(u8::try_from(count).ok()?, &words);
                     continue;
                 }
                 FAILED => {
-                    told.add_errors(std::str::from_utf8(object).ok()?, u32::try_from(count).ok()?);
+                    report.add_errors(std::str::from_utf8(object).ok()?, u32::try_from(count).ok()?);
                     continue;
                 }
                 _ => return None,
             };
-            told.refused.push((reason, object.to_vec(), u32::try_from(count).ok()?));
+            report.refused.push((reason, object.to_vec(), u32::try_from(count).ok()?));
         }
-        Some((told, rest))
+        Some((report, rest))
     }
 }
 
@@ -155,25 +155,25 @@ mod tests {
 
     #[test]
     fn what_is_told_comes_off_the_reply_again() {
-        let mut told = ScriptReport::default();
-        told.add(b"bob", Refused::Key, b"k".to_vec(), 1);
-        told.add(b"bob", Refused::Key, b"k".to_vec(), 1);
-        told.add(b"bob", Refused::Command, b"get".to_vec(), 1);
-        told.add_executed(3, &[b"SET", b"k", b""]);
-        told.add_errors("WRONGTYPE", 2);
-        let reply = [told.encode(), b"+OK\r\n".to_vec()].concat();
-        assert_eq!(ScriptReport::split(&reply), Some((told.clone(), &b"+OK\r\n"[..])));
-        assert_eq!(told.refused[0].2, 2);
+        let mut report = ScriptReport::default();
+        report.add(b"bob", Refused::Key, b"k".to_vec(), 1);
+        report.add(b"bob", Refused::Key, b"k".to_vec(), 1);
+        report.add(b"bob", Refused::Command, b"get".to_vec(), 1);
+        report.add_executed(3, &[b"SET", b"k", b""]);
+        report.add_errors("WRONGTYPE", 2);
+        let reply = [report.encode(), b"+OK\r\n".to_vec()].concat();
+        assert_eq!(ScriptReport::split(&reply), Some((report.clone(), &b"+OK\r\n"[..])));
+        assert_eq!(report.refused[0].2, 2);
         assert_eq!(ScriptReport::split(b"+OK\r\n"), None);
         for cut in 1..reply.len() - 5 {
             assert_eq!(ScriptReport::split(&reply[..cut]), None);
         }
         for number in 0..200 {
-            told.add(b"bob", Refused::Channel, vec![number], 1);
+            report.add(b"bob", Refused::Channel, vec![number], 1);
         }
-        assert_eq!(told.refused.len(), TOLD_MAX);
+        assert_eq!(report.refused.len(), REPORTED_MAX);
         let long = vec![b'x'; EXECUTED_BYTES / 2];
-        (0..3).for_each(|_| told.add_executed(0, &[b"SET", b"k", &long]));
-        assert_eq!(told.executed.len(), 2);
+        (0..3).for_each(|_| report.add_executed(0, &[b"SET", b"k", &long]));
+        assert_eq!(report.executed.len(), 2);
     }
 }

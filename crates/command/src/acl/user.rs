@@ -290,15 +290,15 @@ pub(super) fn check<'a>(
     steps: &mut Steps,
 ) -> Result<(), Denial> {
     let mut keys = Keys::new(caller);
-    let mut told = Denial { reason: Refused::Command, at: 0 };
+    let mut strongest = Denial { reason: Refused::Command, at: 0 };
     for selector in selectors {
         match selector.check(command, words, name, &mut keys, steps) {
             Ok(()) => return Ok(()),
             Err(denial) if steps.is_exhausted() => return Err(denial),
-            Err(denial) => told = told.max(denial),
+            Err(denial) => strongest = strongest.max(denial),
         }
     }
-    Err(told)
+    Err(strongest)
 }
 
 /// Whether one of the selectors permits a call and the reading of all keys.

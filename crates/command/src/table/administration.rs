@@ -279,7 +279,8 @@ pub(super) const ACL_GENPASS: Row = Row::local("ACL|GENPASS", Server, AtLeast(2)
     .doc("6.0.0", "Generates a password.", "O(1)");
 
 /// What is not in Redis, but in Upstash's.
-const TOKENS: &str = "Redis does not have it. [Tokens](http-api.md#authentication) are for clients over HTTP.";
+const TOKENS: &str =
+    "Redis does not have it. [Tokens](http-api.md#authentication) are for clients over HTTP.";
 
 pub(super) const ACL_RESTTOKEN: Row = Row::local("ACL|RESTTOKEN", Server, Exactly(4))
     .flags(USERS.union(Flags::ADMIN))

@@ -8,8 +8,7 @@ use crate::{
 };
 
 /// Where the settings are listed.
-const SETTINGS: &str =
-    "[`settings.md`](settings.md) lists the settings, and which of them have no effect.";
+const SETTINGS: &str = "[`settings.md`](settings.md) lists the settings, and which of them have no effect.";
 const ADMIN: Flags = Flags::ANYTIME.union(Flags::NOSCRIPT).union(Flags::ADMIN);
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const NAMES: &[Arg] = &[Arg::string("command-name").optional().multiple()];

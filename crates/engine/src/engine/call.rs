@@ -55,12 +55,12 @@ pub(super) fn execute(
 }
 
 /// Puts what was refused to scripts before the reply, whose length stands at `start`.
-pub(super) fn tell(told: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
-    if told.is_empty() {
+pub(super) fn tell(report: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
+    if report.is_empty() {
         return;
     }
     let at = start + 4;
-    replies.splice(at..at, told.encode());
+    replies.splice(at..at, report.encode());
     let length = u32::try_from(replies.len() - at).expect("replies are bounded");
     replies[start..at].copy_from_slice(&length.to_le_bytes());
 }

@@ -140,7 +140,10 @@ mod tests {
         assert_eq!(effort(&engine, C::Bitcount, &[b"short"]), ExpectedCost::Short);
         assert_eq!(effort(&engine, C::Bitcount, &[b"long"]), ExpectedCost::Long);
         assert_eq!(effort(&engine, C::Eval, &[b"return 1", b"0"]), ExpectedCost::Script);
-        assert_eq!(effort(&engine, C::ExecuteAll, &[b"", &record(C::Bitcount, &[b"long"])]), ExpectedCost::Long);
+        assert_eq!(
+            effort(&engine, C::ExecuteAll, &[b"", &record(C::Bitcount, &[b"long"])]),
+            ExpectedCost::Long
+        );
         let once: [&[u8]; 3] = [b"key", b"", &record(C::Bitcount, &[b"long"])];
         assert_eq!(effort(&engine, C::ExecuteOnce, &once), ExpectedCost::Long);
         assert_eq!(effort(&engine, C::Keys, &[b"*"]), ExpectedCost::Short);

@@ -8,7 +8,7 @@ use super::Engine;
 use crate::{
     digest::Digest,
     entry::FORMAT_OF_OWNERSHIP,
-    keyspace::{Keyspace, DB_COUNT},
+    keyspace::{DB_COUNT, Keyspace},
     rdb,
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
 };
@@ -144,7 +144,11 @@ impl Engine {
     ///
     /// # Errors
     /// If this engine has no such copy.
-    pub fn copied(&mut self, copying: &ExportHandle, budget: usize) -> Result<Option<ExportChunk>, ExportLost> {
+    pub fn copied(
+        &mut self,
+        copying: &ExportHandle,
+        budget: usize,
+    ) -> Result<Option<ExportChunk>, ExportLost> {
         let walk = self.store.shared.walks.get(copying.number).ok_or(ExportLost)?;
         let chunk = walk.chunk(&self.store.databases, budget);
         Ok(chunk.map(|chunk| ExportChunk {

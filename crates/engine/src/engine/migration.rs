@@ -1,12 +1,12 @@
 //! What leaders ask about slots on their way to another shard.
 
-use meridian_topology::{DatabaseId, Slot, SlotRange, SlotOwner};
+use meridian_topology::{DatabaseId, Slot, SlotOwner, SlotRange};
 
 use super::{Engine, redirect};
 use crate::{
     entry::FORMAT_OF_OWNERSHIP,
     keyspace::DB_COUNT,
-    migration::{MigrationChunk, NoSuchMove, HostingState},
+    migration::{HostingState, MigrationChunk, NoSuchMove},
 };
 
 /// What has become of a move in the log of the shard that is to have the slots.

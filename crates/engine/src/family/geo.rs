@@ -18,7 +18,7 @@ use meridian_command::{
     number::{parse_f64, shortest},
 };
 
-use grid::{LATITUDE_MAX, LONGITUDE_MAX, Coordinates};
+use grid::{Coordinates, LATITUDE_MAX, LONGITUDE_MAX};
 
 /// Metres in a unit.
 fn unit(name: &[u8]) -> Result<f64, ReplyError> {

@@ -2,13 +2,15 @@
 //! [`crate::migration`].
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
-use meridian_topology::{SlotRange, SlotOwner, all_slots, are_runs};
+use meridian_topology::{SlotOwner, SlotRange, all_slots, are_valid_ranges};
 
 use super::Outcome;
 use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
-    migration::{ChangeLog, SlotHold, Home, Importing, MigrationOrder, Position, MigrationTail, HostingState, items},
+    migration::{
+        ChangeLog, Home, HostingState, Importing, MigrationOrder, MigrationTail, Position, SlotHold, items,
+    },
     snapshot::Input,
 };
 
@@ -105,7 +107,7 @@ fn malformed(_: CorruptSnapshot) -> ReplyError {
 }
 
 fn check_runs(runs: &[SlotRange]) -> Outcome {
-    if are_runs(runs) { Ok(()) } else { Err(RUNS) }
+    if are_valid_ranges(runs) { Ok(()) } else { Err(RUNS) }
 }
 
 /// The shard has nothing of the database yet.
@@ -211,7 +213,9 @@ fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
 
 fn lend(home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outcome {
     match &mut home.standing {
-        HostingState::Migrating(lend) | HostingState::Closed(lend) if lend.to == to => lend.forget_before(have),
+        HostingState::Migrating(lend) | HostingState::Closed(lend) if lend.to == to => {
+            lend.forget_before(have)
+        }
         HostingState::Here | HostingState::Migrating(_) if to.version > home.last => {
             home.standing = HostingState::Migrating(Box::new(ChangeLog::new(to, runs)));
         }

@@ -1,6 +1,6 @@
 //! The place of a blocked client among those that wait for a key, which it keeps when it has to block again on another shard.
 //!
-//! A shard gives the proxy a record to send again should it lose sight of the client. Since format 5 that record holds the
+//! A shard gives the proxy a record to resend if the shard forgets the client. Since format 5 that record holds the
 //! rank. It has the form of a command under an empty idempotency key, which no client can give: so proxies of all versions
 //! find the keys in it.
 

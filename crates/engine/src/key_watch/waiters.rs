@@ -296,7 +296,7 @@ impl Waiters {
         Some(waiter)
     }
 
-    /// Nobody waits in a database any more. Whoever asks learns that the shard has lost sight of the client.
+    /// Removes all blocked clients of a database. A later poll for one of them reports it as unknown.
     pub(crate) fn end_all(&mut self, database: u32) {
         let numbers = self.known.iter().filter(|(_, waiter)| waiter.database == database);
         for number in numbers.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -447,7 +447,7 @@ impl Waiters {
 }
 
 /// The reply that says that the client waits: who it is, for how long, what it gets then, and the record to send again should
-/// the shard lose sight of it.
+/// the shard forget it.
 pub(crate) fn parked_reply(waiter: &Waiter, timeout_ms: u64, reply: &mut Vec<u8>) {
     reply.extend_from_slice(&[PARKED, waiter.empty as u8]);
     for number in [waiter.origin.session, waiter.origin.sequence, timeout_ms] {

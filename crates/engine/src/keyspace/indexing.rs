@@ -1,6 +1,6 @@
 //! Keeps the indexes of what falls due in step with the keys.
 
-use super::{Due, Dues, ExpiryIndex, Keyspace, KeyLocation, StoreContext, Table, dues};
+use super::{Due, Dues, ExpiryIndex, KeyLocation, Keyspace, StoreContext, Table, dues};
 
 impl StoreContext {
     /// Enters when a record falls due.

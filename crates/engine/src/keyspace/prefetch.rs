@@ -9,7 +9,7 @@ use std::hint::black_box;
 
 use smallvec::SmallVec;
 
-use super::{Keyspace, KeyLocation, Placing, Record};
+use super::{KeyLocation, Keyspace, Placing, Record};
 
 /// So many keys of a batch are looked at: more might push each other out of the second-level cache again.
 const KEYS: usize = 512;

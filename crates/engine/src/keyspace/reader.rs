@@ -14,7 +14,10 @@ use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport};
 use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Slot, have_slot};
 
-use super::{Access, Database, Keyspace, OwnSettings, KeyLocation, Position, Record, StoreContext, Table, prefetch_keys};
+use super::{
+    Access, Database, KeyLocation, Keyspace, OwnSettings, Position, Record, StoreContext, Table,
+    prefetch_keys,
+};
 use crate::{
     budget::Meter,
     effect::{Effect, EventClass, KeyAt, is_wanted},
@@ -46,7 +49,7 @@ pub(crate) struct Reader<'a> {
     /// Keys that were looked up and not there, if somebody wants to hear of that.
     misses: RefCell<Vec<Effect>>,
     /// What was refused to scripts of the command under way.
-    told: RefCell<ScriptReport>,
+    report: RefCell<ScriptReport>,
     /// Somebody has ended a script.
     killed: Cell<bool>,
 }
@@ -80,7 +83,7 @@ impl<'a> Reader<'a> {
             replaces_log: false,
             untouched: false,
             misses: RefCell::default(),
-            told: RefCell::default(),
+            report: RefCell::default(),
             killed: Cell::new(false),
         }
     }
@@ -108,13 +111,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Notes what was refused to a script.
-    pub(crate) fn tell(&self, told: ScriptReport) {
-        self.told.borrow_mut().merge(told);
+    pub(crate) fn tell(&self, report: ScriptReport) {
+        self.report.borrow_mut().merge(report);
     }
 
     /// Takes what was refused to scripts.
     pub(crate) fn take_script_report(&self) -> ScriptReport {
-        self.told.take()
+        self.report.take()
     }
 
     /// Reads another numbered database from now on.

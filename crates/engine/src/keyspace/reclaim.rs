@@ -7,7 +7,8 @@ use meridian_topology::DatabaseId;
 use smallvec::SmallVec;
 
 use super::{
-    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Record, StoreContext, Store, dues, prefetch::look_at,
+    Counts, Database, Due, KEYS, Keyspace, PARTS, Position, Record, Store, StoreContext, dues,
+    prefetch::look_at,
 };
 use crate::{
     effect::{Effect, EventClass, KeyAt},

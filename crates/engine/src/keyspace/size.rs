@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::DatabaseId;
 
-use super::{Database, Fill, DB_COUNT, StoreContext, Store};
+use super::{DB_COUNT, Database, Fill, Store, StoreContext};
 use crate::{local::Local, scripts::DatabaseScripts};
 
 /// What a database holds, or several.

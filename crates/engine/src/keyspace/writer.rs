@@ -14,8 +14,8 @@ use meridian_command::{ReplyError, acl::ScriptReport};
 use meridian_topology::DatabaseId;
 
 use super::{
-    Access, Database, Due, Dues, Fill, KEYS, Keyspace, OwnSettings, PARTS, KeyLocation, Position, Reader, Record,
-    StoreContext, dues, reclaim::drop_due,
+    Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Position, Reader,
+    Record, StoreContext, dues, reclaim::drop_due,
 };
 use crate::{
     budget::Meter,
@@ -68,7 +68,7 @@ pub(crate) struct Writer<'a> {
     access: Arc<Access>,
     uses: Uses,
     /// What was refused to scripts of the command under way.
-    told: ScriptReport,
+    report: ScriptReport,
 }
 
 impl<'a> Writer<'a> {
@@ -91,18 +91,18 @@ impl<'a> Writer<'a> {
             meter,
             access,
             uses: Uses::default(),
-            told: ScriptReport::default(),
+            report: ScriptReport::default(),
         }
     }
 
     /// Notes what was refused to a script.
-    pub(crate) fn tell(&mut self, told: ScriptReport) {
-        self.told.merge(told);
+    pub(crate) fn tell(&mut self, report: ScriptReport) {
+        self.report.merge(report);
     }
 
     /// Takes what was refused to scripts.
     pub(crate) fn take_script_report(&mut self) -> ScriptReport {
-        std::mem::take(&mut self.told)
+        std::mem::take(&mut self.report)
     }
 
     /// Works on another numbered database from now on.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_topology::{Slot, SlotRange, SlotOwner, are_all_slots, have_slot};
+use meridian_topology::{Slot, SlotOwner, SlotRange, are_all_slots, have_slot};
 
 use super::order::shard;
 use crate::{

@@ -7,7 +7,7 @@ use meridian_command::{
     wire::{Record, Records},
 };
 use meridian_topology::{
-    SlotRuns, SLOT_COUNT, ShardId, Slot, SlotRange, SlotOwner, all_slots, are_all_slots, have_slot,
+    SLOT_COUNT, ShardId, Slot, SlotOwner, SlotRange, SlotRuns, all_slots, are_all_slots, have_slot,
     other_slots, slot_of,
 };
 
@@ -100,7 +100,8 @@ impl Home {
 
     /// Whether the log has had to do with a move by which slots come, or has decided about it already.
     pub(crate) fn knows(&self, version: u64) -> bool {
-        let is_coming = matches!(&self.standing, HostingState::Importing(coming) if coming.version == version);
+        let is_coming =
+            matches!(&self.standing, HostingState::Importing(coming) if coming.version == version);
         is_coming || version <= self.last
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_topology::{ShardId, SlotRange, SlotOwner, are_all_slots};
+use meridian_topology::{ShardId, SlotOwner, SlotRange, are_all_slots};
 
 use super::order::shard;
 use crate::{

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use meridian_topology::{Slot, SlotRange, have_slot};
 
-use super::{Change, ChangeLog, Position, HostingState, items};
+use super::{Change, ChangeLog, HostingState, Position, items};
 use crate::{
     idempotency::IdempotencyRecords,
-    keyspace::{Database, Keyspace, KeyLocation, Record, Store},
+    keyspace::{Database, KeyLocation, Keyspace, Record, Store},
     local::{Footprint, Local},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
@@ -141,7 +141,12 @@ pub(crate) fn memory_left(database: &Database, lend: &ChangeLog, have: u64) -> u
 }
 
 /// The records of a place.
-fn at(database: &Database, db_index: u8, slot: u16, hash: u32) -> impl Iterator<Item = (KeyLocation, &Record)> {
+fn at(
+    database: &Database,
+    db_index: u8,
+    slot: u16,
+    hash: u32,
+) -> impl Iterator<Item = (KeyLocation, &Record)> {
     let slot = Slot::new(slot);
     let table = slot.and_then(|slot| database.keyspace(db_index)?.table(slot));
     let place = KeyLocation { slot: slot.unwrap_or_default(), hash };

@@ -132,7 +132,9 @@ impl Iterator for Export {
             ExportCursor::Element(cursor) => {
                 self.value.visit(cursor, |element| self.put(&mut out, element)).map(ExportCursor::Element)
             }
-            ExportCursor::Entry(from) => self.put_entries(&mut out, self.value.stream()?, from).map(ExportCursor::Entry),
+            ExportCursor::Entry(from) => {
+                self.put_entries(&mut out, self.value.stream()?, from).map(ExportCursor::Entry)
+            }
         };
         Some(out)
     }

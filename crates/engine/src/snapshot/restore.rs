@@ -12,7 +12,7 @@ use crate::{
     budget::throttle::Throttle,
     chain::Chain,
     key_watch::KeyWatch,
-    keyspace::{Database, DB_COUNT, Store},
+    keyspace::{DB_COUNT, Database, Store},
     scripts::Scripts,
     session::Sessions,
     verdict::Verdict,

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     idempotency::RecordsSnapshot,
-    keyspace::{Database, Keyspace, DB_COUNT, KeyLocation, StoreContext, Store, Table},
+    keyspace::{DB_COUNT, Database, KeyLocation, Keyspace, Store, StoreContext, Table},
     session::Sessions,
     value::{Cursor, Frozen},
 };
@@ -198,7 +198,13 @@ impl Walk {
     }
 
     /// Must be called before the keys of a place change, with the table they are in.
-    pub(crate) fn before_write(&mut self, database: u32, db_index: u8, place: KeyLocation, table: Option<&Table>) {
+    pub(crate) fn before_write(
+        &mut self,
+        database: u32,
+        db_index: u8,
+        place: KeyLocation,
+        table: Option<&Table>,
+    ) {
         if self.only.is_some_and(|only| only != database) {
             return;
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::Protocol;
-use meridian_engine::{ExportChunk, ExportLost, ExportHandle, Engine, RdbFile, RdbItem, SectionResult};
+use meridian_engine::{Engine, ExportChunk, ExportHandle, ExportLost, RdbFile, RdbItem, SectionResult};
 use meridian_topology::{DatabaseId, Slot, slot_of};
 
 use crate::support::{apply, call_in, entry, unframed, words};

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    ImportState, Engine, MoveAnswer, MoveOrder, ReadError, SectionResult, Waiting,
+    Engine, ImportState, MoveAnswer, MoveOrder, ReadError, SectionResult, Waiting,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
-    DatabaseId, Format, ShardId, SlotMap, SlotRange, SlotOwner, all_slots, have_slot, slot_of,
+    DatabaseId, Format, ShardId, SlotMap, SlotOwner, SlotRange, all_slots, have_slot, slot_of,
 };
 use proptest::prelude::*;
 

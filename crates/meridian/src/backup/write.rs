@@ -25,7 +25,7 @@ use crate::failure::Failure;
 const PART_BYTES: usize = 1 << 20;
 const PART_KEYS: u32 = 500;
 /// How many of them wait for their replies.
-const UNDER_WAY: usize = 8;
+const IN_FLIGHT: usize = 8;
 /// How long a shard may take no writes.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause before something is sent again.
@@ -53,7 +53,7 @@ pub(super) struct Writer<'r> {
     /// What is gathered for each shard, and with which version of its slots that was planned: they may move meanwhile, and then
     /// the shard has to be told that these keys were for it before.
     parts: BTreeMap<Way, Part>,
-    under_way: FuturesUnordered<BoxFuture<'r, Result<(), Failure>>>,
+    in_flight: FuturesUnordered<BoxFuture<'r, Result<(), Failure>>>,
     /// The large key that is being built.
     staged: Option<Staged>,
     pub(super) written: Written,
@@ -93,7 +93,7 @@ impl<'r> Writer<'r> {
             database,
             db_index: 0,
             parts: BTreeMap::new(),
-            under_way: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
             staged: None,
             written: Written::default(),
         }
@@ -205,7 +205,7 @@ impl<'r> Writer<'r> {
         for way in ways {
             self.send(way).await?;
         }
-        while let Some(answered) = self.under_way.next().await {
+        while let Some(answered) = self.in_flight.next().await {
             answered?;
         }
         Ok(())
@@ -213,10 +213,10 @@ impl<'r> Writer<'r> {
 
     async fn send(&mut self, way: Way) -> Result<(), Failure> {
         let Some(part) = self.parts.remove(&way) else { return Ok(()) };
-        while self.under_way.len() >= UNDER_WAY {
-            self.under_way.next().await.transpose()?;
+        while self.in_flight.len() >= IN_FLIGHT {
+            self.in_flight.next().await.transpose()?;
         }
-        self.under_way.push(Box::pin(write(self.router, self.database, way.1, part)));
+        self.in_flight.push(Box::pin(write(self.router, self.database, way.1, part)));
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Databases as people and programs read them.
 
 use meridian_command::quotes::printable;
-use meridian_topology::{ClusterMap, Database, ListedDatabase, SlotMigration, SLOT_COUNT, slot_count};
+use meridian_topology::{ClusterMap, Database, ListedDatabase, SLOT_COUNT, SlotMigration, slot_count};
 use tabled::builder::Builder;
 
 use crate::{

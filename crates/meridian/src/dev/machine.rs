@@ -12,7 +12,7 @@ use std::{
 
 use meridian_audit::Audit;
 use meridian_node::{
-    Breakable, ClientListeners, LogLimits, Member, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER,
+    ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER,
     Secrets, StopOrder,
 };
 use meridian_proxy::Settings as ClientSettings;
@@ -20,7 +20,7 @@ use meridian_raft::Timing;
 use meridian_router::local::Replicas;
 use meridian_rt::{
     disk::{RealDisk, SlowDisk},
-    net::{Partitions, Dialer, TcpListener},
+    net::{Dialer, Partitions, TcpListener},
 };
 use meridian_topology::{Region, Zone};
 use tokio::sync::watch;
@@ -118,7 +118,7 @@ impl Machine {
             replace_after: Some(REPLACE_AFTER),
             rebalance_after: Some(REBALANCE_AFTER),
             audit: self.place.audit.clone(),
-            drills: Some(Breakable { cuts, disk, stop: Arc::new(stop), by_setting: false }),
+            drills: Some(FaultHooks { cuts, disk, stop: Arc::new(stop), by_setting: false }),
         };
         let node = Node::start(options, listener).await.map_err(Failure::usage)?;
         self.place.telemetry.watch_node(node.observer());

@@ -24,7 +24,7 @@ pub(super) fn let_in(shared: &Shared, secret: &str) -> Result<[Option<String>; 2
         let password = hex(&Sha256::digest(format!("meridian dev {user} {secret}"))[..16]);
         let secret_rule = format!(">{password}");
         let rules = [&["on", &secret_rule], access.rules()].concat();
-        let is_known = shared.add_own_user(user, &rules).map_err(|error| Failure::running(error.text()))?;
+        let is_known = shared.add_local_user(user, &rules).map_err(|error| Failure::running(error.text()))?;
         *shown = is_known.then(|| token::encode(user, &password));
     }
     Ok(tokens)

@@ -39,5 +39,5 @@ fn is_settled(map: &ClusterMap, leaders: &BTreeMap<ShardId, NodeId>, nodes: usiz
         && map.shards.len() > 1
         && leaders.len() == map.shards.len()
         && map.shards.iter().all(known)
-        && plan::is_carried_out(map)
+        && plan::is_converged(map)
 }

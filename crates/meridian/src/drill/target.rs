@@ -63,7 +63,7 @@ pub(super) fn find(
             Ok(one(node, format!("node {node}")))
         }
         Kind::RegionLoss => {
-            let own = || Ok(region_of(leader(first)?).unwrap_or_default());
+            let own = || Ok::<_, Failure>(region_of(leader(first)?).unwrap_or_default());
             region(map, &wanted.map_or_else(own, |wanted| Ok(wanted.to_owned()))?)
         }
         Kind::Partition | Kind::SlowDisk => match wanted {

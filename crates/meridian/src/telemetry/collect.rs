@@ -62,7 +62,7 @@ pub(super) fn clients(samples: &mut Samples, shared: &Shared) {
             samples.add(Metric::FailedCommands, &labels, command.failed);
             samples.add(Metric::RejectedCommands, &labels, command.rejected);
         }
-        for reads in &database.near_reads {
+        for reads in &database.follower_reads {
             for (answered_by, count) in [("near", reads.near), ("leader", reads.forwarded)] {
                 if count > 0 {
                     samples.add(Metric::NearReads, &[name, &reads.level, &answered_by], count);
@@ -77,12 +77,12 @@ pub(super) fn clients(samples: &mut Samples, shared: &Shared) {
         samples.add(Metric::Errors, &[&database, &code], 0);
     }
     latency(samples, &databases);
-    near_ages(samples, &databases);
+    follower_read_staleness(samples, &databases);
 }
 
-fn near_ages(samples: &mut Samples, databases: &[DatabaseMetrics]) {
+fn follower_read_staleness(samples: &mut Samples, databases: &[DatabaseMetrics]) {
     let mut all = (0, vec![0; LATENCY_LIMITS.len() + 1]);
-    for (micros, counts) in databases.iter().map(|database| &database.near_ages) {
+    for (micros, counts) in databases.iter().map(|database| &database.follower_read_staleness) {
         all.0 += micros;
         all.1.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
@@ -155,11 +155,11 @@ pub(super) fn node(samples: &mut Samples, observer: &Observer) {
     let map = map(&member);
     let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
     member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
-    for (database, under_way) in map.databases.values().filter_map(|one| Some((one, one.moving.as_ref()?))) {
+    for (database, in_flight) in map.databases.values().filter_map(|one| Some((one, one.moving.as_ref()?))) {
         // One node tells it.
-        if member.shards.get(under_way.to).is_some_and(|shard| shard.leads().is_ok()) {
-            let slots = slot_count(&under_way.runs) as u64;
-            samples.add(Metric::Moving, &[&database.name, &under_way.to], slots);
+        if member.shards.get(in_flight.to).is_some_and(|shard| shard.leads().is_ok()) {
+            let slots = slot_count(&in_flight.runs) as u64;
+            samples.add(Metric::Moving, &[&database.name, &in_flight.to], slots);
         }
     }
     for held in member.shards.held(&map) {

@@ -56,7 +56,8 @@ fn alerts_boards_and_the_manual_name_metrics_that_there_are() {
     for (board, _) in &boards {
         serde_json::from_str::<serde_json::Value>(&read(board)).expect(board);
     }
-    let others = [("../../deploy/alerts.yml".to_owned(), 8), ("../../docs/operate/monitoring.md".to_owned(), 5)];
+    let others =
+        [("../../deploy/alerts.yml".to_owned(), 8), ("../../docs/operate/monitoring.md".to_owned(), 5)];
     for (file, at_least) in boards.into_iter().chain(others) {
         let file = file.as_str();
         let text = read(file);

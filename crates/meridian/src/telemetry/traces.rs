@@ -12,7 +12,10 @@ use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Telemetry, span_layer::{self, SpanData}};
+use super::{
+    Telemetry,
+    span_layer::{self, SpanData},
+};
 use crate::{config::Config, failure::Failure};
 
 /// Spans that wait to be sent; more are dropped.
@@ -65,7 +68,8 @@ pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Opti
         Resource { attributes: process.iter().cloned().chain(node).collect(), ..Resource::default() }
     };
     let closing = CancellationToken::new();
-    let task = tokio::spawn(run(endpoint.timeout(EXPORT_TIMEOUT).connect_lazy(), spans, resource, closing.clone()));
+    let task =
+        tokio::spawn(run(endpoint.timeout(EXPORT_TIMEOUT).connect_lazy(), spans, resource, closing.clone()));
     Ok(Some(Exporter { task, closing }))
 }
 

@@ -2,15 +2,16 @@ use super::*;
 
 const HOUR: i64 = 3_600_000_000;
 const SECOND: u64 = 1_000_000;
-/// When the machines were started, by clocks that are right.
+/// The true time at which the machines booted.
 const BOOT: u64 = 1_790_000_000 * SECOND;
 
-/// Nodes that report once a second, as they do, to a leader whose clock is that of the first.
+/// Simulated nodes that report once a second. The first node is the leader.
 struct Cluster {
     clocks: ClusterClock,
     term: u64,
     steady: u64,
-    /// How far each wall clock is off, and the time that the node was told, as far as that is ahead of the steady clock.
+    /// For each node: the error of its wall clock, and the cluster time it has received, as an offset from the steady
+    /// clock.
     nodes: Vec<(i64, Option<i64>)>,
     verdicts: Vec<ClockVerdict>,
 }
@@ -44,7 +45,7 @@ impl Cluster {
         }
     }
 
-    /// Lets those nodes report for so many seconds.
+    /// Advances time by `seconds`, with a report from each of the given nodes every second.
     fn pass(&mut self, seconds: u64, reporting: &[usize]) {
         for _ in 0..seconds {
             self.steady += SECOND;
@@ -52,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// How far the cluster's time is off.
+    /// The error of the cluster time.
     fn off(&self) -> i64 {
         self.clocks.time.unwrap() - BOOT.cast_signed()
     }
@@ -102,16 +103,16 @@ fn clocks_that_are_set_draw_the_time_slowly_and_a_new_leader_goes_on_with_it() {
     assert_eq!(cluster.off(), HOUR);
     cluster.nodes.iter_mut().for_each(|node| node.0 = 0);
     cluster.pass(100, &[0, 1, 2]);
-    // A hundredth of the time that has passed since most have reported.
+    // Slewed by 1 % of the time since a majority reported the corrected clocks.
     assert_eq!(cluster.off(), HOUR - 990_000);
     assert_eq!(cluster.verdicts[1], ClockVerdict { offset_ms: Some(0), wrong: false }, "they agree");
     cluster.term = 2;
-    // The new leader was down, and knows the time from the others only.
+    // The new leader was down, so it learns the cluster time only from the other nodes.
     cluster.nodes[0].1 = None;
     cluster.pass(1, &[1, 0, 2]);
     assert!((cluster.off() - HOUR).abs() < 1_100_000);
     cluster.pass(400_000, &[0, 1, 2]);
-    // Healed, but for what it was drawn since the nodes were told.
+    // Converged, except for the slew since the nodes last received the time.
     assert!(cluster.off().abs() <= 10_000, "{}", cluster.off());
 }
 

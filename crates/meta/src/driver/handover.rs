@@ -1,7 +1,7 @@
-//! Hands the leadership of the meta group over if its voters follow this node but cannot call it.
+//! Transfers the leadership of the meta group if its voters follow this node but cannot connect to it.
 //!
-//! Its own connections keep its quorum, so no election would end that, and only a meta leader can tell a node that it is
-//! unreachable.
+//! This node's outgoing connections maintain its quorum, so no election would fix that, and only a meta leader can
+//! tell a node that it is unreachable.
 
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use meridian_rt::clock::Instant;
 
 use crate::control::ControlContext;
 
-/// A voter follows if it has answered within this time.
+/// A voter counts as following if it has acknowledged a message within this time.
 const FOLLOWER_ACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long voters may follow without a report: one that has just started reports sooner.
+/// How long a voter may follow without reporting. Long enough for one that has just started to send its first report.
 const VOTER_REPORT_TIMEOUT: Duration = Duration::from_secs(4);
-/// If only a minority does not report, the fault may be theirs: a node hands over for them once in this time.
+/// If only a minority fails to report, the fault may be on its side, so a node transfers leadership at most once in
+/// this interval.
 const MINORITY_HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Outlives the terms in which this node leads.
+/// Decides when to transfer the meta leadership. Kept across terms, so that the rate limit holds.
 #[derive(Default)]
 pub(super) struct MetaHandover {
     /// Since when some voter has followed without reporting.
@@ -29,7 +30,7 @@ impl MetaHandover {
         self.since = None;
     }
 
-    /// Hands over if it is time. Returns when to look again.
+    /// Transfers leadership if that is due. Returns when to check again.
     pub(super) async fn check(&mut self, shared: &ControlContext, now: Instant) -> Option<Instant> {
         let status = shared.group.status();
         let follow = status

@@ -1,26 +1,26 @@
-//! The backoff between the attempts at a move that was refused.
+//! The backoff between retries of a rejected migration.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId};
 
-/// First, and at most: an attempt may copy the whole database.
+/// Initial and maximum delay. They are long because an attempt may copy the whole database.
 const MIGRATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
-/// The databases whose last move was refused.
+/// The databases whose last migration was rejected.
 #[derive(Default)]
 pub(super) struct RefusedMigrations(BTreeMap<DatabaseId, RefusedMigration>);
 
 struct RefusedMigration {
-    /// Of the move.
+    /// The database's version at the rejection; a different one means another attempt.
     version: u64,
     backoff: Backoff,
     retry_at: Instant,
 }
 
 impl RefusedMigrations {
-    /// The databases that must not move now, each with the end of its backoff.
+    /// The databases that must not migrate now, each with the end of its backoff.
     pub(super) fn backoffs(&mut self, map: &ClusterMap, now: Instant) -> BTreeMap<DatabaseId, Instant> {
         let refused = map.databases.iter().filter(|(_, database)| database.refusal.is_some());
         let refusals = refused.map(|(id, database)| {

@@ -1,4 +1,4 @@
-//! Notes since when shards have made no progress, although a step or an event is due.
+//! Tracks how long shards have made no progress although a step or an event is due.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,15 +7,15 @@ use meridian_topology::ShardId;
 
 use crate::plan::{Assessment, NextStep};
 
-/// After so long without progress a shard is blocked.
+/// A shard without progress for this long is reported as blocked.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 
-/// Since when each shard has waited or failed, and for what.
+/// For each waiting or failing shard: since when, and why.
 #[derive(Default)]
 pub(crate) struct OverdueShards(BTreeMap<ShardId, (Instant, String)>);
 
 impl OverdueShards {
-    /// `error` is that of the last attempt at a step for a shard.
+    /// Updates the set from an assessment. `error` returns the error of a shard's last attempted step.
     pub(super) fn note(
         &mut self,
         assessment: &Assessment,
@@ -33,7 +33,7 @@ impl OverdueShards {
         self.0 = overdue.collect();
     }
 
-    /// The shards that are blocked by now, each with the reason.
+    /// The shards that have stalled, each with the reason.
     pub(crate) fn stalled(&self, now: Instant) -> BTreeMap<ShardId, String> {
         let stalled = self.0.iter().filter(|(_, (since, _))| now >= *since + STALLED_AFTER);
         stalled.map(|(shard, (_, why))| (*shard, why.clone())).collect()

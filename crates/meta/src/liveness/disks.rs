@@ -1,4 +1,5 @@
-//! Which nodes have a disk that is much slower than those of the others: shards that they lead wait for it with every write.
+//! Detects nodes whose disk is much slower than those of the others, since it delays every write to the shards that
+//! they lead.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,29 +8,30 @@ use meridian_topology::NodeId;
 
 use super::LIVENESS_TIMEOUT;
 
-/// A sync that takes less time holds nobody up.
+/// A disk with a sync latency below this does not become slow.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(20);
-/// A disk is slow if it takes so many times as long as the median of the others, and no longer if it takes less than half of that.
+/// A disk becomes slow at this multiple of the other nodes' median latency, and recovers below half of that threshold.
 const SLOW_SYNC_FACTOR: u32 = 4;
-/// How long it has to be so before anything follows, and how long it has to be over: every change of leader costs a moment.
+/// How long a disk must stay slow, or stay recovered, before its status changes: every leadership transfer pauses a
+/// shard briefly.
 const SLOW_DISK_DELAY: Duration = Duration::from_secs(5);
 const RECOVERED_DISK_DELAY: Duration = Duration::from_secs(30);
 
-/// How long the logs of the nodes take to sync.
+/// The log sync latency of each node, and whether it counts as slow.
 #[derive(Default)]
 pub(super) struct SlowDiskDetector(BTreeMap<NodeId, DiskLatency>);
 
 struct DiskLatency {
-    /// How long a sync takes, and when that was said.
+    /// The last reported sync latency; `at` is the time of that report.
     sync: Duration,
     at: Instant,
     slow: bool,
-    /// Since when it looks different from what is believed.
+    /// Since when the samples have contradicted `slow`.
     changing: Option<Instant>,
 }
 
 impl SlowDiskDetector {
-    /// Takes what a node says of its syncs since its last report. Returns whether more or fewer are slow now.
+    /// Records a node's sync latency since its last report. Returns whether the node became slow or recovered.
     pub(super) fn note(&mut self, node: NodeId, sync: Duration, now: Instant) -> bool {
         let Some(usual) = self.usual(node, now) else {
             self.0.insert(node, DiskLatency { sync, at: now, slow: false, changing: None });
@@ -52,7 +54,7 @@ impl SlowDiskDetector {
         (disk.slow, disk.changing) = (!disk.slow, None);
         if disk.slow {
             let (took, others) = (sync.as_millis(), usual.as_millis());
-            tracing::warn!(%node, sync_ms = took, others_ms = others, "the disk of a node is slow: others lead, where they are as near");
+            tracing::warn!(%node, sync_ms = took, others_ms = others, "the disk of a node is slow: its leaderships move to other voters that are as close to the home region");
         } else {
             tracing::info!(%node, "the disk of a node is as fast as the others again");
         }
@@ -64,7 +66,7 @@ impl SlowDiskDetector {
         self.0.get(&node).is_some_and(|disk| disk.slow)
     }
 
-    /// How long the other nodes take; `None` if none of them has said so of late.
+    /// The median sync latency of the other nodes; `None` if none of them has reported one recently.
     fn usual(&self, node: NodeId, now: Instant) -> Option<Duration> {
         let others =
             self.0.iter().filter(|(other, disk)| **other != node && now < disk.at + LIVENESS_TIMEOUT);
@@ -80,7 +82,8 @@ mod tests {
 
     const FAST: Duration = Duration::from_millis(1);
 
-    /// What is believed of the first of three nodes after it took these times for its syncs, a second each.
+    /// Feeds these latencies for the first of three nodes, one per second. Returns whether it is slow then, and the
+    /// time.
     fn judged(
         disks: &mut SlowDiskDetector,
         start: Instant,
@@ -124,7 +127,7 @@ mod tests {
                 assert!(!disks.note(NodeId(node), SLOW_SYNC_MIN * 10, now));
             }
         }
-        // Nor where nobody else says anything.
+        // Nor is a node slow if there is no other to compare it with.
         let mut alone = SlowDiskDetector::default();
         assert!((0..20).all(|second| !alone.note(
             NodeId(1),

@@ -40,7 +40,7 @@ fn map(nodes: impl IntoIterator<Item = NodeInfo>) -> ClusterMap {
     ClusterMap { nodes, shards, ..ClusterMap::default() }
 }
 
-/// A report of a node that is where it says.
+/// Records a report and a successful probe of a node.
 fn hear(liveness: &mut Liveness, node: u64, heartbeat: NodeHeartbeat, now: Instant) -> bool {
     let news = liveness.note(NodeId(node), heartbeat, now);
     liveness.note_reached(NodeId(node), true);
@@ -52,7 +52,7 @@ fn a_replica_that_is_still_to_be_removed_is_not_counted_on() {
     let mut map = map([info(2, 1, 1)]);
     map.shards.get_mut(&SHARD).unwrap().placed_at = Epoch(7);
     let (mut liveness, now) = (Liveness::default(), Instant::now());
-    // It was placed here by an earlier map, no longer by the sixth, and again by the seventh.
+    // The replica was placed by an earlier map, removed in epoch 6, and placed again in epoch 7.
     for (epoch, counted) in [(5, false), (6, false), (7, true), (9, true)] {
         assert!(hear(&mut liveness, 2, heartbeat(epoch), now));
         let present = liveness.present(&map, now);
@@ -65,7 +65,7 @@ fn a_replica_that_is_still_to_be_removed_is_not_counted_on() {
 fn the_common_format_is_that_of_the_oldest_program() {
     let (mut liveness, now) = (Liveness::default(), Instant::now());
     assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format(1));
-    // What a node says itself counts, unless it has been started again since.
+    // A node's own report takes precedence over the map, unless the node has restarted since.
     liveness.note(NODE, NodeHeartbeat { generation: 5, format: Format(2), ..heartbeat(1) }, now);
     assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format(2));
     assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 6, 1)])), Format(1));
@@ -97,7 +97,7 @@ fn a_node_that_nobody_reaches_at_its_address_is_not_counted_on() {
     assert_eq!(liveness.present(&map, now).nodes, BTreeSet::new());
     assert!(liveness.note_reached(NODE, true));
     assert_eq!(liveness.present(&map, now).nodes, [NODE].into());
-    // Started again, with another address.
+    // The node restarts with another address.
     liveness.note(NODE, NodeHeartbeat { generation: 2, ..heartbeat(1) }, now);
     assert_eq!(liveness.nodes_to_probe(&map, now), [NODE]);
     assert!(liveness.note_reached(NODE, false));
@@ -105,7 +105,7 @@ fn a_node_that_nobody_reaches_at_its_address_is_not_counted_on() {
     assert!(liveness.seen(&map, now)[&NODE].unreached);
 }
 
-/// Reports of these nodes all the time, every second.
+/// Records a report from each of these nodes every second from `from` to `until`.
 fn hear_all(liveness: &mut Liveness, nodes: &[u64], from: Instant, until: Instant) {
     let mut now = from;
     while now <= until {
@@ -121,7 +121,7 @@ fn a_node_is_lost_when_it_was_silent_towards_this_leader_for_long() {
     let map = map([info(1, 1, 1), info(2, 1, 1), info(3, 1, 1)]);
     let (mut liveness, now) = (Liveness::new(Some(AFTER)), Instant::now());
     hear_all(&mut liveness, &[1, 2, 3], now, now);
-    // It has heard nothing for an hour, because it did not lead.
+    // This replica received no reports for an hour, because it was not the leader.
     let elected = now + Duration::from_secs(3600);
     liveness.begin_to_lead(elected);
     hear_all(&mut liveness, &[1, 2], elected, elected);
@@ -142,7 +142,7 @@ fn a_leader_that_hears_no_more_than_half_takes_nobody_for_lost() {
     let late = now + AFTER * 2;
     hear_all(&mut liveness, &[1, 2], now, late);
     assert_eq!(liveness.present(&map, late).lost, BTreeSet::new());
-    // One that was replaced is not missed any more.
+    // A node that was replaced no longer counts against the majority.
     map.shards.get_mut(&SHARD).unwrap().replicas.remove(&NodeId(4));
     assert_eq!(liveness.present(&map, late).lost, [NodeId(3), NodeId(4)].into());
 }

@@ -1,9 +1,9 @@
-//! Brings the leaders of data shards home, and spreads them over the nodes that vote in them there.
+//! Plans leadership transfers that move the leaders of data shards to their home region and balance them over the
+//! voters there.
 //!
-//! A leader that is not at home moves there, and one with a slow disk to a node that is as near to home and has a better one.
-//! Others move only from a node that leads at least two more shards than the node
-//! they move to. Every such move makes the sum of the squares of the counts smaller, so moving ends, and small differences
-//! move nothing.
+//! A leader outside its home region moves there, and one with a slow disk moves to a faster node that is as close to
+//! home. Any other leader moves only from a node that leads at least two more shards than the target. Each such
+//! transfer lowers the sum of the squared counts, so balancing terminates, and small differences cause no transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use meridian_topology::{NodeId, ShardId};
 
 use super::{Step, View};
 
-/// More than any difference between nodes.
+/// These gains outrank any difference in leader counts.
 const GAIN_OF_GOING_HOME: usize = usize::MAX;
 const GAIN_OF_LEAVING_SLOW_DISK: usize = GAIN_OF_GOING_HOME - 1;
 
-/// Moves of leaders among shards that are neither busy nor `unsettled`.
+/// Plans leadership transfers for shards that are neither busy nor `unsettled`.
 pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Step> {
     let mut leads = current(view);
     let mut counts: BTreeMap<NodeId, usize> = view.present.iter().map(|node| (*node, 0)).collect();
@@ -33,7 +33,7 @@ pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Ste
     steps
 }
 
-/// Who leads which data shard, or will when the step under way is done.
+/// The leader of each data shard, counting transfers in flight as done.
 fn current(view: &View<'_>) -> BTreeMap<ShardId, NodeId> {
     let data = view.map.shards.iter().filter(|(shard, _)| **shard != ShardId::META);
     data.filter_map(|(shard, info)| {
@@ -43,7 +43,7 @@ fn current(view: &View<'_>) -> BTreeMap<ShardId, NodeId> {
     .collect()
 }
 
-/// The move between the two nodes that differ most.
+/// The transfer with the greatest gain, as shard and target, if any is worthwhile.
 fn best_move(
     view: &View<'_>,
     leads: &BTreeMap<ShardId, NodeId>,

@@ -1,9 +1,9 @@
-//! The kinds of blockers, and how they and their remedies read.
+//! The kinds of blockers, with their user-facing descriptions and remedies.
 
 use meridian_proto::admin::{self, blocker};
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, NodeState, Region, ShardId};
 
-/// Databases that are named beside a shard.
+/// The most database names that the description of a shard lists.
 const NAMES_MAX: usize = 3;
 
 /// A difference from the desired state that the cluster cannot remove by itself.
@@ -27,27 +27,27 @@ pub enum Subject {
 /// How a shard or a database differs from its desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Problem {
-    /// No majority of the voters works; these do not.
+    /// No majority of the voters works. Has one cause for each faulty voter.
     NoQuorum(Vec<Cause>),
-    /// A new shard waits for a majority of its promised voters.
+    /// A new shard cannot bootstrap until a majority of its `promised` voters is available.
     NotFounded { promised: usize, cause: Cause },
     /// A change of voters would leave the shard without a quorum.
     CannotChange(Cause),
     /// Fewer voters work than the placement asks for.
     FewCopies { copies: usize, asked: usize, cause: Cause },
-    /// So many of the voters are in one region that the others are no quorum.
+    /// One region has so many of the voters that the rest could not form a quorum.
     RegionLoss { region: Region, there: usize, voters: usize },
     /// The home region, or a read region, has no working replica.
     EmptyRegion { region: Region, is_home: bool, cause: Cause },
-    /// The shard is abandoned.
+    /// All replicas are lost and the shard is abandoned.
     DataLost,
-    /// The database needs another shard, and the cluster has all that it may have.
+    /// The database needs another shard, but the cluster is at its shard limit.
     ShardLimit { there: usize, most: usize },
-    /// Slots move only once all nodes are upgraded.
+    /// Slots can migrate only once all nodes are upgraded.
     OldFormat,
-    /// The shard that is to have slots has fewer copies than the one that has them.
+    /// The target of a migration has fewer working voters than the source.
     SmallTarget { copies: usize, needed: usize, cause: Cause },
-    /// The last move was refused for this reason, and is retried.
+    /// The last migration was rejected for this reason, and will be retried.
     MoveRefused(String),
     /// A step keeps failing with this error.
     Stalled(String),
@@ -58,18 +58,18 @@ pub enum Problem {
 pub enum Cause {
     /// The node does not report, or is stopping.
     Silent(NodeId),
-    /// It reports, and cannot be called.
+    /// The node reports, but does not answer at its advertised address.
     Unreachable(NodeId),
-    /// Its disk has no room.
+    /// The node's disk is full.
     DiskFull(NodeId),
-    /// Its replica has stopped, or has to be rebuilt.
+    /// The node's replica has stopped, or has to be rebuilt.
     Stopped(NodeId),
-    /// The cluster lacks so many nodes.
+    /// The cluster needs this many more nodes.
     TooFewNodes(usize),
 }
 
 impl Cause {
-    /// The node that it is about.
+    /// The faulty node, if there is one.
     pub fn node(self) -> Option<NodeId> {
         match self {
             Cause::Silent(node) | Cause::Unreachable(node) | Cause::DiskFull(node) | Cause::Stopped(node) => {
@@ -107,7 +107,7 @@ impl Cause {
         }
     }
 
-    /// How the node gets well again, if the cause is about one.
+    /// The advice for repairing the faulty node, if there is one.
     fn repair(self) -> Option<String> {
         Some(match self {
             Cause::Silent(node) => format!("Start node {node}"),
@@ -135,7 +135,7 @@ impl Cause {
 }
 
 impl Problem {
-    /// Whether the desired state is reached but for its redundancy.
+    /// Whether only redundancy is missing from the desired state.
     pub fn is_only_redundancy(&self) -> bool {
         matches!(
             self,
@@ -145,7 +145,7 @@ impl Problem {
         )
     }
 
-    /// Its kind, for programs.
+    /// The machine-readable name of the problem.
     fn why(&self) -> &'static str {
         match self {
             Problem::NoQuorum(_) => "no_quorum",
@@ -163,7 +163,7 @@ impl Problem {
         }
     }
 
-    /// The rest of a sentence that begins with the subject.
+    /// The description, as the rest of a sentence that begins with the subject.
     fn text(&self, map: &ClusterMap) -> String {
         match self {
             Problem::NoQuorum(causes) => {
@@ -202,7 +202,8 @@ impl Problem {
         }
     }
 
-    /// `database` is the name of one that it affects. `has_voters`: its subject is a shard whose voters are chosen.
+    /// The advice for the operator. `database` names an affected database. `has_voters`: the subject is a shard whose
+    /// voters are already chosen.
     fn remedy(&self, map: &ClusterMap, database: &str, has_voters: bool) -> String {
         let give_up = format!("or cancel the change with `meridian db move {database} --give-up`");
         match self {
@@ -219,7 +220,7 @@ impl Problem {
                     "Start a node in {region}, or change the placement with `meridian db alter {database}`"
                 )
             }
-            // Only a leader could replace them.
+            // Adding nodes would not help: only a leader could replace the voters.
             Problem::NotFounded { cause, .. } if has_voters => {
                 cause.repair().unwrap_or_else(|| cause.remedy(map))
             }
@@ -229,7 +230,7 @@ impl Problem {
             | Problem::EmptyRegion { cause, .. }
             | Problem::SmallTarget { cause, .. } => cause.remedy(map),
             Problem::RegionLoss { region, .. } => format!("Start a node in another region than {region}"),
-            Problem::DataLost => ways_out_of_loss(database),
+            Problem::DataLost => data_loss_remedy(database),
             Problem::ShardLimit { .. } => "Add a node, or lower --spread".to_owned(),
             Problem::OldFormat => "Upgrade or remove the nodes that `meridian status` names".to_owned(),
             Problem::MoveRefused(_) => format!("Remove that cause, {give_up}"),
@@ -239,7 +240,7 @@ impl Problem {
 }
 
 impl Blocker {
-    /// The blocker in words.
+    /// Converts the blocker to its admin API form, with description and remedy.
     pub fn describe(&self, map: &ClusterMap) -> admin::Blocker {
         let is_affected = |id: &DatabaseId| match self.subject {
             Subject::Shard(shard) => map.databases[id].uses().any(|used| used == shard),
@@ -271,7 +272,7 @@ impl Blocker {
 }
 
 /// The remedy for a database that has lost all copies of a shard.
-pub fn ways_out_of_loss(database: &str) -> String {
+pub fn data_loss_remedy(database: &str) -> String {
     let drop = if database == "default" { String::new() } else { format!(" `meridian db drop {database}`,") };
     format!(
         "Run `meridian backup restore`,{drop} or `meridian db accept-loss {database}` to go on without the lost keys"

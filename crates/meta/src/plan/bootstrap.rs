@@ -1,7 +1,8 @@
-//! Chooses the first voters of a shard.
+//! Chooses the initial voters of a new shard.
 //!
-//! Its first write is acknowledged by a majority of them, which must be no fewer copies than a majority of the promised ones.
-//! Nodes that are silent, lost or full vote too where there are no others: a smaller group would have a smaller quorum.
+//! A majority of them acknowledges the first write, so their quorum must be no smaller than that of the promised
+//! number of voters. Silent, lost or full nodes become voters too if there are no others: a smaller group would have a
+//! smaller quorum.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextSte
     if !is_large_enough || ready < quorum(voters.len()) {
         return NextStep::Blocked(Problem::NotFounded { promised, cause: view.shortage(shard, promised) });
     }
-    // The map says which nodes have the data: it must be as safe as they are.
+    // The map says which nodes have the data, so the meta group must reach its own promised quorum first.
     let meta = view.map.shards.get(&ShardId::META).map_or(0, |meta| meta.voters().count());
     let meta_promised = self::promised(view, ShardId::META);
     if quorum(meta) >= quorum(meta_promised) {
@@ -33,7 +34,7 @@ pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextSte
         ready if quorum(voters_among(view.map, ready)) >= quorum(meta_promised) => {
             NextStep::Waiting("the voters of the meta group")
         }
-        // Replicas join a group only while their nodes are present; the shard need not wait for those that are not.
+        // The meta group can only add nodes that are present, and the shard need not wait for absent ones.
         _ if view.map.expected_nodes == 0 => NextStep::Step(Step::Found { shard, voters }),
         _ => NextStep::Blocked(Problem::NotFounded {
             promised: meta_promised,
@@ -51,7 +52,7 @@ pub(super) fn without_room(view: &View<'_>, shard: ShardId) -> Option<Problem> {
         .then_some(Problem::NotFounded { promised, cause: *causes.first()? })
 }
 
-/// How many voters a shard is to have with the nodes that the cluster has, or expects.
+/// The number of voters that a shard should have, given the nodes that the cluster has or still expects.
 fn promised(view: &View<'_>, shard: ShardId) -> usize {
     let asked = view.map.shards.get(&shard).map_or(1, |info| view.map.voters_for(&info.placement));
     let to_come =

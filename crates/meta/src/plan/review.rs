@@ -1,4 +1,5 @@
-//! Lists the blockers of a cluster: the steps that cannot be taken, and the promises that do not hold although none is left.
+//! Lists the blockers of a cluster: steps that cannot be taken, and placement guarantees that are unmet although no
+//! step is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,21 +13,21 @@ use super::{Blocker, Cause, NextStep, Problem, Step, Subject, View, assess, next
 pub struct Review {
     /// The differences that need an operator.
     pub blockers: Vec<Blocker>,
-    /// Shards for which a step is due or under way.
+    /// Shards with a step that is due or in flight.
     pub pending: BTreeSet<ShardId>,
 }
 
-/// Steps and events that have been due for long, each with its last error.
+/// Steps and events that are long overdue, each with its last error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stalls {
-    /// Of the members and leaders of shards.
+    /// Stalled membership changes, elections and leadership transfers.
     pub shards: BTreeMap<ShardId, String>,
-    /// Of moves that are under way.
+    /// Stalled migrations.
     pub moves: BTreeMap<DatabaseId, String>,
 }
 
 impl Review {
-    /// The review in words.
+    /// Converts the review to its admin API form.
     pub fn describe(&self, map: &ClusterMap) -> admin::Review {
         admin::Review {
             blockers: self.blockers.iter().map(|blocker| blocker.describe(map)).collect(),
@@ -46,12 +47,14 @@ pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
                 review.pending.insert(*shard);
                 stalls.shards.get(shard).cloned().map(Problem::Stalled)
             }
-            // If no replica has to leave, only copies are missing.
-            (None, NextStep::Blocked(problem @ Problem::CannotChange(_))) if !holds_up_a_drain(view, *shard) => {
-                broken_promise(view, *shard).or_else(|| Some(problem.clone()))
+            // If no replica has to leave, report the missing copies rather than the blocked membership change.
+            (None, NextStep::Blocked(problem @ Problem::CannotChange(_)))
+                if !holds_up_a_drain(view, *shard) =>
+            {
+                unmet_placement(view, *shard).or_else(|| Some(problem.clone()))
             }
             (None, NextStep::Blocked(problem)) => Some(problem.clone()),
-            (None, NextStep::Done) => broken_promise(view, *shard),
+            (None, NextStep::Done) => unmet_placement(view, *shard),
         };
         review.blockers.extend(problem.map(|problem| Blocker { subject: Subject::Shard(*shard), problem }));
     }
@@ -76,7 +79,7 @@ fn holds_up_a_drain(view: &View<'_>, shard: ShardId) -> bool {
     view.map.shards[&shard].replicas.keys().any(|node| !view.map.is_active(*node))
 }
 
-/// The problem of a shard that has voters, of which no majority works: by the map, or by the logs of its replicas.
+/// Returns `NoQuorum` if no majority of a shard's voters works, according to the map or to the logs of its replicas.
 pub(super) fn quorum_problem(view: &View<'_>, shard: ShardId) -> Option<Problem> {
     let info = view.map.shards.get(&shard)?;
     let lacks_quorum = |voters: &BTreeSet<NodeId>| {
@@ -85,7 +88,8 @@ pub(super) fn quorum_problem(view: &View<'_>, shard: ShardId) -> Option<Problem>
     };
     let mut voters: BTreeSet<NodeId> = info.voters().collect();
     if !lacks_quorum(&voters) {
-        // A follower may only lag behind. So the last leader decides, and without it one voter that could be elected is enough.
+        // A follower's log may just be behind. So the last leader's log decides; without that leader, one electable
+        // voter is enough.
         let leader = info.leader_hint.filter(|leader| view.fault(*leader, shard).is_none());
         for candidate in leader.map_or_else(|| view.copies(shard).collect(), |leader| vec![leader]) {
             let sets = view.logged_voters.get(&(candidate, shard))?;
@@ -97,8 +101,8 @@ pub(super) fn quorum_problem(view: &View<'_>, shard: ShardId) -> Option<Problem>
     (!faults.is_empty()).then_some(Problem::NoQuorum(faults))
 }
 
-/// The worst way in which a shard that serves falls short of its placement.
-fn broken_promise(view: &View<'_>, shard: ShardId) -> Option<Problem> {
+/// The most serious way in which an available shard falls short of its placement.
+fn unmet_placement(view: &View<'_>, shard: ShardId) -> Option<Problem> {
     let info = &view.map.shards[&shard];
     let works = |node: &NodeId| view.fault(*node, shard).is_none();
     let is_in =

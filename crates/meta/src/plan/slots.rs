@@ -1,8 +1,9 @@
-//! Names the next step from the shards that a database has to those that it is to have for itself. Pure.
+//! Plans the next step from a database's current shards to its desired number of dedicated shards. Pure.
 //!
-//! A database is spread by making one shard after the other and moving its share there, and made compact by moving all slots out
-//! of the shards that are too many. No slot moves twice. Only a wish begins that ([`Database::spread`]): commands with keys on
-//! several shards are refused, so a database that has one shard never gets more by itself.
+//! A database is spread by creating one shard at a time and migrating its share of slots there, and compacted by
+//! migrating all slots out of the surplus shards. No slot migrates twice. Only an administrator's request
+//! ([`Database::spread`]) starts this: cross-shard commands are rejected, so a database on one shard never gets more
+//! automatically.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +11,21 @@ use meridian_topology::{
     ClusterMap, Database, DatabaseId, Format, SLOT_COUNT, ShardId, Slot, SlotRange, slot_count,
 };
 
-/// What is to be done next for a database.
+/// The next step in resharding a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotStep {
-    /// To make a shard for it.
+    /// Create a shard for the database.
     Make,
-    /// To move slots to a shard that it has, once that has its replicas.
+    /// Migrate slots to one of the database's shards, once that shard has its replicas.
     Move {
-        /// The shard.
+        /// The target shard.
         to: ShardId,
-        /// The slots, all of one other shard.
+        /// The slot ranges, all from one source shard.
         runs: Vec<SlotRange>,
     },
 }
 
-/// The next step, if something is to be done and nothing is under way.
+/// The next step; `None` if there is nothing to do or a migration is in progress.
 pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
     let database =
         map.databases.get(&id).filter(|database| !database.dropped && database.moving.is_none())?;
@@ -34,11 +35,11 @@ pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
         return None;
     }
     let count = |shard: ShardId| held.get(&shard).copied().unwrap_or_default();
-    // Those that others use are left; of its own those with most slots stay, and the one that is being filled.
+    // The database leaves shared shards. It keeps the dedicated ones with the most slots, and the one being filled.
     let mut keep: Vec<ShardId> = held.keys().copied().filter(|shard| !map.is_shared(id, *shard)).collect();
     keep.retain(|shard| Some(*shard) != database.next);
     keep.sort_by_key(|shard| (SLOT_COUNT - count(*shard), *shard));
-    // Fewer may be wanted by now than when it was made.
+    // The desired count may have dropped since that shard was created.
     let next = database.next.filter(|next| held.contains_key(next) || keep.len() < wanted);
     keep.truncate(wanted - next.iter().len());
     keep.extend(next);
@@ -62,7 +63,7 @@ pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
     (slots > 0).then(|| SlotStep::Move { to, runs: last_slots(&database.slots.runs_of(from), slots) })
 }
 
-/// How many shards a database is to have for itself; `None`: it stays on those that it has.
+/// The desired number of dedicated shards for a database; `None`: it stays on its current shards.
 fn wanted(map: &ClusterMap, id: DatabaseId, database: &Database) -> Option<usize> {
     if database.spread > 0 {
         return usize::try_from(database.spread).ok();
@@ -86,7 +87,7 @@ fn held(database: &Database) -> BTreeMap<ShardId, u16> {
     held
 }
 
-/// The last slots of some runs, so many.
+/// The last `count` slots of `runs`.
 fn last_slots(runs: &[SlotRange], mut count: u16) -> Vec<SlotRange> {
     let mut last = Vec::new();
     for run in runs.iter().rev() {
@@ -113,7 +114,7 @@ mod tests {
         ShardInfo { exclusive: true, ..ShardInfo::default() }
     }
 
-    /// Does all steps; how many slots have moved.
+    /// Executes all steps and returns the number of slots migrated.
     fn carry_out(map: &mut ClusterMap) -> usize {
         let mut moved = 0;
         for _ in 0..200 {
@@ -141,8 +142,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is wished one after the other: each time the steps end, with as many shards as were asked for, which have
-        /// about as many slots each, and hardly more moves than has to.
+        /// For any sequence of requested spreads, the steps end each time with the requested number of shards, about
+        /// equal slot counts, and hardly more slots migrated than necessary.
         #[test]
         fn a_database_gets_the_shards_that_are_wished(
             is_shared in any::<bool>(),
@@ -179,7 +180,7 @@ mod tests {
         let databases = [(SHOP, Database::new("shop", slots).into())].into();
         let mut map = ClusterMap { shards, databases, ..ClusterMap::default() };
         assert_eq!(next_slots(&map, SHOP), None);
-        // Its own shards are too many for one that is to share one with others.
+        // Without a spread, a database on several dedicated shards is compacted to one.
         map.shards.values_mut().for_each(|shard| shard.exclusive = true);
         assert!(matches!(next_slots(&map, SHOP), Some(SlotStep::Move { .. })));
     }

@@ -1,7 +1,7 @@
-//! Chooses who has replicas of every shard.
+//! Chooses the nodes that hold the replicas of every shard.
 //!
-//! What votes today stays, unless its node is lost, drained or leaving, the spread over regions or zones becomes better by
-//! replacing it, or nodes carry unequal numbers of replicas. New replicas go only to nodes that are present and have room.
+//! A current voter stays unless its node is lost, drained or leaving, replacing it improves the spread over regions or
+//! zones, or replica counts are uneven. New replicas go only to nodes that are present and have disk space.
 
 use std::{
     cmp::Reverse,
@@ -12,12 +12,13 @@ use meridian_topology::{ClusterMap, Format, NodeId, Region, ReplicaRole, ShardId
 
 use super::{Members, NodeTrouble, View};
 
-/// Since this format two nodes share a shard.
+/// The first format in which a shard on two nodes has two voters.
 const FORMAT_OF_PAIRS: Format = Format(2);
 
-/// How well voters are placed: what comes first counts most, and more is better.
+/// How well a set of voters is placed. Compared lexicographically; greater is better.
 type PlacementQuality = [usize; 3];
-/// The score of a replacement: spread, replicas that the old node has more, a replica in place and whether it votes, not the leader.
+/// Ranks the replacement of a voter by: placement quality, how many more replicas the old node has, whether the new
+/// node already has a replica and votes, and whether the old node is not the leader.
 type ReplacementScore = (PlacementQuality, usize, Option<bool>, bool);
 
 pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
@@ -32,8 +33,8 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
     let mut members = BTreeMap::new();
     for shard in groups(view) {
         let mut voters = wanted.remove(&shard.id).unwrap_or_default();
-        // Of those who are lost at most one stays, where nobody can replace it: to wait for it costs nothing, as an odd number
-        // of voters survives no fewer failures than the even one without it. Two of them would cost a failure.
+        // At most one lost voter stays, if no node can replace it. Keeping it costs nothing, since the odd group
+        // tolerates no fewer failures than the even one without it. Keeping two would tolerate one failure fewer.
         let waited_for = spread.lost(shard.info).find(|node| !voters.contains(node));
         let possible =
             voters.len() + spread.additions(shard, &voters).count() + usize::from(waited_for.is_some());
@@ -55,44 +56,45 @@ fn groups<'a>(view: &'a View<'_>) -> impl Iterator<Item = ShardVoters<'a>> {
     view.map.shards.iter().filter(|(_, info)| !info.abandoned).map(|(id, info)| {
         let most = view.map.voters_for(&info.placement);
         let size = voters_per_shard(view, most);
-        // A cluster with fewer nodes than voters is still growing: evening out now would be undone by the next node.
+        // A cluster with fewer nodes than voters is still growing: the next node would undo any rebalancing.
         ShardVoters { id: *id, info, size, evens_out: size >= odd(most) }
     })
 }
 
 fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
-    // Who was given a replica counts too: a new leader has not heard everybody yet.
+    // Nodes that hold a replica count too: a new meta leader has not received every node's report yet.
     let holding = view.map.shards.values().flat_map(|info| info.replicas.keys().copied());
     let nodes: BTreeSet<NodeId> =
         holding.chain(view.present.iter().copied()).filter(|node| view.map.is_active(*node)).collect();
     voters_among(view.map, nodes.len().min(most))
 }
 
-/// How many of so many nodes are to vote: an odd number, or two.
+/// The number of voters for `nodes` available nodes: an odd number, or two.
 pub fn voters_among(map: &ClusterMap, nodes: usize) -> usize {
     // Earlier versions keep one voter on two nodes, and would undo this.
     if nodes == 2 && map.format >= FORMAT_OF_PAIRS { 2 } else { odd(nodes) }
 }
 
-/// An even number of voters survives no more failures than one fewer, and every write waits for more of them.
+/// Rounds down to an odd number: an even group tolerates no more failures than one with a voter fewer, and its writes
+/// wait for more voters.
 fn odd(voters: usize) -> usize {
     let voters = voters.max(1);
     voters - (1 - voters % 2)
 }
 
-/// A shard whose voters are chosen.
+/// A shard for which voters are being chosen.
 #[derive(Clone, Copy)]
 struct ShardVoters<'a> {
     id: ShardId,
     info: &'a ShardInfo,
-    /// How many nodes are to vote, if there are as many.
+    /// The desired number of voters, if enough nodes are available.
     size: usize,
-    /// Whether voters move only to make nodes carry equal numbers of replicas.
+    /// Whether voters may move just to balance replica counts.
     evens_out: bool,
 }
 
 impl ShardVoters<'_> {
-    /// Meta is small: it does not count where nodes are to carry equal numbers of replicas.
+    /// Whether the shard counts towards a node's load. The meta group does not, because it is small.
     fn counts(&self) -> bool {
         self.id != ShardId::META
     }
@@ -100,12 +102,12 @@ impl ShardVoters<'_> {
 
 struct ReplicaPlacer<'a> {
     view: &'a View<'a>,
-    /// Replicas of data shards on every node, by what is wanted so far.
+    /// The number of data replicas on each node in the plan so far.
     load: BTreeMap<NodeId, usize>,
 }
 
 impl ReplicaPlacer<'_> {
-    /// The voters that are to stay, without those that are too many.
+    /// The current voters that stay: those on usable nodes, minus any surplus.
     fn keep(&self, shard: ShardVoters<'_>) -> BTreeSet<NodeId> {
         let info = shard.info;
         let stays = |node: &NodeId| self.may_hold(shard.id, *node) && !self.view.lost.contains(node);
@@ -133,9 +135,9 @@ impl ReplicaPlacer<'_> {
         self.load.get(&node).copied().unwrap_or_default()
     }
 
-    /// Whether a node may have a replica of the shard, if it is there.
+    /// Whether a node is eligible for a replica of the shard, regardless of its liveness.
     fn may_hold(&self, shard: ShardId, node: NodeId) -> bool {
-        // A replica that has lost what it had confirmed has to go before another can come.
+        // A replica that has lost acknowledged data must be removed before the node gets a new one.
         self.view.map.is_active(node) && !self.view.forgetful.contains(&(node, shard))
     }
 
@@ -155,8 +157,8 @@ impl ReplicaPlacer<'_> {
         self.view.present.iter().copied().filter(free)
     }
 
-    /// Who may be added: whoever is present, and who was given a replica before it fell silent. That one may be back in
-    /// a moment, and what it has received by then counts.
+    /// Nodes that may become voters: the present candidates, and silent nodes that already have a replica. Those may
+    /// be back soon, and keep the data they have received.
     fn additions<'c>(
         &'c self,
         shard: ShardVoters<'c>,
@@ -171,8 +173,8 @@ impl ReplicaPlacer<'_> {
         self.candidates(shard, voters).chain(shard.info.replicas.keys().copied().filter(silent))
     }
 
-    /// Adds the node that spreads the voters best, a silent one only if there is no other; of equals one that has a
-    /// replica already, then the least loaded.
+    /// Adds the node that spreads the voters best, a silent one only if there is no other. Ties go to a node that
+    /// already has a replica, then to the least loaded. Returns whether a node was added.
     fn add(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let best = self.additions(shard, voters).max_by_key(|node| {
             let mut with = voters.clone();
@@ -201,7 +203,8 @@ impl ReplicaPlacer<'_> {
         }
     }
 
-    /// Replaces one voter if that spreads them better, or as well with at least two replicas fewer on the new node.
+    /// Replaces one voter if that improves the spread, or keeps it and the new node has at least two replicas fewer.
+    /// Returns whether a voter was replaced.
     fn improve(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let now = self.quality(shard, voters);
         let mut best: Option<(ReplacementScore, NodeId, NodeId)> = None;
@@ -215,7 +218,7 @@ impl ReplicaPlacer<'_> {
                 if quality < now || (quality == now && (relief < 2 || !shard.evens_out)) {
                     continue;
                 }
-                // A voter comes first, or two replicas would take turns for ever as the successor of a leader.
+                // Prefer an existing voter, or two replicas would alternate forever as the successor of a leader.
                 let placed = shard.info.replicas.get(&new).map(|role| *role == ReplicaRole::Voter);
                 let score = (quality, relief, placed, shard.info.leader_hint != Some(old));
                 if best.is_none_or(|(most, _, _)| score > most) {
@@ -233,8 +236,8 @@ impl ReplicaPlacer<'_> {
         true
     }
 
-    /// For each region that is to be read in and has no voter, the node that reads there: the one that does already, or else the
-    /// least loaded.
+    /// Chooses a learner for each read region without a voter: a node that already has a replica, or else the least
+    /// loaded.
     fn readers(&self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let region = |node: &NodeId| self.view.map.nodes.get(node).map(|node| &node.region);
         let with_voters: BTreeSet<_> = voters.iter().filter_map(region).collect();
@@ -245,7 +248,7 @@ impl ReplicaPlacer<'_> {
                     && self.may_hold(shard.id, *node)
                     && !self.view.lost.contains(node)
             };
-            // One that reads there stays through a short silence.
+            // An existing learner stays through a short silence.
             let held = shard.info.replicas.keys().copied().filter(fits);
             let has_room = |node: &NodeId| self.view.may_get_replicas(*node);
             let all = held.chain(self.view.present.iter().copied().filter(fits).filter(has_room));
@@ -254,9 +257,9 @@ impl ReplicaPlacer<'_> {
         regions.filter_map(reader).collect()
     }
 
-    /// Without a home, voters are to be in as many regions as possible. With one they are there, so that a write does not leave
-    /// it; unless they are to survive its loss: then as many as possible are left when the region with the most is lost, and
-    /// just less than a majority is at home.
+    /// Scores a set of voters. Without a home region, more regions are better. With one, voters belong there, so that
+    /// writes stay in the region. To survive the loss of a region, as many voters as possible (up to a majority) must
+    /// remain without the largest region, and just under a majority is at home.
     fn quality(&self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> PlacementQuality {
         let nodes = || voters.iter().filter_map(|node| self.view.map.nodes.get(node));
         let places: BTreeSet<(&Region, &Zone)> = nodes().map(|node| (&node.region, &node.zone)).collect();

@@ -19,7 +19,7 @@ fn node(id: u64, region: &str, zone: &str) -> NodeInfo {
     }
 }
 
-/// A cluster whose shards all live on node 1.
+/// A cluster whose shards are all on node 1.
 fn new_cluster(shards: u32, replication: u32, nodes: &[(&str, &str)]) -> ClusterMap {
     let mut map = ClusterMap { replication, ..ClusterMap::default() };
     for (index, (region, zone)) in nodes.iter().enumerate() {
@@ -47,7 +47,7 @@ fn open(map: &ClusterMap, present: &BTreeSet<NodeId>) -> BTreeSet<(NodeId, Shard
     replicas.filter(|(node, _)| present.contains(node)).collect()
 }
 
-/// What is known beside the map.
+/// The planner's input other than the map.
 #[derive(Clone, Default)]
 struct Known {
     present: BTreeSet<NodeId>,
@@ -80,7 +80,7 @@ fn steps(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Vec<Step> {
     Known { present: present.clone(), ..Known::default() }.plan(map, &open(map, present))
 }
 
-/// What the driver and Raft make of a step.
+/// Applies a step to the map, as the driver and Raft would.
 fn perform(map: &mut ClusterMap, step: &Step) {
     match step {
         Step::Found { shard, voters } => {
@@ -115,7 +115,7 @@ fn perform(map: &mut ClusterMap, step: &Step) {
     }
 }
 
-/// Performs steps until there are none; panics if there is no end.
+/// Performs steps until none is left and returns the number of rounds. Panics if they do not end.
 fn settle(map: &mut ClusterMap, present: &BTreeSet<NodeId>) -> usize {
     for round in 0..50 {
         let steps = steps(map, present);
@@ -179,7 +179,7 @@ fn a_replica_that_was_placed_is_waited_for_while_its_node_is_silent() {
     perform(&mut map, &change.expect("it has learners only"));
     let without = BTreeSet::from([NodeId(1), NodeId(3)]);
     assert!(steps(&map, &without).iter().all(|step| step.shard() == ShardId(1)));
-    // Where there is another node, it takes the place.
+    // If another node is available, it replaces the silent one.
     map.nodes.insert(NodeId(4), node(4, "d", "1"));
     settle(&mut map, &BTreeSet::from([NodeId(1), NodeId(3), NodeId(4)]));
     let voters: Vec<_> = map.shards[&ShardId(2)].voters().collect();
@@ -200,8 +200,11 @@ fn a_silent_new_replica_does_not_keep_the_other_from_voting() {
 #[test]
 fn a_wrong_clock_costs_no_copy_and_leads_nothing() {
     let mut map = new_cluster(6, 3, &[("a", "1"), ("b", "1"), ("c", "1")]);
-    let known =
-        Known { present: all(&map), troubles: [(NodeId(3), NodeTrouble::WrongClock)].into(), ..Known::default() };
+    let known = Known {
+        present: all(&map),
+        troubles: [(NodeId(3), NodeTrouble::WrongClock)].into(),
+        ..Known::default()
+    };
     for _ in 0..10 {
         known.plan(&map, &open(&map, &known.present)).iter().for_each(|step| perform(&mut map, step));
     }
@@ -274,7 +277,7 @@ fn a_silent_voter_is_not_replaced() {
     settle(&mut map, &present);
     let before = map.clone();
     present.remove(&NodeId(1));
-    // Its leaders have moved by election.
+    // Elections have replaced the leaders on the silent node.
     for info in map.shards.values_mut() {
         let heir = info.voters().find(|node| *node != NodeId(1));
         info.leader_hint = info.leader_hint.filter(|leader| *leader != NodeId(1)).or(heir);
@@ -330,7 +333,7 @@ fn a_busy_shard_takes_no_step_and_counts_where_it_goes() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// From any roles, leaders and absences the steps end, and what they end with needs no more of them.
+    /// From any roles, leaders and absent nodes, the steps end in a state that needs no further step.
     #[test]
     fn steps_end_from_any_state(
         places in vec((0_u8..3, 0_u8..3), 1..8),
@@ -363,7 +366,7 @@ proptest! {
         }
         let everybody = all(&map);
         settle(&mut map, &everybody);
-        prop_assert!(is_carried_out(&map));
+        prop_assert!(is_converged(&map));
         for info in map.shards.values() {
             let limit = count.min(replication as usize);
             prop_assert_eq!(info.replicas.len(), limit - (1 - limit % 2));
@@ -373,7 +376,7 @@ proptest! {
 
 mod healing;
 
-/// Three nodes in zones of their own in each of these regions.
+/// Three nodes in each of these regions, each in its own zone.
 fn regions(names: &[&'static str]) -> Vec<(&'static str, &'static str)> {
     ["a", "b", "c"].into_iter().flat_map(|zone| names.iter().map(move |name| (*name, zone))).collect()
 }
@@ -424,7 +427,7 @@ fn a_placement_says_where_voters_readers_and_the_leader_are() {
         let leader = map.shards[&ShardId(shard)].leader_hint.unwrap();
         assert_eq!(&*map.nodes[&leader].region.0, home);
     }
-    // It lives elsewhere from now on.
+    // Change the shard's home region.
     map.shards.get_mut(&ShardId(1)).unwrap().placement = at("fra", Survive::Zone, &["iad", "sin"]);
     settle(&mut map, &present);
     assert_eq!(count(&map, 1, ReplicaRole::Voter), counts([("fra", 3)]));
@@ -483,8 +486,8 @@ fn a_lost_reader_is_replaced_in_its_region_and_one_that_is_silent_is_not() {
 }
 
 proptest! {
-    /// From any map with any placements, every step leaves a group that survives what the old and the new one survive, and the
-    /// steps end.
+    /// For any placements and any later change of them, the steps end with the required voters and the leader in its
+    /// home region.
     #[test]
     fn plans_for_placements_end(
         homes in vec((0_usize..3, any::<bool>(), 0_usize..3), 1..5),

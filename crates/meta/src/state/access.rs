@@ -1,4 +1,4 @@
-//! The fields of format 5 in commands that earlier formats have too: descriptions of tokens, allow-lists, secrets of nodes.
+//! Handles the fields that format 5 adds to existing commands: token descriptions, allow-lists and node secrets.
 
 use meridian_proto::meta::{self, change_administrators::Change, command::Kind};
 use meridian_topology::{Format, Limits};
@@ -6,7 +6,8 @@ use meridian_topology::{Format, Limits};
 use super::{Refused, State};
 
 impl State {
-    /// Gives new tokens their time of creation. Before format 5 it drops the new fields, as replicas of earlier versions do.
+    /// Stamps new tokens with their creation time. Before format 5, drops the new fields instead, as replicas of
+    /// earlier versions do.
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
         let is_known = self.map.format >= Format::ACCESS;
         let stamp = |token: &mut Option<meta::Token>| match is_known {
@@ -40,7 +41,8 @@ impl State {
         }
     }
 
-    /// Programs of earlier versions name no allow-list, and must not remove one.
+    /// Sets a database's limits. A command without an allow-list keeps the current one, because earlier versions never
+    /// send it.
     pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), Refused> {
         let keeps = command.limits.as_ref().is_none_or(|limits| limits.allowed.is_none());
         let mut limits = limits_of(command.limits)?;

@@ -1,23 +1,23 @@
-//! Databases come, move and go, and shards with them.
+//! Applies the commands that create, alter, migrate and remove databases, and creates and removes their shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, Database, DatabaseId, SlotMigration, MigrationError, NodeId, Placement, ReplicaRole,
-    ShardId, ShardInfo, SlotMap, User, UserChange, are_all_slots,
+    ChangeDatabaseError, ClusterMap, Database, DatabaseId, MigrationError, NodeId, Placement, ReplicaRole,
+    ShardId, ShardInfo, SlotMap, SlotMigration, User, UserChange, are_all_slots,
 };
 
 use super::{Refused, State};
 use crate::plan::{SlotStep, next_slots};
 
-/// So many data shards a cluster has for each of its nodes at most: each costs its nodes memory, and every write an entry in
-/// a log of its own.
+/// The limit on data shards per node of the cluster: each shard costs memory, and its writes need entries in a
+/// separate log.
 const SHARDS_PER_NODE_MAX: usize = 16;
-/// Characters of the reason for a refused move that the map keeps.
+/// The map keeps at most this many characters of the reason for a rejected migration.
 const REFUSAL_CHARS_MAX: usize = 200;
 
-/// How many data shards there are, and how many there may be.
+/// The number of data shards, and its limit.
 pub(crate) fn shard_limit(map: &ClusterMap) -> (usize, usize) {
     (map.shards.len().saturating_sub(1), SHARDS_PER_NODE_MAX * map.nodes.len())
 }
@@ -45,12 +45,12 @@ impl State {
             ..Database::new(&command.name, SlotMap::spread(&shards))
         };
         self.map.databases.insert(DatabaseId(self.next_database), database.into());
-        // Data, logs and snapshots name databases by their numbers: none is given out twice.
+        // Data, logs and snapshots refer to databases by id, so ids are never reused.
         self.next_database += 1;
         Ok(())
     }
 
-    /// The shards of a new database: one that it shares, or new ones. Changes nothing if it fails.
+    /// Chooses the shards of a new database: an existing shared one, or new ones. Changes nothing on failure.
     fn shards_for(
         &mut self,
         placement: &Placement,
@@ -74,7 +74,7 @@ impl State {
         if (id, before.revision) != (DatabaseId(database), revision) {
             return Err(ChangeDatabaseError::Changed(name).into());
         }
-        // Nothing can be refused after the placement.
+        // Validate the limits first: the command must not fail after the placement has changed.
         let limits = limits.map(|limits| super::access::limits_of(Some(limits))).transpose()?;
         if let Some(placement) = placement {
             self.set_placement(meta::SetPlacement { name, founders: Vec::new(), ..placement })?;
@@ -86,13 +86,13 @@ impl State {
         Ok(())
     }
 
-    /// How many shards a database has for itself, the one that is being made included.
+    /// The number of shards that only this database uses, including the one being filled.
     fn own_shards(&self, id: DatabaseId, database: &Database) -> usize {
         let shards = database.slots.shards().into_iter().chain(database.next).collect::<BTreeSet<_>>();
         shards.into_iter().filter(|shard| !self.map.is_shared(id, *shard)).count()
     }
 
-    /// How many shards are still to be made for the spread of databases, but for one. Before format 5 they do not count.
+    /// The number of shards still to be created for the spread of all databases but `except`. Zero before format 5.
     fn owed_shards(&self, except: Option<DatabaseId>) -> usize {
         let is_spread = |database: &Database| self.converges() && database.spread > 0 && !database.dropped;
         let others =
@@ -102,7 +102,8 @@ impl State {
             .sum()
     }
 
-    /// Whether there may be so many more shards, besides those that are owed to other databases.
+    /// Checks that `count` more shards fit under the limit, in addition to the `owed` ones reserved for other
+    /// databases.
     fn check_room(&self, count: usize, owed: usize) -> Result<(), Refused> {
         let (there, most) = shard_limit(&self.map);
         let there = there + owed;
@@ -112,7 +113,7 @@ impl State {
         Ok(())
     }
 
-    /// New shards: so many for one database alone, or one that databases share. Changes nothing if it fails.
+    /// Creates `spread` dedicated shards, or one shareable shard if `spread` is 0. Changes nothing on failure.
     fn new_shards(
         &mut self,
         placement: &Placement,
@@ -126,7 +127,7 @@ impl State {
             return Err(Refused::UnknownNode(*unknown));
         }
         if founders.is_empty() && !self.converges() {
-            return Err(Refused::Invalid("no node was named on which its shard begins"));
+            return Err(Refused::Invalid("the command names no node to bootstrap the new shard"));
         }
         let mut founders = founders.into_iter().cycle();
         let shards = (0..count).map(|_| {
@@ -147,15 +148,17 @@ impl State {
         shard
     }
 
-    /// Has a database live elsewhere, or on another number of shards. Its own shards take their replicas along. From a shard that
-    /// it shares it first moves to one of its own that is made beside it: copying what it holds is quick there. The other steps
-    /// follow one by one ([`next_slots`]).
+    /// Changes a database's placement or number of shards. Dedicated shards move their replicas. A database on a
+    /// shared shard first migrates to a new dedicated one with the old placement, where copying is fast. The remaining
+    /// steps follow one by one ([`next_slots`]).
     pub(super) fn set_placement(&mut self, command: meta::SetPlacement) -> Result<(), Refused> {
         let unknown = || ChangeDatabaseError::Unknown(command.name.clone());
         let (id, database) = self.map.database_named(&command.name).ok_or_else(unknown)?;
         let placement = command.placement.map(Placement::from).unwrap_or_default();
         self.map.check_placement(&placement).map_err(ChangeDatabaseError::from)?;
-        if let Some(in_flight) = database.moving.as_ref().filter(|moving| is_by_hand(database, moving)) {
+        if let Some(in_flight) =
+            database.moving.as_ref().filter(|moving| is_manual_migration(database, moving))
+        {
             return Err(MigrationError::Moving(command.name, in_flight.to).into());
         }
         let (shards, next) = (database.slots.shards(), database.next);
@@ -167,7 +170,7 @@ impl State {
         let more = usize::try_from(command.spread).unwrap_or(usize::MAX).saturating_sub(own);
         self.check_room(more, self.owed_shards(Some(id)))?;
         let made = if is_shared && next.is_none() && database.moving.is_none() {
-            self.make_beside(id, &command.founders)?
+            self.create_dedicated_shard(id, &command.founders)?
         } else {
             next
         };
@@ -175,22 +178,22 @@ impl State {
             (database.placement, database.spread, database.next) = (placement, command.spread, made);
             database.refusal = None;
         }
-        self.carry_on(id);
+        self.advance_resharding(id);
         Ok(())
     }
 
-    /// Makes a shard for a database whose slots are to be on more of them.
+    /// Creates the next shard for a database that is being resharded or leaves an overloaded shard.
     pub(super) fn add_shard(&mut self, command: &meta::AddShard) -> Result<(), Refused> {
         let id = DatabaseId(command.database);
         let leaves = command.leaves != 0 && self.may_leave(id, ShardId(command.leaves));
         if leaves || next_slots(&self.map, id) == Some(SlotStep::Make) {
-            let next = self.make_beside(id, &command.founders)?;
+            let next = self.create_dedicated_shard(id, &command.founders)?;
             self.map.databases.entry(id).and_modify(|database| database.next = next);
         }
         Ok(())
     }
 
-    /// Whether a database shares a shard with others, and nobody has wished anything else of it meanwhile.
+    /// Whether a database is still on this shared shard alone, with no other change requested or in progress.
     fn may_leave(&self, id: DatabaseId, shard: ShardId) -> bool {
         self.map.databases.get(&id).is_some_and(|database| {
             let is_idle = !database.dropped && database.moving.is_none() && database.next.is_none();
@@ -201,15 +204,19 @@ impl State {
         })
     }
 
-    /// A shard for a database alone, with the placement of the first one that it has.
-    fn make_beside(&mut self, id: DatabaseId, founders: &[u64]) -> Result<Option<ShardId>, Refused> {
+    /// Creates a dedicated shard for a database, with the placement of its first current shard.
+    fn create_dedicated_shard(
+        &mut self,
+        id: DatabaseId,
+        founders: &[u64],
+    ) -> Result<Option<ShardId>, Refused> {
         let first = self.map.databases.get(&id).and_then(|database| database.slots.shards().first().copied());
         let beside = first.and_then(|shard| self.map.shards.get(&shard));
         let placement = beside.map(|info| info.placement.clone()).unwrap_or_default();
         Ok(self.new_shards(&placement, 1, founders)?.first().copied())
     }
 
-    /// The shard that was to have slots has decided whether it does.
+    /// Applies the outcome of a migration, as decided by its target shard.
     pub(super) fn end_move(&mut self, command: &meta::EndMove) {
         let id = DatabaseId(command.database);
         let before = self.map.databases.get(&id);
@@ -219,8 +226,8 @@ impl State {
         };
         let by_administrator = over.given_up && !command.arrived && !self.map.is_abandoned(over.from);
         let stays = match self.converges() {
-            true => by_administrator || is_by_hand(before, &over) && command.arrived,
-            false => is_by_hand(before, &over) || !command.arrived,
+            true => by_administrator || is_manual_migration(before, &over) && command.arrived,
+            false => is_manual_migration(before, &over) || !command.arrived,
         };
         self.map.end_move(id, command.version, command.arrived);
         if stays {
@@ -230,10 +237,10 @@ impl State {
             let why = if command.refusal.is_empty() { "the move was interrupted" } else { &command.refusal };
             database.refusal = (!command.arrived).then(|| why.chars().take(REFUSAL_CHARS_MAX).collect());
         }
-        self.carry_on(id);
+        self.advance_resharding(id);
     }
 
-    /// Has a database stay where it is. Since format 5 also between two moves.
+    /// Cancels a database's migration. From format 5 on, also cancels a resharding between two migrations.
     pub(super) fn give_up(&mut self, id: DatabaseId) -> Result<(), Refused> {
         if self.converges() && next_slots(&self.map, id).is_some() {
             self.stay(id);
@@ -242,8 +249,9 @@ impl State {
         Ok(self.map.give_up_move(id)?)
     }
 
-    /// Looks at what is left to do for a database after a step.
-    pub(super) fn carry_on(&mut self, id: DatabaseId) {
+    /// Updates a database after a step: clears its target shard once that needs no more slots, and applies its
+    /// placement when no step is left.
+    pub(super) fn advance_resharding(&mut self, id: DatabaseId) {
         let step = next_slots(&self.map, id);
         let Some(database) = self.map.databases.get_mut(&id) else { return };
         if database.moving.is_some() {
@@ -253,14 +261,14 @@ impl State {
         if let Some(filled) = database.next.take_if(|next| !goes_to(*next))
             && !database.slots.shards().contains(&filled)
         {
-            // Fewer are wanted by now than when it was made.
+            // The desired count has dropped since the shard was created.
             if self.converges() {
                 self.remove_shards([filled].into());
             } else {
                 self.map.shards.remove(&filled);
             }
         }
-        // The steps of a database that has lost a shard go on once the loss is accepted.
+        // A database that has lost a shard resumes its steps once the loss is accepted.
         let has_loss = self.map.databases[&id].uses().any(|shard| self.map.is_abandoned(shard));
         if !has_loss && next_slots(&self.map, id).is_none() {
             self.map.databases.entry(id).and_modify(|database| database.refusal = None);
@@ -268,7 +276,7 @@ impl State {
         }
     }
 
-    /// Makes the actual state of a database its desired one.
+    /// Replaces a database's desired placement and spread with its actual ones.
     fn stay(&mut self, id: DatabaseId) {
         let Some(database) = self.map.databases.get_mut(&id) else { return };
         let shards = database.slots.shards();
@@ -283,7 +291,7 @@ impl State {
         self.remove_shards(made.into_iter().collect());
     }
 
-    /// Takes the shards of a database, which it has for itself, to where it is to live.
+    /// Applies a database's placement to the shards that only it uses.
     fn settle(&mut self, id: DatabaseId) {
         let Some(database) = self.map.databases.get(&id) else { return };
         let mut own = database.slots.shards();
@@ -305,7 +313,7 @@ impl State {
         }
     }
 
-    /// Shards that were made for databases go with the last of them.
+    /// Removes those of the `unused` shards that no database uses. The meta group always stays.
     pub(super) fn remove_shards(&mut self, unused: BTreeSet<ShardId>) {
         let used: BTreeSet<ShardId> =
             self.map.databases.values().flat_map(|database| database.uses()).collect();
@@ -315,7 +323,8 @@ impl State {
     }
 }
 
-/// Whether an administrator moves the whole database, and not what is wished of it.
-fn is_by_hand(database: &Database, moving: &SlotMigration) -> bool {
+/// Whether an administrator started this migration of the whole database directly, rather than the planner for its
+/// desired state.
+fn is_manual_migration(database: &Database, moving: &SlotMigration) -> bool {
     are_all_slots(&moving.runs) && database.next != Some(moving.to)
 }

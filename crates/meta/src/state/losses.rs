@@ -1,7 +1,8 @@
-//! The way out of a shard that has lost all copies. Since format 5.
+//! Handles shards that have lost all their replicas. Since format 5.
 //!
-//! The shard is *abandoned*: it has no replicas any more, so the lost nodes can leave the map. Its slots stay unserved until an
-//! administrator drops their database or accepts the loss: an empty shard in its place would answer reads wrongly.
+//! Such a shard is *abandoned*: it has no replicas any more, so the lost nodes can leave the map. Its slots stay
+//! unavailable until an administrator drops their database or accepts the loss, because an empty replacement would
+//! answer reads wrongly.
 
 use meridian_proto::meta;
 use meridian_topology::{ChangeDatabaseError, MigrationError, ShardId, ShardInfo};
@@ -10,7 +11,7 @@ use super::{Refused, State};
 
 impl State {
     pub(super) fn abandon_shards(&mut self, command: &meta::AbandonShards) -> Result<(), Refused> {
-        // One that is missing was abandoned by an earlier attempt, and had no database.
+        // A missing shard was abandoned by an earlier attempt, and removed because no database used it.
         let shards = command.shards.iter().map(|shard| ShardId(*shard));
         let shards: Vec<ShardId> = shards.filter(|shard| self.map.shards.contains_key(shard)).collect();
         let is_lost = |info: &ShardInfo| {
@@ -36,7 +37,7 @@ impl State {
             database.next.take_if(|next| *next == shard);
             match &mut database.moving {
                 Some(moving) if moving.to == shard => database.cancel_move(),
-                // Only the log of the target knows whether the slots have arrived there.
+                // Only the target's log knows whether the slots have arrived.
                 Some(moving) if moving.from == shard => moving.given_up = true,
                 _ => {}
             }
@@ -52,7 +53,7 @@ impl State {
         if let Some(moving) = database.moving.as_ref().filter(|_| !lost.is_empty()) {
             return Err(MigrationError::Moving(name.to_owned(), moving.to).into());
         }
-        // A shard that has ever had to do with a move of the database would refuse its slots.
+        // A shard that ever took part in a migration of this database would reject its slots.
         let may_share = database.spread == 0 && database.version == 1 && shards.len() == 1;
         for from in lost {
             let ShardInfo { placement, exclusive, .. } = self.map.shards[&from].clone();

@@ -1,12 +1,12 @@
-//! What becomes of nodes: drained, taken out, declared lost.
+//! Applies changes of node state: draining, decommissioning, declaring lost, and removal from the map.
 
 use meridian_proto::meta;
 use meridian_topology::{ClusterMap, Epoch, NodeId, NodeInfo, NodeState};
 
 use super::{Refused, State};
 
-/// How far the epoch moves when nodes are declared lost. They may come back together, have a majority of the meta group as
-/// they knew it, and go on with its old map: what the others decide counts over anything that is written there.
+/// How far the epoch jumps when nodes are declared lost. They may come back together, form a majority of the old meta
+/// group, and continue from the old map. The jump makes the survivors' map supersede any that they write.
 const EPOCH_JUMP_AFTER_LOSS: u64 = 1_000_000;
 
 impl State {
@@ -22,11 +22,12 @@ impl State {
         }
         let stays = |node: &NodeInfo| node.state == NodeState::Active && !command.nodes.contains(&node.id.0);
         if state != NodeState::Active && !self.map.nodes.values().any(stays) {
-            // A loss is a fact, not a request: the survivors have the only copies, whatever was planned for them.
+            // A loss is a fact, not a request: the survivors have the only copies, so they become active even if they
+            // were drained or leaving.
             let survives =
                 |node: &NodeInfo| node.state != NodeState::Lost && !command.nodes.contains(&node.id.0);
             if state != NodeState::Lost || !self.converges() || !self.map.nodes.values().any(survives) {
-                return Err(Refused::NobodyLeft);
+                return Err(Refused::NoActiveNodeLeft);
             }
             for node in self.map.nodes.values_mut().filter(|node| survives(node)) {
                 node.state = NodeState::Active;
@@ -44,7 +45,7 @@ impl State {
         }
         let node = self.map.nodes.get(&id).ok_or(Refused::UnknownNode(id))?;
         if !matches!(node.state, NodeState::Leaving | NodeState::Lost) {
-            return Err(Refused::Invalid("only a node that is leaving is taken out"));
+            return Err(Refused::Invalid("only a leaving or lost node can be removed"));
         }
         if self.map.shards.values().any(|shard| shard.replicas.contains_key(&id)) {
             return Err(Refused::HoldsReplicas(id));
@@ -58,7 +59,7 @@ impl State {
         Ok(())
     }
 
-    /// The epoch of the map that has followed `before`.
+    /// The epoch of the map that follows `before`.
     pub(super) fn next_epoch(&self, before: &ClusterMap) -> Epoch {
         let was_lost = |id| before.nodes.get(id).is_none_or(|node| node.state == NodeState::Lost);
         let mut nodes = self.map.nodes.iter();

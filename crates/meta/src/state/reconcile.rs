@@ -1,6 +1,6 @@
-//! Derives from the desired state of databases what follows from it, after every change of the map. Since format 5.
+//! Updates the state derived from the databases' desired state, after every change of the map. Since format 5.
 //!
-//! So no command has to know which other database it unblocks.
+//! This way no command has to know which other databases it unblocks.
 
 use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, ShardInfo};
 
@@ -16,7 +16,7 @@ impl State {
         }
         for id in self.databases_where(is_pending) {
             self.reserve_shards(id);
-            self.carry_on(id);
+            self.advance_resharding(id);
         }
         let abandoned = self.map.shards.iter().filter(|(_, info)| info.abandoned).map(|(shard, _)| *shard);
         self.remove_shards(abandoned.collect());
@@ -32,7 +32,7 @@ impl State {
         databases.map(|(id, _)| *id).collect()
     }
 
-    /// Keeps new databases off the shards of one that is being spread.
+    /// Keeps new databases off the shards of a database that is being spread.
     fn reserve_shards(&mut self, id: DatabaseId) {
         let Some(database) = self.map.databases.get(&id).filter(|database| database.spread > 0) else {
             return;

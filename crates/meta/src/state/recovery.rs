@@ -1,7 +1,7 @@
 //! Carries the newest known map over into a recovered meta group. Since format 5.
 //!
-//! Nodes learn maps faster than a replica of the meta group catches up, and act on them: they open shards, and hand slots
-//! over. A recovered group that went on from an older map would have them remove data that has survived.
+//! Nodes receive maps faster than a meta replica catches up, and act on them: they open shards and migrate slots. A
+//! recovered group that continued from an older map would make them delete surviving data.
 
 use bytes::Bytes;
 use meridian_proto::meta::{self, command::Kind};
@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::{Applied, Refused, State};
 
-/// The log entry that makes a recovered meta group continue from `known`, unless the cluster's format has none.
+/// The log entry that makes a recovered meta group continue from `known`; `None` before format 5.
 pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
     (known.format >= Format::CONVERGENCE).then(|| {
         let kind = Some(Kind::AdoptMap(known.into()));

@@ -1,4 +1,4 @@
-//! The ids of the latest requests that have succeeded: a retry after a lost answer gets the first answer.
+//! Remembers the ids of recent successful requests, so that a retry after a lost response gets the original result.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,10 @@ use meridian_proto::{
 };
 use meridian_topology::Epoch;
 
-/// Retries follow within seconds, in which fewer changes than this are made.
+/// The number of ids kept. Retries come within seconds, in which there are fewer changes than this.
 const REQUEST_IDS_MAX: usize = 4096;
 
-/// Request ids with the epoch that each has led to, oldest first.
+/// Request ids, each with its resulting epoch, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RecentRequests(VecDeque<(u128, Epoch)>);
 

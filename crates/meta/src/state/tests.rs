@@ -104,7 +104,7 @@ fn replicas_follow_what_leaders_say() {
     assert_eq!(state.map().shards[&ShardId(1)].voters().count(), 3);
     // A leader of an earlier term changes nothing.
     assert!(!state.apply(record(record_of(1, 1, 1, &[1]))).unwrap().changed);
-    // Only what is said to be the whole group takes replicas away.
+    // Only a record that is marked as the complete membership removes replicas.
     state.apply(record(record_of(1, 3, 2, &[2, 3]))).unwrap();
     assert_eq!(state.map().shards[&ShardId(1)].replicas[&NodeId(1)], ReplicaRole::Learner);
     state.apply(record(meta::GroupRecord { only: true, ..record_of(1, 3, 2, &[2, 3]) })).unwrap();
@@ -123,7 +123,7 @@ fn a_shard_remembers_when_it_was_last_given_a_replica() {
     let all = state.apply(record(record_of(1, 2, 1, &[1, 2, 3]))).unwrap().epoch;
     state.apply(record(meta::GroupRecord { only: true, ..record_of(1, 2, 1, &[1, 2]) })).unwrap();
     assert!(all > given && placed_at(&state) == given);
-    // Sent before the third was voted out.
+    // A late report, sent before node 3 was removed.
     let late = state.apply(record(record_of(1, 2, 1, &[1, 2, 3]))).unwrap().epoch;
     assert_eq!(placed_at(&state), late);
 }
@@ -158,7 +158,7 @@ fn the_format_rises_and_never_falls() {
     let mut state = three_nodes();
     assert_eq!(state.map().format, Format::FIRST);
     let decided = state.map().epoch;
-    // A node came meanwhile, which may read less.
+    // A node joins meanwhile, and may support only an older format.
     state.apply(add(4, "d:1")).unwrap();
     assert_eq!(state.apply(raise(2, decided)), Err(Refused::MapChanged));
     assert!(state.apply(raise(2, state.map().epoch)).unwrap().changed);
@@ -197,7 +197,7 @@ fn replicas_with_and_without_a_nodes_format_make_the_same_epochs() {
         let node = Some(meta::Node { id: 2, format, ..node("b:1", 7) });
         command(Kind::AnnounceNode(meta::AnnounceNode { node }))
     };
-    // One replica was restored from a snapshot of the first format, which lacks the number.
+    // One replica was restored from a first-format snapshot, which lacks the node's format.
     let mut restored = state.clone();
     state.apply(announce(2)).unwrap();
     restored.apply(announce(0)).unwrap();
@@ -227,7 +227,7 @@ fn users_are_part_of_the_map_and_of_its_snapshots() {
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
     let stale = state.apply(change_user(b"bob", 1, &[b"off"]));
     assert_eq!(stale, Err(Refused::Users(ChangeUsersError::Changed)));
-    // The same again is no change of the map.
+    // Repeating the change leaves the map unchanged.
     assert!(!state.apply(change_user(b"bob", bob.revision, &[b"on", b"~*"])).unwrap().changed);
 }
 
@@ -246,7 +246,7 @@ fn a_node_is_taken_out_once_it_holds_nothing_and_its_number_never_returns() {
     state.apply(place(1, &[3])).unwrap();
     assert!(matches!(state.apply(remove(3)), Err(Refused::Invalid(_))));
     state.apply(set_state(&[3], NodeState::Leaving)).unwrap();
-    // What it says of itself changes nothing about that.
+    // The node's own announcement does not reset its state.
     let node = Some(meta::Node { id: 3, ..node("c:2", 7) });
     state.apply(command(Kind::AnnounceNode(meta::AnnounceNode { node }))).unwrap();
     assert_eq!(state.map().nodes[&NodeId(3)].state, NodeState::Leaving);
@@ -256,7 +256,7 @@ fn a_node_is_taken_out_once_it_holds_nothing_and_its_number_never_returns() {
     assert!(state.map().is_decommissioned(NodeId(3)) && !state.map().nodes.contains_key(&NodeId(3)));
     assert!(!state.apply(remove(3)).unwrap().changed, "said again, it is no news");
     assert_eq!(state.apply(set_state(&[3], NodeState::Active)), Err(Refused::Removed(NodeId(3))));
-    // A process that was let in and never heard of it asks with the same token.
+    // A process that missed the response to its join retries with the same token.
     assert_eq!(state.apply(add(3, "c:3")).unwrap().node, Some(NodeId(4)));
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
 }
@@ -264,9 +264,9 @@ fn a_node_is_taken_out_once_it_holds_nothing_and_its_number_never_returns() {
 #[test]
 fn somebody_is_left_to_hold_the_data() {
     let mut state = three_nodes();
-    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Drained)), Err(Refused::NobodyLeft));
+    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Drained)), Err(Refused::NoActiveNodeLeft));
     state.apply(set_state(&[1, 2], NodeState::Drained)).unwrap();
-    assert_eq!(state.apply(set_state(&[3], NodeState::Leaving)), Err(Refused::NobodyLeft));
+    assert_eq!(state.apply(set_state(&[3], NodeState::Leaving)), Err(Refused::NoActiveNodeLeft));
     state.apply(set_state(&[1], NodeState::Active)).unwrap();
     state.apply(set_state(&[3], NodeState::Leaving)).unwrap();
 }
@@ -276,11 +276,15 @@ fn drained_and_leaving_nodes_become_active_if_no_other_survives() {
     let mut state = three_nodes();
     state.apply(set_state(&[1], NodeState::Drained)).unwrap();
     state.apply(set_state(&[2], NodeState::Leaving)).unwrap();
-    assert_eq!(state.apply(set_state(&[3], NodeState::Lost)), Err(Refused::NobodyLeft), "in an old format");
+    assert_eq!(
+        state.apply(set_state(&[3], NodeState::Lost)),
+        Err(Refused::NoActiveNodeLeft),
+        "in an old format"
+    );
     let raise = meta::RaiseFormat { format: Format::CONVERGENCE.0, epoch: state.map().epoch.0 };
     state.apply(command(Kind::RaiseFormat(raise))).unwrap();
-    assert_eq!(state.apply(set_state(&[3], NodeState::Drained)), Err(Refused::NobodyLeft));
-    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Lost)), Err(Refused::NobodyLeft));
+    assert_eq!(state.apply(set_state(&[3], NodeState::Drained)), Err(Refused::NoActiveNodeLeft));
+    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Lost)), Err(Refused::NoActiveNodeLeft));
     let states = |state: &State| state.map().nodes.values().map(|node| node.state).collect::<Vec<_>>();
 
     let mut with_an_active_one = state.clone();
@@ -289,7 +293,7 @@ fn drained_and_leaving_nodes_become_active_if_no_other_survives() {
 
     state.apply(set_state(&[3], NodeState::Lost)).unwrap();
     assert_eq!(states(&state), [NodeState::Active, NodeState::Active, NodeState::Lost]);
-    assert_eq!(state.apply(set_state(&[1, 2], NodeState::Lost)), Err(Refused::NobodyLeft));
+    assert_eq!(state.apply(set_state(&[1, 2], NodeState::Lost)), Err(Refused::NoActiveNodeLeft));
 }
 
 #[test]
@@ -314,7 +318,7 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     assert!(state.apply(begin(2)).unwrap().changed);
     assert!(matches!(state.apply(begin(3)), Err(Refused::Moves(MigrationError::Moving(..)))));
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
-    // Dropped on its way, it ends where the shard that was to have it says.
+    // Dropped during a migration, the database ends up where the target shard decides.
     state.apply(command(Kind::DropDatabase(meta::DropDatabase { name: "shop".into() }))).unwrap();
     assert!(state.map.databases[&shop].moving.as_ref().is_some_and(|in_flight| in_flight.given_up));
     let end = meta::EndMove { database: shop.0, version: 2, arrived: true, ..Default::default() };
@@ -345,7 +349,7 @@ fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
     assert_eq!(state.map.shards[&next].placement, Placement::default(), "beside the one that it shares");
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
 
-    // It is given up, and lives where it did.
+    // The migration fails, and the database keeps its old placement.
     let begin =
         |to: ShardId| command(Kind::BeginMove(meta::BeginMove { database: a.0, to: to.0, runs: Vec::new() }));
     let end = |version, arrived| {
@@ -364,7 +368,7 @@ fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
     assert_eq!((database.slots.shards(), database.next), (vec![next], None));
     assert_eq!(state.map.shards[&next].placement, database.placement);
     assert_eq!(state.map.shards.len(), before.len() + 1);
-    // Now it has its shard for itself, and takes it along.
+    // Now the shard is dedicated, so it takes on the new placement itself.
     state.apply(command(Kind::SetPlacement(lives_in("a", "")))).unwrap();
     assert_eq!(state.map.databases[&a].next, None);
     assert_eq!(state.map.shards[&next].placement, Placement::default());
@@ -411,7 +415,7 @@ fn how_a_database_is_read_is_part_of_the_map() {
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
 }
 
-/// Does what the driver would do for a database until nothing is left to do.
+/// Executes the driver's steps for a database until none is left.
 fn carry_out(state: &mut State, id: DatabaseId) {
     for _ in 0..50 {
         let step = next_slots(&state.map, id);
@@ -456,14 +460,14 @@ fn a_database_is_spread_over_shards_of_its_own_and_made_compact_again() {
             shards.iter().all(|shard| state.map.shards[shard].exclusive && !state.map.is_shared(a, *shard))
         );
     }
-    // Those that it has no more stay for a while: somebody may still look for slots there.
+    // Vacated shards stay for a while, to redirect processes with a stale map.
     assert_eq!(state.map.shards.len(), before + 5);
     let all = state.map.shards.keys().map(|shard| shard.0).collect();
     state.apply(command(Kind::RemoveShards(meta::RemoveShards { shards: all }))).unwrap();
     assert_eq!(state.map.shards.len(), before + 1);
-    // There is a limit to shards, said at once.
+    // Exceeding the shard limit is rejected immediately.
     assert!(matches!(state.apply(wish(200)), Err(Refused::TooManyShards { .. })));
-    // What cannot be copied stays, and nobody tries it again by himself.
+    // After a failed migration the database stays where it is, with no automatic retry.
     state.apply(wish(2)).unwrap();
     let Some(SlotStep::Make) = next_slots(&state.map, a) else { panic!("no shard is wanted") };
     state

@@ -1,7 +1,7 @@
-//! What the users of databases have used: commands and bytes, for ever and today.
+//! Replicated usage counters of each database: commands and bytes, in total and for today.
 //!
-//! Processes count from their start and say the whole number every time, so that what is recorded twice counts once. What
-//! a process had counted and not said when it died is missing.
+//! Processes report cumulative counts since their start, so recording a report twice is idempotent. Counts that a
+//! process had not reported when it died are lost.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,14 @@ use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, SeenUsage, TokenUs
 use meridian_topology::{ClusterMap, DatabaseId};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// A process that was not recorded for so long is gone. Living ones are recorded more often, see [`Usage::is_due`].
+/// A process that was not recorded for this long is assumed to have exited. Live ones are recorded more often, see
+/// [`Usage::is_due`].
 const FORGET_AFTER_MS: u64 = 2 * DAY_MS;
 
-/// What was used of one database.
+/// The usage counters of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsageCounters {
-    /// Commands.
+    /// The number of commands.
     pub commands: u64,
     /// Bytes of commands.
     pub input_bytes: u64,
@@ -25,7 +26,7 @@ pub struct UsageCounters {
 }
 
 impl UsageCounters {
-    /// What has come since `earlier`.
+    /// The increase since `earlier`.
     pub fn since(self, earlier: UsageCounters) -> UsageCounters {
         UsageCounters {
             commands: self.commands.saturating_sub(earlier.commands),
@@ -34,7 +35,7 @@ impl UsageCounters {
         }
     }
 
-    /// Both together.
+    /// The sum of both.
     pub fn plus(self, more: UsageCounters) -> UsageCounters {
         UsageCounters {
             commands: self.commands.saturating_add(more.commands),
@@ -43,7 +44,7 @@ impl UsageCounters {
         }
     }
 
-    /// As a message.
+    /// The counters as a protobuf message for `database`.
     pub fn of(self, database: DatabaseId) -> DatabaseUsage {
         let UsageCounters { commands, input_bytes, output_bytes } = self;
         DatabaseUsage { database: database.0, commands, input_bytes, output_bytes }
@@ -52,11 +53,15 @@ impl UsageCounters {
 
 impl From<&DatabaseUsage> for UsageCounters {
     fn from(usage: &DatabaseUsage) -> UsageCounters {
-        UsageCounters { commands: usage.commands, input_bytes: usage.input_bytes, output_bytes: usage.output_bytes }
+        UsageCounters {
+            commands: usage.commands,
+            input_bytes: usage.input_bytes,
+            output_bytes: usage.output_bytes,
+        }
     }
 }
 
-/// When users were last used, in milliseconds since 1970, by database and name.
+/// When each user was last used, in Unix milliseconds, by database and user name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UserLastUse(BTreeMap<(u32, Bytes), u64>);
 
@@ -78,7 +83,7 @@ impl UserLastUse {
         .collect()
     }
 
-    /// Keeps those of users that the map has.
+    /// Drops the entries of users that are not in the map.
     pub(crate) fn prune(&mut self, map: &ClusterMap) {
         let users = |database: u32| map.databases.get(&DatabaseId(database)).map(|database| &database.users);
         self.0.retain(|(database, user), _| {
@@ -86,21 +91,21 @@ impl UserLastUse {
         });
     }
 
-    /// Keeps those that are later than in `recorded`.
-    pub(crate) fn keep_news(&mut self, recorded: &UserLastUse) {
+    /// Keeps only the entries that are newer than in `recorded`.
+    pub(crate) fn retain_newer_than(&mut self, recorded: &UserLastUse) {
         self.0.retain(|user, at_ms| recorded.0.get(user).is_none_or(|known| known < at_ms));
     }
 }
 
 type UsageByDatabase = BTreeMap<DatabaseId, UsageCounters>;
 
-/// See the module.
+/// The recorded usage of all databases, with the last counts of each process so that only increases are added.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     totals: UsageByDatabase,
     at_midnight: UsageByDatabase,
     day: u64,
-    /// By process: what it had counted, and when that was recorded.
+    /// By process: its last recorded counts, and when they were recorded.
     seen: BTreeMap<u64, (UsageByDatabase, u64)>,
     uses: UserLastUse,
 }
@@ -143,32 +148,34 @@ impl Usage {
         }
     }
 
-    /// Whether what a process says is to be recorded: it is new, or was recorded so long ago that the process would soon be
-    /// taken for gone.
+    /// Whether a process's report should be recorded: its counts have changed, or its last record must be refreshed so
+    /// that it does not expire.
     pub fn is_due(&self, process: &ProcessUsage, now_ms: u64) -> bool {
         let Some((seen, at_ms)) = self.seen.get(&process.process) else {
             return !process.databases.is_empty();
         };
-        let is_new =
-            |usage: &DatabaseUsage| seen.get(&DatabaseId(usage.database)) != Some(&UsageCounters::from(usage));
+        let is_new = |usage: &DatabaseUsage| {
+            seen.get(&DatabaseId(usage.database)) != Some(&UsageCounters::from(usage))
+        };
         *at_ms + FORGET_AFTER_MS / 4 < now_ms || process.databases.iter().any(is_new)
     }
 
-    /// What was used of a database, with what a process has counted and nobody has recorded yet.
+    /// A database's total usage, including the counts of `processes` that are not recorded yet.
     pub fn total(&self, id: DatabaseId, processes: &[ProcessUsage]) -> UsageCounters {
         let mut total = self.totals.get(&id).copied().unwrap_or_default();
         for process in processes {
             let seen = self.seen.get(&process.process).and_then(|(seen, _)| seen.get(&id));
             let now = process.databases.iter().find(|usage| usage.database == id.0);
-            total =
-                total.plus(now.map(UsageCounters::from).unwrap_or_default().since(seen.copied().unwrap_or_default()));
+            total = total.plus(
+                now.map(UsageCounters::from).unwrap_or_default().since(seen.copied().unwrap_or_default()),
+            );
         }
         total
     }
 
-    /// The same since midnight in UTC.
+    /// A database's usage since midnight UTC, including the counts that are not recorded yet.
     pub fn today(&self, id: DatabaseId, processes: &[ProcessUsage], now_ms: u64) -> UsageCounters {
-        // Where nothing was recorded today, what was last recorded is what there was at midnight.
+        // If nothing was recorded today, the last recorded totals are those of midnight.
         let at_midnight = if now_ms / DAY_MS > self.day { &self.totals } else { &self.at_midnight };
         self.total(id, processes).since(at_midnight.get(&id).copied().unwrap_or_default())
     }

@@ -1,8 +1,8 @@
-//! What this process knows of the cluster: the newest map, with the newest address of every node.
+//! Holds the newest cluster map known to this process, with the newest known address of every node.
 //!
-//! The map comes from the meta group and only ever moves to a higher epoch. Addresses come from the map and from nodes
-//! themselves, so that a cluster that restarts with other addresses finds itself before it has a meta leader; of two
-//! addresses the one of the later start (the higher generation) counts.
+//! The map comes from the meta group, and its epoch only increases. Addresses come both from the map and directly from
+//! nodes, so that nodes that restart at new addresses can find each other before the meta group has a leader. Of two
+//! addresses for a node, the one with the higher generation (the later process start) wins.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,22 +12,23 @@ use tokio::sync::watch;
 
 use crate::lifecycle::decommission;
 
-/// How long a process that starts waits for the newest map before it serves clients. Users may have changed while it was away;
-/// but without a majority of the meta group nobody can tell, and what can be served is served.
+/// How long a starting process waits for an up-to-date map before it serves clients. Users may have changed while it
+/// was down. Without a quorum of the meta group that cannot be known, so the process then serves with the map that it
+/// has.
 pub(crate) const FRESH_MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The newest map, and everybody who follows it.
+/// The newest known cluster map, published through watch channels.
 #[derive(Debug)]
 pub(crate) struct CurrentMap {
     map: watch::Sender<Arc<ClusterMap>>,
-    /// Grows when an address has changed.
+    /// Incremented when a node is added or decommissioned, or its address changes.
     addresses: watch::Sender<u64>,
-    /// The cluster has told this process its map since it started.
+    /// Whether this process has received the cluster's current map since it started.
     is_fresh: watch::Sender<bool>,
 }
 
 impl CurrentMap {
-    /// Starts with what was known before the process started.
+    /// Starts from `map`, normally the one saved before the last shutdown.
     pub(crate) fn new(map: ClusterMap) -> CurrentMap {
         CurrentMap {
             map: watch::Sender::new(Arc::new(map)),
@@ -36,35 +37,36 @@ impl CurrentMap {
         }
     }
 
-    /// The map and its changes.
+    /// Subscribes to the map.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.subscribe()
     }
 
-    /// The map now.
+    /// The current map.
     pub(crate) fn map(&self) -> Arc<ClusterMap> {
         Arc::clone(&self.map.borrow())
     }
 
-    /// Notes that the cluster has told its map since the process started: the one here is at least as new.
+    /// Records that the cluster's current map has been received since the process started, so the local copy is at
+    /// least as new.
     pub(crate) fn note_fresh(&self) {
         self.is_fresh.send_if_modified(|is_fresh| !std::mem::replace(is_fresh, true));
     }
 
-    /// Returns once that is so.
+    /// Waits until `note_fresh` has been called.
     pub(crate) async fn until_fresh(&self) {
-        // The sender lives as long as this.
+        // Cannot fail: `self` owns the sender.
         let _ = self.is_fresh.subscribe().wait_for(|is_fresh| *is_fresh).await;
     }
 
-    /// The same, or after `patience`.
+    /// Like `until_fresh`, but logs a warning and returns after `timeout`.
     pub(crate) async fn fresh(&self, timeout: Duration) {
         if tokio::time::timeout(timeout, self.until_fresh()).await.is_err() {
-            tracing::warn!("the cluster does not tell its map: going on with the one that was saved here");
+            tracing::warn!("no current cluster map received: continuing with the saved one");
         }
     }
 
-    /// Takes a map over if it is newer.
+    /// Adopts `map` if its epoch is higher. Node details already known from a later generation are kept.
     pub(crate) fn offer(&self, map: &ClusterMap) {
         self.change(|known| {
             if map.epoch <= known.epoch {
@@ -80,7 +82,8 @@ impl CurrentMap {
         });
     }
 
-    /// Takes over where a node of the cluster is, if it says so of a later start than what is known.
+    /// Adopts the address and other details of a node that is in the map, if their generation is higher than the known
+    /// one.
     pub(crate) fn learn(&self, node: &NodeInfo) {
         self.change(|known| {
             let before = known.nodes.get(&node.id)?;
@@ -100,7 +103,10 @@ impl CurrentMap {
             moved =
                 next.nodes.iter().any(|(id, node)| {
                     known.nodes.get(id).is_none_or(|before| before.address != node.address)
-                }) || known.nodes.keys().any(|node| !known.is_decommissioned(*node) && next.is_decommissioned(*node));
+                }) || known
+                    .nodes
+                    .keys()
+                    .any(|node| !known.is_decommissioned(*node) && next.is_decommissioned(*node));
             *known = Arc::new(next);
             true
         });
@@ -110,14 +116,14 @@ impl CurrentMap {
     }
 }
 
-/// The address book of the Raft groups.
+/// Resolves node addresses for the Raft groups from the current map.
 #[derive(Clone, Debug)]
 pub(crate) struct MapAddressBook(pub(crate) Arc<CurrentMap>);
 
 impl AddressBook for MapAddressBook {
     fn address(&self, node: NodeId) -> Option<String> {
         let map = self.0.map.borrow();
-        // Nobody speaks with who was declared lost.
+        // A decommissioned node has no address, so that no Raft messages are sent to it.
         map.nodes.get(&node).filter(|_| !map.is_decommissioned(node)).map(|node| node.address.clone())
     }
 
@@ -174,7 +180,7 @@ mod tests {
         let current_map = CurrentMap::new(map(5, node("a:1", 2)));
         current_map.learn(&node("b:1", 3));
         assert_eq!(address(&current_map), "b:1");
-        // A newer map that has not heard of the start yet.
+        // A newer map that does not reflect the node's restart yet.
         current_map.offer(&map(6, node("a:1", 2)));
         assert_eq!((address(&current_map).as_str(), current_map.map().epoch), ("b:1", Epoch(6)));
         current_map.learn(&node("late:1", 2));

@@ -1,4 +1,4 @@
-//! The map on this node's disk: what a restart starts from while nobody can be asked.
+//! Persists the cluster map, so that a restarted process has one even while no other node is reachable.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::durable;
 
 const MAP_FILE: &str = "map";
 
-/// Where the map is kept.
+/// The file that holds the saved map.
 #[derive(Clone)]
 pub(crate) struct MapFile {
     disk: Arc<dyn Disk>,
@@ -23,7 +23,7 @@ impl MapFile {
         MapFile { disk, directory }
     }
 
-    /// The map that was saved last; an empty one if none was.
+    /// Loads the last saved map, or an empty map if none was saved.
     pub(crate) fn load(&self) -> io::Result<ClusterMap> {
         let Some(bytes) = durable::read(&*self.disk, &self.directory, MAP_FILE)? else {
             return Ok(ClusterMap::default());
@@ -44,19 +44,19 @@ impl MapFile {
     }
 }
 
-/// How soon a map has to be on disk that has taken the place of another.
+/// How soon a changed map must be saved to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SaveUrgency {
-    /// Only other nodes lead, which a restart finds out by itself.
+    /// No need to save: only details such as leaders changed, which a restarted process rediscovers.
     Nothing,
-    /// Databases have changed, but no user of theirs: within [`SAVE_DELAY_MAX`]. With many of them the map is large, and it changes
-    /// often.
+    /// Within [`SAVE_DELAY_MAX`]: databases changed, but not their users. With many databases the map is large and
+    /// changes often, so these saves are batched.
     Soon,
-    /// Before anything is done about it.
+    /// Before the process acts on the map.
     Now,
 }
 
-/// See [`SaveUrgency::Soon`].
+/// The longest delay before a change of urgency [`SaveUrgency::Soon`] is saved.
 pub(crate) const SAVE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 impl SaveUrgency {
@@ -70,7 +70,8 @@ impl SaveUrgency {
     }
 }
 
-/// Whether a user was changed or removed: after a restart nobody may get in with what was revoked.
+/// Whether administrators, users or a database's allowed addresses changed. A restart must not bring revoked access
+/// back.
 fn differs_in_users(before: &ClusterMap, after: &ClusterMap) -> bool {
     let differs = |one: &Database, other: &Database| {
         one.users != other.users || one.limits.allowed != other.limits.allowed
@@ -86,7 +87,7 @@ fn differs_in_replicas(before: &ClusterMap, after: &ClusterMap) -> bool {
         || before.format != after.format
         || before.shards.len() != after.shards.len()
         || before.shards.iter().zip(&after.shards).any(|((id, shard), (other_id, other))| {
-            // The term tells whether the group was ever led, and so whether it may be founded.
+            // A nonzero term shows that the group has had a leader, and so must not be bootstrapped again.
             id != other_id
                 || shard.replicas != other.replicas
                 || shard.placed_at != other.placed_at

@@ -1,7 +1,7 @@
-//! Takes a newer map from any node that has one.
+//! Long-polls all nodes for a newer cluster map.
 //!
-//! The usual source of a process, one node or its own replica of meta, may be cut off from the others and not know it. So every
-//! process keeps a question open at every node, which that answers when its map is newer.
+//! A process's usual source, one node or its own meta replica, may be partitioned from the others without noticing. So
+//! every process keeps a request open at every node, which the node answers as soon as it has a newer map.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,26 +18,26 @@ use crate::{
     grpc::peers::{PeerClients, within},
 };
 
-/// How long a question stays open.
+/// How long a node holds a long poll open.
 pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an answer may take besides.
+/// Added to the long-poll time to give the RPC timeout.
 const RPC_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
-/// A newer map has so long to come in the usual way, before it is fetched.
+/// How long to wait for a newer map to arrive from the usual source before fetching it from the polled node.
 const FETCH_DELAY: Duration = Duration::from_millis(100);
-/// Pause after a node has not answered.
+/// Delay before retrying a failed poll.
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The process that asks.
+/// The kind of process that polls.
 #[derive(Clone, Debug)]
 pub(crate) enum MapPoller {
     Node(NodeId),
-    /// A proxy without a node. Its questions confirm which map it has.
+    /// A standalone proxy. Each of its polls acknowledges the epoch of the map that it has.
     Proxy(ProxyState),
     /// A process that serves no clients.
     Other,
 }
 
-/// Follows the newest map of all nodes. Does not return.
+/// Polls all other nodes and adopts any newer map. Never returns.
 pub(crate) async fn follow(current_map: &CurrentMap, peers: &PeerClients, asker: MapPoller) {
     let mut maps = current_map.watch();
     loop {
@@ -50,7 +50,7 @@ pub(crate) async fn follow(current_map: &CurrentMap, peers: &PeerClients, asker:
             next.administrators != map.administrators || sources(next, &asker) != addresses
         };
         let polls = join_all(addresses.iter().map(|address| poll(current_map, peers, &asker, address)));
-        // The sender lives in `known`.
+        // Cannot fail: `current_map` owns the sender.
         let changed = async { drop(maps.wait_for(is_other).await) };
         tokio::select! {
             biased;
@@ -60,18 +60,18 @@ pub(crate) async fn follow(current_map: &CurrentMap, peers: &PeerClients, asker:
     }
 }
 
-/// Tells all nodes that a proxy serves no clients any more.
+/// Notifies all nodes that a standalone proxy has stopped serving clients.
 pub(crate) async fn leave(current_map: &CurrentMap, peers: &PeerClients, proxy: ProxyState) {
     let map = current_map.map();
     let proxy = Some(ProxyState { ended: true, ..proxy });
     let request =
         AwaitEpochRequest { cluster: bytes_of_u128(map.cluster.0), proxy, ..AwaitEpochRequest::default() };
     let request = &request;
-    let told = sources(&map, &MapPoller::Other).into_iter().map(|address| async move {
+    let reported = sources(&map, &MapPoller::Other).into_iter().map(|address| async move {
         within(RPC_TIMEOUT_MARGIN, peers.at(&address)?.await_epoch(request.clone())).await
     });
-    for status in join_all(told).await.into_iter().filter_map(Result::err) {
-        tracing::debug!(status = status.message(), "a node was not told that this proxy ends");
+    for status in join_all(reported).await.into_iter().filter_map(Result::err) {
+        tracing::debug!(status = status.message(), "could not notify a node of this proxy's shutdown");
     }
 }
 
@@ -84,7 +84,7 @@ fn sources(map: &ClusterMap, asker: &MapPoller) -> Vec<String> {
 async fn poll(current_map: &CurrentMap, peers: &PeerClients, asker: &MapPoller, address: &str) {
     loop {
         if let Err(status) = ask(current_map, peers, asker, address).await {
-            tracing::trace!(address, status = status.message(), "cannot ask for a newer map here");
+            tracing::trace!(address, status = status.message(), "polling this node for a newer map failed");
             tokio::time::sleep(POLL_RETRY_DELAY).await;
         }
     }

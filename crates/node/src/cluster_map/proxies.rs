@@ -1,4 +1,4 @@
-//! The proxies without a node that this node hears of, and which maps they have confirmed.
+//! Tracks the standalone proxies that poll this node, and the map epoch that each has acknowledged.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -8,9 +8,9 @@ use tokio::sync::watch;
 
 use crate::cluster_map::poll::LONG_POLL_TIMEOUT;
 
-/// A proxy that has reached no node for so long is forgotten. It serves no data without one.
+/// A proxy that has not polled for this long is forgotten. A proxy that reaches no node cannot serve data.
 const PROXY_TTL: Duration = Duration::from_secs(60);
-/// So many are remembered.
+/// The maximum number of proxies tracked.
 const PROXIES_MAX: usize = 4096;
 
 /// The standalone proxies that this node has heard from.
@@ -18,7 +18,8 @@ const PROXIES_MAX: usize = 4096;
 pub(crate) struct ProxyRegistry(watch::Sender<BTreeMap<u64, (ProxyState, Instant)>>);
 
 impl ProxyRegistry {
-    /// Takes what a proxy says of itself, from that address.
+    /// Records the state that a proxy sent with a poll. `from`, the poll's source address, replaces an unspecified
+    /// listen IP.
     pub(crate) fn record_poll(&self, mut proxy: ProxyState, from: Option<SocketAddr>) {
         if let (Ok(listens), Some(from)) = (proxy.address.parse::<SocketAddr>(), from)
             && listens.ip().is_unspecified()
@@ -27,26 +28,27 @@ impl ProxyRegistry {
         }
         let now = Instant::now();
         self.0.send_modify(|proxies| {
-            // One that was killed has a successor at its address, and has stopped asking.
+            // A proxy that has stopped polling while another polls with its address was killed and replaced: forget it
+            // sooner.
             let timeout = |known: &ProxyState| {
                 if known.address == proxy.address { 2 * LONG_POLL_TIMEOUT } else { PROXY_TTL }
             };
             proxies.retain(|_, (known, heard)| now < *heard + timeout(known));
             let known = proxies.get(&proxy.process);
-            // Its last question may arrive behind its farewell.
+            // A proxy's last poll may arrive after its shutdown notice, and must not revive it.
             if known.map_or(proxies.len() < PROXIES_MAX, |(known, _)| !known.ended) {
                 proxies.insert(proxy.process, (proxy, now));
             }
         });
     }
 
-    /// All that are remembered.
+    /// The proxies that have polled within `PROXY_TTL`.
     pub(crate) fn all(&self) -> Vec<ProxyState> {
         let is_recent = |(_, heard): &&(ProxyState, Instant)| heard.elapsed() < PROXY_TTL;
         self.0.borrow().values().filter(is_recent).map(|(proxy, _)| proxy.clone()).collect()
     }
 
-    /// Waits until all of them have the map of an epoch, or have ended.
+    /// Waits until every tracked proxy has acknowledged `epoch` or has shut down.
     pub(crate) async fn confirmed(&self, epoch: u64) {
         let mut changes = self.0.subscribe();
         while !self.all().iter().all(|proxy| proxy.ended || proxy.epoch >= epoch)

@@ -1,4 +1,4 @@
-//! Follows the cluster map by stream from whichever node can be reached: for processes without a replica of meta.
+//! Streams the cluster map from any reachable node, for processes without a replica of the meta group.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,14 +15,14 @@ use crate::{
     grpc::peers::{PeerClients, within},
 };
 
-/// Pause after every source has failed: first, and at most.
+/// Backoff after all sources have been tried: initial and maximum delay.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long a node may take to send its map.
 const FIRST_MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Follows the map from one node after the other, for ever.
+/// Streams the map from one node at a time, moving to the next when the stream ends. Never returns.
 ///
-/// `seeds` are asked when no node of the map can be reached.
+/// `seeds` are tried after the nodes of the map.
 pub(crate) async fn follow(
     current_map: &CurrentMap,
     peers: &PeerClients,
@@ -43,7 +43,11 @@ pub(crate) async fn follow(
                     );
                 }
                 Err(status) => {
-                    tracing::debug!(source, status = status.message(), "cannot follow the map here")
+                    tracing::debug!(
+                        source,
+                        status = status.message(),
+                        "cannot stream the map from this source"
+                    )
                 }
             }
         }
@@ -51,13 +55,13 @@ pub(crate) async fn follow(
     }
 }
 
-/// Nodes with a replica of meta first, then the others, then the seeds.
+/// The addresses to try, in order: voters of the meta group, the other nodes, the seeds.
 fn sources(map: &ClusterMap, this: Option<NodeId>, seeds: &[String]) -> Vec<String> {
     let first: BTreeSet<NodeId> =
         map.shards.get(&ShardId::META).iter().flat_map(|meta| meta.voters()).collect();
     let mut nodes: Vec<_> =
         map.nodes.values().filter(|node| Some(node.id) != this && !map.is_decommissioned(node.id)).collect();
-    // Spread over the sources, yet the same at every try: by distance from the own number.
+    // Sorting by distance from this node's id spreads nodes over the sources and gives the same order on every retry.
     let own = this.map_or(0, |node| node.0);
     nodes.sort_by_key(|node| (!first.contains(&node.id), node.id.0.wrapping_sub(own)));
     let mut sources: Vec<String> = nodes.into_iter().map(|node| node.address.clone()).collect();
@@ -65,7 +69,7 @@ fn sources(map: &ClusterMap, this: Option<NodeId>, seeds: &[String]) -> Vec<Stri
     sources
 }
 
-/// Takes the map of a source. Returns the stream of its later ones.
+/// Opens a map stream from `source` and offers its first map to `current_map`. Returns the stream of later maps.
 pub(crate) async fn begin(
     current_map: &CurrentMap,
     peers: &PeerClients,
@@ -82,7 +86,7 @@ pub(crate) async fn begin(
     Ok(maps)
 }
 
-/// Follows one source until it ends; an error only if it gave no map at all.
+/// Streams maps from one source until the stream ends. Fails if the source sends no first map, or an unusable one.
 async fn watch(
     current_map: &CurrentMap,
     peers: &PeerClients,

@@ -1,4 +1,4 @@
-//! A process without replicas that follows the cluster map: what a proxy on its own needs.
+//! Keeps the cluster map up to date in a process without replicas, such as a standalone proxy.
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use crate::{
     node::StartError,
 };
 
-/// Pause before a map that the disk has refused is saved again.
+/// Delay before retrying a failed save of the map.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Follows the map until it is dropped.
+/// Keeps the map up to date and saved, in a background task that ends when this is dropped.
 pub struct MapWatcher {
     current_map: Arc<CurrentMap>,
     peers: Arc<PeerClients>,
@@ -32,7 +32,7 @@ pub struct MapWatcher {
 }
 
 impl MapWatcher {
-    /// Starts with the map that `data` holds, and follows it through the nodes in it and through `seeds`.
+    /// Loads the map saved in `data`, and follows updates from the nodes in that map and from `seeds`.
     ///
     /// # Errors
     /// If the directory cannot be used.
@@ -73,29 +73,30 @@ impl MapWatcher {
         .boxed()
     }
 
-    /// Tells the nodes that this process serves clients at an address: a revocation waits for it from now on.
+    /// Registers this process with the nodes as a proxy that serves clients at `address`. From then on, a revocation
+    /// waits for its acknowledgement.
     pub fn serves_at(&self, address: SocketAddr) {
         let proxy =
             ProxyState { process: random::next_u64(), address: address.to_string(), ..ProxyState::default() };
         self.asker.send_replace(MapPoller::Proxy(proxy));
     }
 
-    /// Tells them that it does no more.
+    /// Notifies the nodes that this process no longer serves clients.
     pub async fn leave(&self) {
         if let MapPoller::Proxy(proxy) = self.asker.send_replace(MapPoller::Other) {
             poll::leave(&self.current_map, &self.peers, proxy).await;
         }
     }
 
-    /// The map and its changes.
+    /// Subscribes to the map.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.current_map.watch()
     }
 
-    /// Returns when there is a map: one that a node has sent since the start, unless none does within a moment.
+    /// Waits until there is a map, then up to `FRESH_MAP_TIMEOUT` for a node to send a current one.
     pub async fn ready(&self) {
         let mut map = self.current_map.watch();
-        // The sender lives as long as this does.
+        // Cannot fail: `self` keeps the sender alive.
         let _ = map.wait_for(|map| map.epoch > Epoch(0)).await;
         self.current_map.fresh(FRESH_MAP_TIMEOUT).await;
     }
@@ -119,7 +120,7 @@ async fn save(mut maps: watch::Receiver<Arc<ClusterMap>>, cache: MapFile) {
         if SaveUrgency::of(&saved, &map) != SaveUrgency::Nothing {
             let (cache, next) = (cache.clone(), Arc::clone(&map));
             match blocking::offload(move || cache.save(&next)).await {
-                // The next ones may wait for each other.
+                // The sleep batches the changes that follow into one save.
                 Ok(()) => {
                     saved = map;
                     tokio::time::sleep(SAVE_DELAY_MAX).await;

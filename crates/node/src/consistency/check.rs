@@ -19,17 +19,17 @@ use super::{
 };
 use crate::{Shard, shard::consistency::SlotRuns};
 
-/// How fast replicas walk their state for a routine check, and for one that somebody waits for.
+/// Rate limits for scanning a replica's state: for routine checks, and for all others.
 const ROUTINE_BYTES_PER_SECOND: u64 = 8 << 20;
 const URGENT_BYTES_PER_SECOND: u64 = 64 << 20;
-/// An administrator is told no more differences.
+/// The maximum number of differences reported to an administrator.
 const DIFFERENCES_MAX: usize = 1000;
 
 impl Checker {
-    /// Compares all replicas of a shard that this node leads, now.
+    /// Runs a full check of a shard that this node leads, on an administrator's request.
     ///
     /// # Errors
-    /// If this node does not lead the shard, the cluster is not upgraded yet, or the repair is not possible.
+    /// If this node does not lead the shard, the cluster is not upgraded yet, or the requested repair is not possible.
     pub async fn check_now(&self, request: &CheckRequest) -> Result<CheckResponse, Status> {
         let (id, from) =
             (ShardId(request.shard), Some(NodeId(request.repair_from)).filter(|node| node.0 != 0));
@@ -56,7 +56,7 @@ impl Checker {
         Ok(CheckResponse { repairing: shard.verdict().is_repairing(), ..report(&digests, trusted) })
     }
 
-    /// The caller has the shard's turn.
+    /// Compares digests and proposes the resulting verdict. The caller must hold the shard's `turn` lock.
     pub(super) async fn check(
         &self,
         shard: &Arc<Shard>,
@@ -81,7 +81,7 @@ impl Checker {
             self.node
         };
         let before = shard.verdict();
-        // The replica that is being rebuilt has another state with every look.
+        // No verdict during a rebuild: the state of the replica being rebuilt keeps changing.
         let Some(mut after) = judge(&before, &round, &cause).filter(|_| before.rebuilding.is_none()) else {
             return Ok(digests);
         };
@@ -97,7 +97,8 @@ impl Checker {
         if !found.is_empty() {
             self.tracked(shard.id()).progress.lock().mismatches +=
                 found.difference(&before.fenced).count() as u64;
-            // The fence does not wait for the files. It waits if this leader would hand over before they are written.
+            // Fence without waiting for the salvage files, unless another replica is the trusted one: this leader
+            // might then be fenced and transfer leadership before they are written.
             if trusted == self.node {
                 let fence = Verdict { fenced: after.fenced.clone(), ..before.clone() };
                 shard.propose_verdict(round.term, &fence).await.map_err(not_proposed)?;
@@ -112,7 +113,8 @@ impl Checker {
         Ok(digests)
     }
 
-    /// Has the replicas that differ and the one that is trusted write these runs to files. Returns those that could not.
+    /// Has the diverged replicas and the trusted one write their keys in `runs` to salvage files. Returns the nodes
+    /// that failed to.
     async fn save_variants(
         &self,
         shard: &Arc<Shard>,
@@ -145,7 +147,8 @@ impl Checker {
     }
 }
 
-/// Returns `from` if the shard can go on with its state.
+/// Returns `from` if the shard can be repaired from that replica: all members were compared, and a voter has the same
+/// data.
 pub(super) fn can_repair(
     round: &CheckRound,
     voters: &BTreeSet<NodeId>,
@@ -188,7 +191,7 @@ fn report(digests: &ReplicaDigests, trusted: NodeId) -> CheckResponse {
         Err(error) => ComparedReplica { node: node.0, error: error.clone(), ..ComparedReplica::default() },
     });
     let all = digests.differences(trusted);
-    // Keys come last in the order of parts, and say most.
+    // Keep the end of the list: single keys sort last and are the most informative.
     let mut differences: Vec<Difference> = (all.iter().rev().take(DIFFERENCES_MAX))
         .map(|(part, nodes)| Difference { part: Some(part_to_wire(part)), nodes: numbers(nodes) })
         .collect();

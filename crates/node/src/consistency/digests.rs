@@ -1,4 +1,4 @@
-//! Gets the digests of all replicas as of one entry, and names the parts in which they differ.
+//! Collects the digests of all replicas at one log index, and finds the parts in which they differ.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,19 +18,19 @@ use tonic::{Status, Streaming};
 use super::{Checker, RPC_TIMEOUT, members, not_proposed};
 use crate::{Shard, grpc::peers::within, shard::consistency::SlotRuns};
 
-/// A replica that is at work says so every second.
+/// Timeout between messages of a digest stream. A replica sends a keepalive every second while it computes.
 const DIGEST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The digests of the replicas of a shard.
 pub(super) struct ReplicaDigests {
-    /// Not before the entry as of which they are.
+    /// A log index at or after the entry at which the digests were taken.
     pub(super) index: u64,
-    /// Of every member its digest, or why there is none.
+    /// Each member's digest, or the reason why it is missing.
     pub(super) replicas: BTreeMap<NodeId, Result<Digest, String>>,
 }
 
 impl Checker {
-    /// Has all members compute a digest, with the sums of single keys in `detail`.
+    /// Has all members compute a digest, with per-key checksums for the slot runs in `detail`.
     ///
     /// # Errors
     /// If this node does not lead the shard.
@@ -61,7 +61,7 @@ impl Checker {
         Ok(ReplicaDigests { index, replicas })
     }
 
-    /// Returns once the replica waits for the entry.
+    /// Opens the digest stream of `node`. Returns once that replica is waiting for the check's log entry.
     async fn open_digest(
         &self,
         node: NodeId,
@@ -72,7 +72,7 @@ impl Checker {
     }
 }
 
-/// For administrators.
+/// Explains to an administrator why a replica was not compared.
 pub(super) fn reason(status: &Status) -> String {
     match status.code() {
         tonic::Code::FailedPrecondition => status.message().to_owned(),
@@ -81,7 +81,7 @@ pub(super) fn reason(status: &Status) -> String {
 }
 
 async fn read_digest(mut stream: Streaming<DigestResponse>) -> Result<Digest, Status> {
-    let (mut digest, broken) = (Digest::default(), || Status::unavailable("the digest has no end"));
+    let (mut digest, broken) = (Digest::default(), || Status::unavailable("the digest stream ended early"));
     loop {
         let message = tokio::time::timeout(DIGEST_KEEPALIVE_TIMEOUT, stream.message())
             .await
@@ -101,7 +101,7 @@ async fn read_digest(mut stream: Streaming<DigestResponse>) -> Result<Digest, St
 }
 
 impl ReplicaDigests {
-    /// The totals of the replicas that have answered.
+    /// The overall checksum of each replica that responded.
     pub(super) fn totals(&self) -> BTreeMap<NodeId, u128> {
         self.answered().map(|(node, digest)| (node, digest.total())).collect()
     }
@@ -110,12 +110,12 @@ impl ReplicaDigests {
         self.replicas.iter().filter_map(|(node, digest)| Some((*node, digest.as_ref().ok()?)))
     }
 
-    /// Whether a replica has left keys out.
+    /// Whether any replica's digest was truncated and omits keys.
     pub(super) fn is_cut(&self) -> bool {
         self.answered().any(|(_, digest)| digest.is_cut)
     }
 
-    /// The parts in which replicas differ from that of `trusted`, each with those replicas.
+    /// Maps each part on which some replicas differ from `trusted` to those replicas.
     pub(super) fn differences(&self, trusted: NodeId) -> BTreeMap<&DigestPart, BTreeSet<NodeId>> {
         let mut differences: BTreeMap<&DigestPart, BTreeSet<NodeId>> = BTreeMap::new();
         let Some(Ok(right)) = self.replicas.get(&trusted) else { return differences };

@@ -1,4 +1,4 @@
-//! Compares rolling hashes, and traces a difference to its entry.
+//! Compares the replicas' rolling hashes, and traces a mismatch to the log entry that caused it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,17 +21,18 @@ use crate::{
     shard::hashes::{HASHES_KEPT, RollingHashes},
 };
 
-/// The answers of the other replicas of a shard.
+/// The result of polling the other replicas of a shard.
 #[derive(Debug, Default)]
 pub(super) struct PolledHashes {
-    /// Those that are not fenced and whose hash differs, each with the index at which it does.
+    /// The unfenced replicas whose hash differs from the leader's, each with the log index that was compared.
     pub(super) differing: BTreeMap<NodeId, u64>,
-    /// See [`Shard::built_from`].
+    /// Each replica's [`Shard::built_from`].
     pub(super) built_from: BTreeMap<NodeId, u64>,
 }
 
 impl Checker {
-    /// Asks every node once, for all of these shards. Replicas that are known to be equal up to the last entry are left out.
+    /// Polls the hashes of all shards in `led`, with one RPC per node. Skips replicas already known to match up to the
+    /// last entry.
     pub(super) async fn poll(&self, led: &[Arc<Shard>]) -> BTreeMap<ShardId, PolledHashes> {
         let mut wanted: BTreeMap<NodeId, Vec<HashesWanted>> = BTreeMap::new();
         for shard in led {
@@ -54,7 +55,7 @@ impl Checker {
             .map(|(node, shards)| async move { (node, self.ask_hashes(node, shards).await) });
         let mut polled: BTreeMap<ShardId, PolledHashes> = BTreeMap::new();
         for (node, answer) in join_all(asked).await {
-            // A node that does not answer is asked again with the next poll.
+            // Errors are ignored: the next poll retries.
             for replica in answer.into_iter().flat_map(|answer| answer.shards) {
                 let Some(shard) = led.iter().find(|shard| shard.id().0 == replica.shard) else { continue };
                 let polled = polled.entry(shard.id()).or_default();
@@ -82,7 +83,8 @@ impl Checker {
         within(RPC_TIMEOUT, self.peers.consistency(node)?.hashes(request)).await
     }
 
-    /// Fences replicas whose hashes differ, finds the entry, and has a full check decide.
+    /// Fences the replicas whose hashes differ, finds the first differing entry, and runs a full check for the
+    /// verdict.
     pub(super) async fn trace(
         &self,
         shard: &Arc<Shard>,
@@ -92,7 +94,7 @@ impl Checker {
         let differing: Vec<(NodeId, u64)> =
             differing.into_iter().filter(|(node, _)| !before.fenced.contains(node)).collect();
         let fenced = before.fenced.iter().copied().chain(differing.iter().map(|(node, _)| *node)).collect();
-        // A full check may take minutes, in which they must neither answer reads nor come to lead.
+        // Fence first: a full check may take minutes, during which they must neither serve reads nor become leader.
         shard
             .propose_verdict(term, &Verdict { fenced, recheck: true, ..before })
             .await
@@ -107,7 +109,8 @@ impl Checker {
                 shard = %shard.id(), %node, index = first.unwrap_or(index), commands,
                 "a replica has applied a log entry differently: it is fenced until its data is compared"
             );
-            // Clients got this leader's replies to the entries of its term.
+            // For entries of this leader's term, clients received this leader's replies, so the other replica is the
+            // wrong one.
             blamed.extend(entry.filter(|(of_entry, _)| *of_entry == term).map(|_| node));
         }
         self.check(shard, CheckCause::Mismatch { blamed }).await.map(drop)

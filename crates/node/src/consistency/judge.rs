@@ -1,36 +1,39 @@
-//! Decides when a shard is checked, and what follows from the digests. Pure.
+//! Decides when a shard is due for a check, and which verdict follows from the digests. Does no I/O.
 //!
-//! A majority is no proof: two replicas that have restored a snapshot agree with each other, and perhaps not with what clients
-//! were told. So a replica is rebuilt unasked only where the origin of its difference is known. Otherwise it is fenced, which
-//! keeps leadership with the data that clients see now, and an administrator chooses.
+//! A majority is no proof: two replicas restored from a snapshot agree with each other, but perhaps not with the
+//! replies that clients received. So a replica is rebuilt automatically only if the origin of its divergence is known.
+//! Otherwise it is only fenced, which keeps leadership with the data that clients currently see, and an administrator
+//! decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_engine::Verdict;
 use meridian_topology::NodeId;
 
-/// A shard is checked so often, in milliseconds.
+/// The interval between routine checks of a shard, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 24 * 3_600_000;
-/// Replicas of a shard are rebuilt unasked at most so often: a tenant that can make them differ must not keep copies away.
+/// The minimum interval between automatic rebuilds in a shard, in milliseconds. A tenant that can make replicas
+/// diverge must not be able to keep the shard under-replicated.
 const REBUILD_INTERVAL_MS: u64 = 3_600_000;
 
 /// Why a check runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CheckCause {
     Routine,
-    /// Rolling hashes differ; those of `blamed` since an entry that this leader has answered.
+    /// Rolling hashes differ. The `blamed` replicas first diverged at an entry for which this leader replied to
+    /// clients.
     Mismatch {
         blamed: BTreeSet<NodeId>,
     },
-    /// An administrator wants to know.
+    /// An administrator requested the check.
     Asked,
-    /// An administrator has said which replica is right.
+    /// An administrator chose `from` as the correct replica.
     Repair {
         from: NodeId,
     },
 }
 
-/// The digests of one check, and its circumstances.
+/// The digests of one check, with the state of the Raft group at that time.
 #[derive(Clone, Debug)]
 pub(super) struct CheckRound {
     pub(super) leader: NodeId,
@@ -40,11 +43,11 @@ pub(super) struct CheckRound {
     pub(super) now_ms: u64,
     pub(super) members: BTreeSet<NodeId>,
     pub(super) voters: u64,
-    /// The digests of the members that have answered.
+    /// The overall checksum of each member that responded.
     pub(super) totals: BTreeMap<NodeId, u128>,
 }
 
-/// Whether a routine check would tell something new. `following` are the members that could take part.
+/// Whether a routine check is due and could yield new information. `following` are the members able to take part.
 pub(super) fn is_due(
     verdict: &Verdict,
     members: &BTreeSet<NodeId>,
@@ -68,7 +71,7 @@ pub(super) fn judge(before: &Verdict, round: &CheckRound, cause: &CheckCause) ->
     let (agreeing, differing): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
         round.totals.keys().partition(|node| round.totals[node] == *right);
     let has_passed = agreeing == round.members;
-    // A fenced leader is no measure for the others.
+    // A fenced leader cannot be the reference for the other replicas.
     if before.fenced.contains(&trusted) && !has_passed && !matches!(cause, CheckCause::Repair { .. }) {
         return None;
     }
@@ -93,14 +96,14 @@ pub(super) fn judge(before: &Verdict, round: &CheckRound, cause: &CheckCause) ->
         (after.rebuilt_ms, after.voters, after.snapshot_index) = (round.now_ms, round.voters, round.index);
         after.pending.extend(pending);
     } else if before.is_suspect() && !after.is_suspect() {
-        // A replay of the entries up to here could make replicas differ again.
+        // Replaying the entries up to this index could make the replicas diverge again.
         after.snapshot_index = round.index;
     }
     after.pending.retain(|node| after.fenced.contains(node));
     Some(after)
 }
 
-/// Those of the differing replicas that are known to be wrong.
+/// Selects the differing replicas that are known to be wrong and may be rebuilt now.
 fn to_rebuild(
     before: &Verdict,
     round: &CheckRound,
@@ -121,7 +124,8 @@ fn to_rebuild(
         }
         _ => false,
     };
-    // No outcome has differed, so no client can tell who is right. A leader that is alone may have bad memory.
+    // No command result differed, so clients' replies cannot show which replica is right. A leader outside the
+    // majority may itself have faulty memory.
     let has_majority = differing.len() * 2 < round.totals.len();
     let was_equal = |node: &NodeId| {
         before.checked_term == round.term && before.compared.contains(node) && !before.fenced.contains(node)
@@ -157,7 +161,7 @@ mod tests {
         judge(&Verdict::default(), &round([5, 5, 5]), &CheckCause::Routine).unwrap()
     }
 
-    /// The replicas that are fenced, and those that are rebuilt.
+    /// Returns the replicas that are fenced, and those that are to be rebuilt.
     fn outcome(before: &Verdict, totals: [u128; 3], cause: &CheckCause) -> [BTreeSet<NodeId>; 2] {
         let after = judge(before, &round(totals), cause).unwrap();
         [after.fenced, after.pending]

@@ -1,6 +1,7 @@
-//! Compares the replicas of the meta group. Its state is small, so each hashes all of it, and hashes at one index are compared.
+//! Compares the replicas of the meta group. Its state is small, so each replica hashes all of it, and the hashes at
+//! the same log index are compared.
 //!
-//! A replica that differs is reported, and rebuilt only when an administrator says so.
+//! A diverged replica is reported, but rebuilt only on an administrator's request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,17 +24,17 @@ use super::{
 };
 use crate::{VERSION, grpc::peers::within};
 
-/// How often replicas are asked until they are at the same index, and the pause in between.
+/// How many attempts are made to find all replicas at the same index, and the delay between attempts.
 const COMPARE_ATTEMPTS_MAX: u32 = 20;
 const COMPARE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The findings of the leader of the meta group.
+/// The meta leader's comparison results in its current term.
 #[derive(Debug, Default)]
 pub(super) struct MetaComparison {
     term: u64,
     equal: BTreeSet<NodeId>,
     differing: BTreeSet<NodeId>,
-    /// The index at which all were equal last, and when that was known to be the last entry.
+    /// The last index at which all replicas matched, and when it was last known to be the newest applied entry.
     passed: Option<(u64, Instant)>,
 }
 
@@ -52,7 +53,7 @@ impl MetaComparison {
     }
 }
 
-/// Of every member its hash, or why there is none.
+/// Each member's hash, or the reason why it is missing.
 type MetaHashes = BTreeMap<NodeId, Result<u64, String>>;
 
 impl Checker {
@@ -60,7 +61,7 @@ impl Checker {
         self.local_replicas.upgrade()?.control.borrow().clone()
     }
 
-    /// The hash of the replica on this node.
+    /// Hashes the state of this node's meta replica.
     pub(super) fn meta_hash(&self) -> Option<ReplicaHashes> {
         let (index, state) = self.control()?.encoded()?;
         let hash = u64::from_str_radix(&sha256(&state)[..16], 16).expect("a hash has hexadecimal digits");
@@ -73,7 +74,8 @@ impl Checker {
         })
     }
 
-    /// Compares the replicas if one was not compared in this term, or with `is_time` if there are new entries.
+    /// Compares the replicas if one has not been compared in this term, or if `is_time` is set and there are new
+    /// entries.
     pub(super) async fn poll_meta(&self, is_time: bool) {
         let Some(control) = self.led_meta() else { return };
         let status = control.group().status();
@@ -140,7 +142,8 @@ impl Checker {
         Some((index, hashes))
     }
 
-    /// For an administrator. With `from`, takes one step towards replicas that equal that one.
+    /// Compares the replicas on an administrator's request. With `from`, also takes one step of a repair from that
+    /// replica.
     pub(super) async fn check_meta(&self, from: Option<NodeId>) -> Result<CheckResponse, Status> {
         let not_led = || {
             Status::unavailable("this node does not lead the meta group, or not all nodes run this version")
@@ -172,7 +175,8 @@ impl Checker {
         })
     }
 
-    /// Hands over if this leader is wrong, else has one replica rebuilt. Whether there was anything to do.
+    /// Transfers leadership to `from` if this leader differs from it; otherwise has one diverged replica rebuilt.
+    /// Returns whether there was anything to repair.
     async fn repair_meta(
         &self,
         control: &Control,
@@ -202,7 +206,7 @@ impl Checker {
             group.transfer(from).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
             return Ok(true);
         }
-        // The new replica must not replay the entries that made the old one differ.
+        // Compact the log first: the new replica must not replay the entries that made the old one diverge.
         group.shorten_log();
         for _ in 0..COMPARE_ATTEMPTS_MAX {
             if group.status().purged >= status.applied {

@@ -1,7 +1,8 @@
-//! Has fenced replicas built anew, one at a time.
+//! Rebuilds fenced replicas, one at a time.
 //!
-//! The verdict names the replica. That one reports itself as forgetful, so the control plane takes it out of the group and
-//! places a new one, which gets a snapshot from after the difference. It stays fenced until a check finds it equal.
+//! The verdict names the replica to rebuild. That replica reports that it has lost its state, so the control plane
+//! removes it from the group and places a new one, which receives a snapshot taken after the divergence. It stays
+//! fenced until a check finds it equal.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +13,15 @@ use tonic::Status;
 use super::{following, members, not_proposed};
 use crate::Shard;
 
-/// Takes the next step, if it is time. See [`Shard::built_from`].
+/// Advances the rebuild by one step, if the group is ready for it. `built_from` holds each replica's
+/// [`Shard::built_from`].
 pub(super) async fn step(shard: &Shard, built_from: &BTreeMap<NodeId, u64>) -> Result<(), Status> {
     let (status, mut verdict) = (shard.group().status(), shard.verdict());
     let members = members(&status);
     let is_complete = status.voters.len() as u64 >= verdict.voters && !status.changing;
     let Some(leader) = status.leader.filter(|_| is_complete) else { return Ok(()) };
     if let Some(node) = verdict.rebuilding {
-        // Its successor may be on another node.
+        // The replacement may be on another node, so the rebuild is also done once `node` is no longer a member.
         if members.contains(&node)
             && built_from.get(&node).is_none_or(|index| *index < verdict.snapshot_index)
         {
@@ -28,7 +30,8 @@ pub(super) async fn step(shard: &Shard, built_from: &BTreeMap<NodeId, u64>) -> R
         tracing::info!(shard = %shard.id(), %node, "a replica was rebuilt");
         verdict = Verdict { rebuilding: None, recheck: true, ..verdict };
     } else if let Some(node) = verdict.pending.pop_first() {
-        // The group must not lack two copies, and the new replica must not replay the entries that made the old one differ.
+        // The group must not be two replicas short, and the new replica must not replay the entries that made the old
+        // one diverge.
         if !status.voters.is_subset(&following(&status, leader)) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Keys that are about to be removed or replaced, kept for the administrator as snapshot files of Redis.
+//! Saves keys that are about to be removed or replaced to RDB files, so that an administrator can recover them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,12 +20,13 @@ use crate::{
     shard::{consistency::SlotRuns, export::ReplicaExport},
 };
 
-/// The folder in the data directory.
+/// The name of the folder, inside the data directory.
 const SALVAGE_FOLDER: &str = "salvage";
-/// A file is given up before it leaves the log less than this, or than a quarter of a small disk.
+/// A file is abandoned if it would leave less free space for the log than this, or than a quarter of the disk if that
+/// is smaller.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// The folder of a node.
+/// A node's folder of salvage files.
 #[derive(Clone)]
 pub(super) struct SalvageFolder {
     disk: Arc<dyn Disk>,
@@ -37,9 +38,9 @@ impl SalvageFolder {
         SalvageFolder { disk, folder: data.join(SALVAGE_FOLDER) }
     }
 
-    /// The paths of the files that are whole.
+    /// The paths of the completely written files.
     pub(super) fn files(&self) -> Vec<String> {
-        // Mostly there is no such folder.
+        // The folder usually does not exist.
         let names = self.disk.list(&self.folder).unwrap_or_default().into_iter();
         names
             .filter(|name| name.ends_with(".rdb"))
@@ -47,7 +48,7 @@ impl SalvageFolder {
             .collect()
     }
 
-    /// Writes the keys of a replica in these runs, one file for each database. Returns the paths.
+    /// Writes a replica's keys in these slot runs, one file per database. Returns the paths.
     pub(super) async fn save_runs(&self, shard: &Arc<Shard>, runs: &SlotRuns) -> Result<Vec<String>, Status> {
         let mut databases: BTreeMap<DatabaseId, BTreeSet<Slot>> = BTreeMap::new();
         for (database, first) in runs {
@@ -113,7 +114,8 @@ impl SalvageFolder {
 }
 
 impl Checker {
-    /// Exports the stray keys of a shard that this node leads, and then has them removed.
+    /// Exports the stray keys of a shard that this node leads (keys in slots that it no longer owns), then removes
+    /// them.
     pub(super) async fn sweep(&self, shard: &Arc<Shard>) -> Result<(), Status> {
         let map = self.current_map.map();
         for (database, runs) in shard.strays(&map) {
@@ -121,7 +123,7 @@ impl Checker {
                 (shard.id(), map.databases.get(&database).map(|database| database.name.as_str()));
             let slots = Slot::all().filter(|slot| have_slot(&runs, *slot)).collect();
             let (file, keys) = self.salvage.save(shard, "stray", database, slots).await.inspect_err(|status| {
-                tracing::warn!(shard = %id, database = name, reason = status.message(), "stray keys stay: they cannot be exported");
+                tracing::warn!(shard = %id, database = name, reason = status.message(), "stray keys are kept because they cannot be exported");
             })?;
             tracing::warn!(
                 shard = %id, database = name, keys, file,

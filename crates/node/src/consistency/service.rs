@@ -1,4 +1,4 @@
-//! The gRPC face of the consistency checks.
+//! Serves the gRPC calls of the consistency checks.
 
 use std::{
     sync::{Arc, Weak},
@@ -34,11 +34,11 @@ use crate::{
     },
 };
 
-/// How often a replica says that it is at work.
+/// How often a replica sends a keepalive while it computes a digest.
 const DIGEST_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The sums in one message.
+/// The maximum number of checksums per message.
 const SUMS_PER_MESSAGE: usize = 4096;
-/// A request with all runs of thousands of databases fits.
+/// Large enough for a request that lists all slot runs of thousands of databases.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 impl Checker {
@@ -91,7 +91,7 @@ impl Consistency for ConsistencyHandler {
     async fn digest(&self, request: Request<DigestRequest>) -> Result<Response<Self::DigestStream>, Status> {
         let DigestRequest { cluster, shard, id, detail, bytes_per_second } = request.into_inner();
         if id == 0 {
-            return Err(Status::invalid_argument("a check has an id"));
+            return Err(Status::invalid_argument("a check needs a nonzero id"));
         }
         let detail = detail.into_iter().filter_map(run_from_wire).collect();
         let digesting = self.checker(&cluster)?.replica(shard)?.expect_check(id, detail);
@@ -122,7 +122,7 @@ impl Consistency for ConsistencyHandler {
             .unfit
             .lock()
             .insert(ShardId::META);
-        tracing::warn!("the replica of the meta group differs from the others: it is built anew");
+        tracing::warn!("the replica of the meta group differs from the others: rebuilding it");
         Ok(Response::new(ReplaceResponse {}))
     }
 

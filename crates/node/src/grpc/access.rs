@@ -1,8 +1,8 @@
-//! Decides who may call what on the gRPC listener of a node.
+//! Authenticates and authorizes calls to a node's gRPC listener.
 //!
-//! A caller is known by its certificate, by the token of an administrator, or by the cluster secret. Without any of them it is
-//! let in only while the secret is not required. A node requires it once the map shows that all other nodes send it, so it can be
-//! switched on node by node.
+//! A caller is identified by its certificate, an administrator token or the cluster secret. A caller without any of
+//! them is admitted only while the secret is not required. A node requires the secret once the map shows that all
+//! other nodes send it, so it can be enabled in a rolling restart.
 
 use std::sync::Arc;
 
@@ -15,20 +15,22 @@ use tonic::Request;
 /// The cluster secrets of a process.
 #[derive(Clone, Default)]
 pub struct Secrets {
-    /// The hashes of the headers that are accepted, that of the one that is sent first. Comparing hashes tells nothing of a
-    /// secret by its time.
+    /// The hashes of the accepted authorization headers; the first is the one that this process sends. Comparing
+    /// hashes does not leak a secret through timing.
     accepted: Vec<String>,
     is_optional: bool,
 }
 
 impl Secrets {
-    /// The first of `secrets` is sent, and all are accepted. While one node has `is_optional`, no node requires any.
+    /// The first of `secrets` is sent, and all are accepted. As long as any node sets `is_optional`, no node requires
+    /// a secret.
     pub fn new(secrets: &[&str], is_optional: bool) -> Secrets {
         let hash = |secret: &&str| sha256(Bearer::header_of_secret(secret).as_bytes());
         Secrets { accepted: secrets.iter().map(hash).collect(), is_optional }
     }
 
-    /// See [`NodeInfo::secret`](meridian_topology::NodeInfo::secret).
+    /// The fingerprint published as [`NodeInfo::secret`](meridian_topology::NodeInfo::secret); 0 if the secret is
+    /// unset or optional.
     pub(crate) fn fingerprint(&self) -> u32 {
         self.accepted.first().filter(|_| !self.is_optional).map_or(0, |hash| fingerprint(hash))
     }
@@ -40,10 +42,12 @@ impl Secrets {
 
     /// Whether callers need a credential.
     pub(crate) fn are_required(&self, map: &ClusterMap, this: Option<NodeId>) -> bool {
-        let others = map.nodes.values().filter(|node| Some(node.id) != this && !map.is_decommissioned(node.id));
+        let others =
+            map.nodes.values().filter(|node| Some(node.id) != this && !map.is_decommissioned(node.id));
         let others: Vec<u32> = others.map(|node| node.secret).collect();
         let is_accepted = |other: &u32| self.accepted.iter().any(|hash| fingerprint(hash) == *other);
-        // If the others agree on another one, this node has the wrong one: that must not open it.
+        // If all other nodes agree on a different secret, this node has the wrong one. That must not turn its
+        // authentication off.
         let is_agreed = others.iter().all(|other| *other != 0 && *other == others[0]);
         self.fingerprint() != 0
             && (map.epoch == Epoch(0) || others.is_empty() || map.format >= Format::ACCESS)
@@ -51,19 +55,19 @@ impl Secrets {
     }
 }
 
-/// So few bits tell a mistyped secret from the right one, and help nobody to guess it.
+/// 16 bits of the hash, plus 1: enough to detect a mistyped secret, too few to help guess it.
 fn fingerprint(hash: &str) -> u32 {
     u32::from_str_radix(&hash[..4], 16).expect("a hash has hexadecimal digits") + 1
 }
 
-/// The rights of a caller. Each rank has those of the ranks before it.
+/// The privilege level of a caller. Each rank includes the rights of the ranks before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CallerRank {
     Administrator(AdminRole),
     Node,
 }
 
-/// The rank that a call needs. A call that is not named here is for nodes alone.
+/// The minimum rank for the gRPC method at `path`. Only nodes may call methods that are not listed.
 fn needed(path: &str) -> CallerRank {
     let (service, method) = path.rsplit_once('/').unwrap_or_default();
     CallerRank::Administrator(match (service.rsplit('.').next().unwrap_or_default(), method) {
@@ -71,10 +75,11 @@ fn needed(path: &str) -> CallerRank {
             "AdminService",
             "Status" | "WatchMap" | "AwaitEpoch" | "ListDatabases" | "ListNodes" | "ListReplicas",
         )
-        // `status` asks whether drills are allowed; the service lets it break nothing.
+        // `status` calls this to learn whether drills are allowed; the handler requires the admin role to inject a
+        // fault.
         | ("AdminService", "Break")
         | ("ExecService", "Statistics") => AdminRole::View,
-        // A backup asks through `Exec` who leads; the service lets it do nothing else.
+        // A backup uses `Exec` to find leaders; the handler refuses it everything else.
         ("Copies", _) | ("ExecService", "Exec") => AdminRole::Backup,
         (
             "AdminService",
@@ -93,25 +98,26 @@ pub(crate) struct CallCredentials {
     pub(crate) remote: Remote,
     pub(crate) authorization: String,
     pub(crate) path: String,
-    /// See [`Bearer::ROLE_HEADER`].
+    /// A role that the caller asks to be required of it, so that a long command fails at its start. Sent in
+    /// [`Bearer::ROLE_HEADER`].
     pub(crate) role: Option<AdminRole>,
 }
 
-/// The maker of a call, among the extensions of its request.
+/// The authenticated caller, stored in the extensions of its request.
 #[derive(Clone, Debug)]
 pub(crate) struct GrpcCaller {
     rank: CallerRank,
-    /// For the audit log.
+    /// The caller's name in the audit log.
     name: Arc<str>,
     remote: Remote,
 }
 
 impl CallCredentials {
-    /// Lets the call in. An error has the code `Unauthenticated` in any case: a node that is told `PermissionDenied` takes
-    /// itself for dismissed, and ends.
+    /// Authenticates and authorizes the call. Every refusal must be sent as `Unauthenticated`: a node that receives
+    /// `PermissionDenied` concludes that it was removed from the cluster, and exits.
     ///
     /// # Errors
-    /// The caller as far as it is known, and the reason.
+    /// The caller, as far as it was identified, and the reason for the refusal.
     pub(crate) fn check(
         &self,
         secrets: &Secrets,
@@ -163,13 +169,14 @@ impl CallCredentials {
 }
 
 impl GrpcCaller {
-    /// The maker of a request. One that has not come through the listener is this process.
+    /// The caller of `request`. A request that did not come through the listener is from this process and has the rank
+    /// of a node.
     pub(crate) fn of<T>(request: &Request<T>) -> GrpcCaller {
         let own = || GrpcCaller { rank: CallerRank::Node, name: "".into(), remote: Remote::default() };
         request.extensions().get().cloned().unwrap_or_else(own)
     }
 
-    /// Whether it may change the cluster and its data.
+    /// Whether the caller may change the cluster and its data.
     pub(crate) fn may_change(&self) -> bool {
         self.rank >= CallerRank::Administrator(AdminRole::Admin)
     }
@@ -178,7 +185,7 @@ impl GrpcCaller {
         &self.remote
     }
 
-    /// Takes the hashes of passwords out of databases, unless the caller may copy the data anyway.
+    /// Removes password hashes from `databases`, unless the caller may back up the data anyway.
     pub(crate) fn redact<'d>(&self, databases: impl IntoIterator<Item = &'d mut meta::Database>) {
         if self.rank < CallerRank::Administrator(AdminRole::Backup) {
             let users = databases.into_iter().flat_map(|database| &mut database.users);
@@ -186,7 +193,7 @@ impl GrpcCaller {
         }
     }
 
-    /// An audit record of a command of this caller.
+    /// Builds the audit record for a command of this caller.
     pub(crate) fn event(&self, command: &str, database: &str, names: Vec<String>) -> Event {
         Event {
             user: self.name.to_string(),

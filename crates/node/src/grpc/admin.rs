@@ -1,4 +1,4 @@
-//! The admin service of a process.
+//! Serves the admin gRPC service: cluster setup, membership, heartbeats, the cluster map and administrators' commands.
 
 mod databases;
 mod nodes;
@@ -38,10 +38,10 @@ use crate::{
     node::NodeProcess,
 };
 
-/// How long anybody may wait here for a map.
+/// The longest that an `AwaitEpoch` call waits for a map.
 const AWAIT_EPOCH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
-/// Serves a process, whether it belongs to a cluster yet or not.
+/// Handles admin calls, both before and after the process has joined a cluster.
 pub(crate) struct AdminHandler(pub(crate) Arc<NodeProcess>);
 
 impl AdminHandler {
@@ -52,7 +52,7 @@ impl AdminHandler {
         })
     }
 
-    /// Does something once the audit log says so, and has it say how that has ended.
+    /// Records `event` in the audit log, runs `work`, and records its outcome.
     async fn audited<T>(
         &self,
         event: Event,
@@ -62,10 +62,10 @@ impl AdminHandler {
     }
 }
 
-/// Does something once the audit log says who wants it, and has it say how that has ended.
+/// Records `event` in the audit log, runs `work`, and records its outcome.
 ///
 /// # Errors
-/// Those of `work`, and if the log cannot be written: nothing is done then.
+/// Those of `work`. Also fails, without running `work`, if the audit log cannot be written.
 pub(crate) async fn audited<T>(
     audit: &Audit,
     event: Event,
@@ -111,7 +111,7 @@ impl AdminService for AdminHandler {
         let InitRequest { shards, replication, .. } = *request.get_ref();
         let made = self.0.init(shards, replication).await;
         if made.is_ok() {
-            // Whoever waits for other nodes asks again and again.
+            // Only success is audited: a caller that waits for other nodes retries this call many times.
             record(&self.0.options.audit, GrpcCaller::of(&request).event("init", "", Vec::new()).ended(None))
                 .await?;
         }
@@ -165,7 +165,7 @@ impl AdminService for AdminHandler {
                 let map = meta::ClusterMap::from(&**control.map().borrow());
                 Ok(Response::new(JoinResponse { node: node.0, map: Some(map) }))
             }
-            // The one who joins knows one address only: forward.
+            // The joining process knows only this address, so forward the call instead of redirecting.
             Err(control::Error::NotLeader(_)) => member.remote_meta_leader()?.join(request).await,
             Err(error) => Err(refused(error)),
         }
@@ -202,7 +202,7 @@ impl AdminService for AdminHandler {
         }
         let ended = member.tasks.stopped();
         let mut maps = member.current_map.watch();
-        // The first is the newest there is, not the next.
+        // Start the stream with the current map instead of waiting for a change.
         maps.mark_changed();
         let maps = stream::unfold(maps, |mut maps| async {
             loop {
@@ -222,7 +222,7 @@ impl AdminService for AdminHandler {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        // It waits for the replicas, each of which may be applying a long entry.
+        // Blocks on the replicas, each of which may be applying a long entry.
         let process = Arc::clone(&self.0);
         let mut status = blocking::offload(move || status::of(&process)).await;
         GrpcCaller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
@@ -283,13 +283,13 @@ impl AdminService for AdminHandler {
         let mut maps = member.current_map.watch();
         let limit = Duration::from_millis(request.timeout_ms).min(AWAIT_EPOCH_TIMEOUT_MAX);
         let there = async {
-            // The sender lives as long as the member.
+            // Cannot fail: the member keeps the sender alive.
             drop(maps.wait_for(|map| map.epoch.0 >= request.epoch).await);
             if request.with_proxies {
                 member.proxies.confirmed(request.epoch).await;
             }
         };
-        // In time or not, the answer says which epochs there are.
+        // A timeout is not an error: the response carries the current epochs either way.
         let _ = tokio::time::timeout(limit, there).await;
         let proxies = if request.with_proxies { member.proxies.all() } else { Vec::new() };
         Ok(Response::new(AwaitEpochResponse {
@@ -432,7 +432,7 @@ impl AdminService for AdminHandler {
             let lasts = drills::duration(asked.for_ms)?;
             let (command, names) = drills::describe(fault, member.id);
             let begin = async {
-                tracing::warn!(node = %member.id, ?fault, ?lasts, "broken for a drill");
+                tracing::warn!(node = %member.id, ?fault, ?lasts, "injecting a fault for a drill");
                 drills::begin(&member, breakable, &self.0.faults, fault, lasts)
             };
             self.audited(GrpcCaller::of(&request).event(command, "", names), begin).await?;

@@ -9,12 +9,13 @@ use tonic::{Code, Status};
 pub(crate) enum OnMismatch {
     /// For administration, commands and consistency checks.
     FailedPrecondition,
-    /// For migrations and exports, whose callers take `FAILED_PRECONDITION` for a final answer of the shard's leader.
+    /// For migrations and exports, whose callers treat `FAILED_PRECONDITION` as a final answer from the shard's
+    /// leader.
     PermissionDenied,
 }
 
 impl OnMismatch {
-    /// The refusal by a node of the cluster `own`.
+    /// The status that a node of the cluster `own` returns.
     pub(crate) fn status(self, own: ClusterId) -> Status {
         let code = match self {
             OnMismatch::FailedPrecondition => Code::FailedPrecondition,

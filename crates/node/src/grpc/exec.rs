@@ -1,7 +1,8 @@
-//! The gRPC face of shards: one stream per proxy carries the batches of all its clients.
+//! Executes commands from remote proxies on this node's shards. One gRPC stream per proxy carries the batches of all
+//! its clients.
 //!
-//! The response stream does the work when it is polled: it takes a message of requests, answers the reads among them at
-//! once and puts those answers, with whatever writes have completed meanwhile, into one message. No task per batch.
+//! The work happens when the response stream is polled: it takes a message of requests, answers the reads at once, and
+//! sends those replies in one message with the writes that have completed meanwhile. No task is spawned per batch.
 
 mod assembler;
 mod follower_read;
@@ -27,7 +28,7 @@ use meridian_proto::exec::{
 };
 use meridian_router::{
     limits::{MESSAGE_BYTES, PIECE_BYTES},
-    local::{Batch, Outcome, LocalReadReply, Replica, Replicas, OutcomeSink, BatchTicket},
+    local::{Batch, BatchTicket, LocalReadReply, Outcome, OutcomeSink, Replica, Replicas},
 };
 use meridian_rt::clock;
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
@@ -42,16 +43,16 @@ use crate::{
 use assembler::RequestAssembler;
 use tracking::TrackedShards;
 
-/// A response message is closed when it holds so many bytes.
+/// No more responses are added to a message once it holds this many bytes.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// With so many bytes of large responses waiting, no request is taken.
+/// Backpressure: no requests are read while this many bytes of large responses are queued.
 const LARGE_RESPONSES_BYTES_MAX: usize = 64 << 20;
-/// A stream lets other tasks run after it has answered reads for so long.
+/// A stream yields to other tasks after answering reads for this long.
 const READ_TIME_SLICE: Duration = Duration::from_millis(5);
-/// How often the leader looks whether enough replicas have an entry.
+/// How often the leader checks whether enough replicas have an entry.
 const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The service over the shards of a node.
+/// Creates the exec service for the shards of a node.
 pub fn service(shards: Arc<Shards>) -> ExecServiceServer<impl ExecService> {
     ExecServiceServer::new(Service { shards })
         .max_decoding_message_size(MESSAGE_BYTES)
@@ -97,7 +98,7 @@ impl ExecService for Service {
         }
         let served = self.shards.served();
         let loads = if request.served.is_some() { served.loads() } else { Vec::new() };
-        request.served.into_iter().for_each(|told| served.record_report(told));
+        request.served.into_iter().for_each(|reported| served.record_report(reported));
         let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
         let shards = statistics_of_led(&self.shards, &databases);
         Ok(Response::new(StatisticsResponse { shards, loads }))
@@ -148,8 +149,8 @@ impl ExecService for Service {
     }
 }
 
-/// Waits until `wanted` replicas besides the leader hold what is applied now; returns whether this node still leads and
-/// how many hold it.
+/// Waits until `wanted` replicas besides the leader have all entries applied so far, or until `timeout`. Returns
+/// whether this node still leads, and how many replicas have the entries.
 pub async fn await_replicas(shard: &Shard, wanted: usize, timeout: Option<Duration>) -> (bool, usize) {
     let index = shard.group().status().applied;
     let deadline = timeout.map(|timeout| clock::Instant::now() + timeout);
@@ -166,13 +167,13 @@ pub async fn await_replicas(shard: &Shard, wanted: usize, timeout: Option<Durati
     }
 }
 
-/// What the shards hold that this node leads, of the first database and of these.
+/// The statistics of the shards that this node leads, for the default database and `databases`.
 pub(crate) fn statistics_of_led(shards: &Shards, databases: &[DatabaseId]) -> Vec<ShardStatistics> {
     let led = shards.all().into_iter().filter(|shard| shard.leads().is_ok());
     led.map(|shard| statistics(&shard, databases)).collect()
 }
 
-/// What a shard holds of the first database and of these, as the wire has it.
+/// The statistics of a shard in wire format, for the default database and `databases`.
 pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
     let (stats, now_ms) = (shard.stats(), shard.now_ms());
     let is_wanted = |database: DatabaseId| database == DatabaseId::DEFAULT || databases.contains(&database);
@@ -256,21 +257,21 @@ fn command_calls(calls: &BTreeMap<&'static str, CallCount>) -> Vec<CommandCalls>
     calls.collect()
 }
 
-/// A stream under way: polled for responses, it executes requests.
+/// An open exec stream. Polling it for responses executes its requests.
 pub struct Execution {
     shards: Arc<Shards>,
     requests: Streaming<ExecRequests>,
-    /// The rest of the newest message.
+    /// The unprocessed requests of the last message received.
     taken: std::vec::IntoIter<ExecRequest>,
-    /// The next poll lets other tasks run.
+    /// Whether the next poll yields to other tasks.
     pauses: bool,
-    /// The caller makes backups: it may ask who leads, and nothing else.
+    /// The caller has only the backup role: it may probe for the leader, and nothing else.
     probes_only: bool,
     arriving: RequestAssembler,
     completions: mpsc::UnboundedReceiver<ExecResponse>,
     sink: Arc<StreamSink>,
     large: LargeResponses,
-    /// The shards of which the proxy hears what changes.
+    /// The shards whose key changes the proxy has subscribed to, for client-side caching.
     tracked: TrackedShards,
     ended: bool,
 }
@@ -327,7 +328,7 @@ impl Stream for Execution {
             is_tired = reads && begun.elapsed() > READ_TIME_SLICE;
         }
         if is_tired {
-            // The transport polls again at once after a message, without letting other tasks run.
+            // After a message the transport polls again immediately, without yielding to other tasks.
             this.pauses = !responses.is_empty();
         }
         responses.extend(this.large.pieces(RESPONSE_BYTES.saturating_sub(bytes)));
@@ -335,15 +336,16 @@ impl Stream for Execution {
             for response in &mut responses {
                 let Some(shard) = this.shards.get(ShardId(response.shard)) else { continue };
                 response.memory_full = shard.is_memory_full();
-                // That of now: what an earlier entry did is contained too.
+                // The current index is at least that of the entry that produced the response.
                 response.index = shard.index();
             }
             Poll::Ready(Some(Ok(ExecResponses { responses })))
         } else if this.ended {
-            // Nobody is left to read what still completes.
+            // The proxy is gone, so batches still in flight have no reader.
             Poll::Ready(None)
         } else if bytes >= RESPONSE_BYTES || is_tired {
-            // Pieces of large requests, and there may be more: others run first.
+            // The budget went to requests without a response yet, such as pieces of large ones. More may be ready:
+            // yield, then continue.
             cx.waker().wake_by_ref();
             Poll::Pending
         } else {
@@ -352,7 +354,7 @@ impl Stream for Execution {
     }
 }
 
-/// Responses too large to travel whole, one piece of each in turn.
+/// Queue of responses too large to send whole. Their pieces are sent round-robin.
 #[derive(Debug, Default)]
 struct LargeResponses {
     waiting: VecDeque<ExecResponse>,
@@ -360,7 +362,7 @@ struct LargeResponses {
 }
 
 impl LargeResponses {
-    /// Puts a response where it belongs; returns how many bytes it adds to the message.
+    /// Appends a small response to `responses`, or queues a large one. Returns the bytes added to the message.
     fn sort(&mut self, response: ExecResponse, responses: &mut Vec<ExecResponse>) -> usize {
         let length = response.replies.len();
         if length <= PIECE_BYTES {
@@ -372,7 +374,7 @@ impl LargeResponses {
         0
     }
 
-    /// Pieces of at most so many bytes, but one at least.
+    /// Takes pieces totalling at most `room` bytes, but at least one piece if any is queued.
     fn pieces(&mut self, room: usize) -> Vec<ExecResponse> {
         let mut pieces = Vec::new();
         for _ in 0..(room / PIECE_BYTES).max(1) {
@@ -416,12 +418,13 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         return Some(response(shard_id, number, Outcome::NotLeader(None)));
     }
     if request.commands.is_empty() {
-        // Could not be put together; to a read without commands the shard would give no replies.
+        // Reassembly failed. Refuse here: the shard would answer a read without commands with no replies.
         return Some(response(shard_id, number, Outcome::Malformed));
     }
     let database = DatabaseId(request.database);
     let mut aside = false;
-    // A read that waits in the queue must not be overtaken by a later one, and one with a condition goes there.
+    // Read directly only if that overtakes no queued read. A read with a condition (`first_sequence`) always goes
+    // through the queue.
     if request.session == 0 && request.first_sequence == 0 && lane.queued_reads == 0 {
         let mut replies = Vec::with_capacity(request.commands.len() * 2 + 64);
         match shard.read(database, request.slot_version, &request.commands, &mut replies) {
@@ -458,14 +461,14 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
     }
 }
 
-/// Takes the outcomes of queued batches of one stream.
+/// Receives the outcomes of one stream's queued batches.
 #[derive(Debug)]
 struct StreamSink {
     sender: mpsc::UnboundedSender<ExecResponse>,
     pending: Mutex<StreamLanes>,
 }
 
-/// What the stream waits for, and which attempts it has refused.
+/// A stream's queued batches, and the attempts that it has refused, per shard.
 #[derive(Debug, Default)]
 struct StreamLanes {
     lanes: BTreeMap<u32, StreamLane>,
@@ -501,17 +504,15 @@ impl StreamLanes {
         let queued = self.queued.remove(&local)?;
         let lane = self.lanes.entry(queued.shard).or_default();
         lane.queued_reads -= usize::from(queued.reads);
-        if !matches!(
-            outcome,
-            Outcome::Done(_) | Outcome::Malformed | Outcome::Overtaken | Outcome::Moved(_)
-        ) {
+        if !matches!(outcome, Outcome::Done(_) | Outcome::Malformed | Outcome::Overtaken | Outcome::Moved(_))
+        {
             lane.refused_attempt = lane.refused_attempt.max(queued.attempt);
         }
         Some(queued)
     }
 }
 
-/// Takes the late reply to a command whose client waits.
+/// Receives the eventual reply to a blocking command.
 #[derive(Debug)]
 struct LateReplySink {
     sender: mpsc::UnboundedSender<ExecResponse>,
@@ -520,7 +521,7 @@ struct LateReplySink {
 
 impl OutcomeSink for LateReplySink {
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
-        // The receiver is gone when the proxy is: it will ask again on another stream.
+        // Sending fails only if the stream has closed; the proxy then retries on a new one.
         drop(self.sender.send(response(self.shard, number, outcome)));
     }
 
@@ -532,7 +533,7 @@ impl OutcomeSink for LateReplySink {
 impl OutcomeSink for StreamSink {
     fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
         let Some(queued) = self.pending.lock().settle(number, &outcome) else { return };
-        // The receiver is gone when the proxy is: it will ask again on another stream.
+        // Sending fails only if the stream has closed; the proxy then retries on a new one.
         drop(self.sender.send(response(queued.shard, queued.ticket, outcome)));
     }
 }

@@ -1,4 +1,4 @@
-//! The gRPC face of [copies](crate::shard::export): one call for each shard of a database.
+//! Serves [exports](crate::shard::export) over gRPC, with one call per shard of a database.
 
 use std::{
     collections::BTreeSet,
@@ -25,10 +25,10 @@ use crate::{
     shard::export::{Export, ExportError},
 };
 
-/// At most so much travels in one message.
+/// The maximum payload of one message.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The service of a member.
+/// Creates the export service of a member.
 pub(crate) fn service(member: &Arc<Member>, audit: Audit) -> CopiesServer<impl Copies> {
     CopiesServer::new(ExportHandler { member: Arc::downgrade(member), audit })
 }
@@ -88,10 +88,10 @@ fn status(reason: ExportError) -> Status {
     }
 }
 
-/// How far a copy is.
+/// The progress of an export.
 enum ExportPhase {
     Begun(Export, Streaming<CopyRequest>),
-    /// With what was read and is not sent yet.
+    /// Streaming, with the bytes that were read but not sent yet.
     Reads(Export, Bytes),
 }
 
@@ -112,7 +112,7 @@ async fn step(step: ExportPhase) -> Result<Option<(CopyResponse, ExportPhase)>, 
             )))
         }
         ExportPhase::Reads(mut copy, _) => {
-            // Writing values in another form takes longer than other tasks of this thread may wait.
+            // Encoding the values would block this thread's other tasks for too long.
             let read = tokio::task::spawn_blocking(move || (copy.next(), copy)).await;
             let (next, copy) = read.map_err(|error| Status::internal(error.to_string()))?;
             copy.check().map_err(status)?;

@@ -1,4 +1,5 @@
-//! Applies the rules of [`crate::grpc::access`] to calls, for as long as they last, and tells operators of refusals and open ports.
+//! Enforces the rules of [`crate::grpc::access`] for the whole duration of each call, and logs refused calls and an
+//! unprotected listener.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, task::Poll, time::Duration};
 
@@ -18,9 +19,9 @@ use crate::{
     node::NodeProcess,
 };
 
-/// The same refusal is logged once in this time.
+/// Identical refusals are logged at most once per interval.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// So many refusals are remembered for that.
+/// The maximum number of distinct refusals logged per interval.
 const REFUSALS_MAX: usize = 1000;
 
 /// Checks the calls at the gRPC listener, and logs refusals.
@@ -29,7 +30,7 @@ pub(crate) struct AccessGuard {
     refusals: Mutex<BTreeMap<(Option<IpAddr>, String), Instant>>,
 }
 
-/// A call that was let in.
+/// An admitted call, whose credentials are rechecked while it lasts.
 pub(crate) struct AdmittedCall {
     guard: Arc<AccessGuard>,
     credentials: CallCredentials,
@@ -41,10 +42,10 @@ impl AccessGuard {
         Arc::new(AccessGuard { process, refusals: Mutex::default() })
     }
 
-    /// Lets a call in, and notes its [`GrpcCaller`] in the request.
+    /// Admits a call, and stores its [`GrpcCaller`] in the request's extensions.
     ///
     /// # Errors
-    /// If its credentials do not allow it.
+    /// If its credentials do not permit the call.
     pub(crate) fn admit(self: &Arc<Self>, request: &mut http::Request<Body>) -> Result<AdmittedCall, Status> {
         let authorization = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let credentials = CallCredentials {
@@ -75,7 +76,7 @@ impl AccessGuard {
         let call: String = path.rsplit('/').next().unwrap_or_default().chars().take(64).collect();
         let (from, now) = (caller.remote().address.map(|address| address.ip()), Instant::now());
         let mut refusals = self.refusals.lock();
-        refusals.retain(|_, told| now < *told + REFUSAL_LOG_INTERVAL);
+        refusals.retain(|_, logged_at| now < *logged_at + REFUSAL_LOG_INTERVAL);
         let refusal = (from, format!("{call} {reason}"));
         if refusals.len() >= REFUSALS_MAX || refusals.contains_key(&refusal) {
             return;
@@ -88,7 +89,8 @@ impl AccessGuard {
 }
 
 impl AdmittedCall {
-    /// Checks the call again whenever the map has changed: streams last for days, and credentials are revoked meanwhile.
+    /// Wraps the response body to recheck the credentials whenever the map changes: a stream may last for days, and
+    /// its credentials may be revoked meanwhile.
     pub(crate) fn follow(mut self, body: Body) -> Body {
         let mut frames = Some(BodyStream::new(body));
         Body::new(StreamBody::new(stream::poll_fn(move |cx| {
@@ -104,7 +106,7 @@ impl AdmittedCall {
 }
 
 impl NodeProcess {
-    /// The map that this process knows, and its own number.
+    /// This process's map and node id; an empty map and `None` before it has joined a cluster.
     fn place(&self) -> (Arc<ClusterMap>, Option<NodeId>) {
         self.member
             .borrow()
@@ -120,7 +122,7 @@ impl NodeProcess {
         self.is_reachable && !has_tls && !self.options.secrets.are_required(&map, this)
     }
 
-    /// Warns whenever the listener becomes unprotected. Does not return.
+    /// Logs a warning whenever the listener becomes unprotected. Never returns.
     pub(crate) async fn warn_while_unprotected(&self) {
         let mut was_unprotected = false;
         loop {

@@ -1,4 +1,5 @@
-//! Answers the leader of a shard that takes a database over from one that this node leads.
+//! Serves the source side of a slot migration: the target shard's leader calls it on the node that leads the source
+//! shard.
 
 use std::sync::{Arc, Weak};
 
@@ -13,7 +14,7 @@ use meridian_proto::{
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
-use meridian_topology::{DatabaseId, SlotMigration, ShardId};
+use meridian_topology::{DatabaseId, ShardId, SlotMigration};
 use tonic::{Request, Response, Status};
 
 use crate::{
@@ -25,10 +26,10 @@ use crate::{
     },
 };
 
-/// About so much is read at once.
+/// The approximate size of one chunk of migrated data.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The service of a member.
+/// Creates the migration service of a member.
 pub(crate) fn service(member: &Arc<Member>) -> SlotsServer<impl Slots> {
     SlotsServer::new(MigrationHandler(Arc::downgrade(member)))
         .max_decoding_message_size(MESSAGE_BYTES)
@@ -66,7 +67,7 @@ impl Slots for MigrationHandler {
     }
 }
 
-/// Why an order was refused, for who asked from elsewhere.
+/// Converts a refused migration order into a status for a remote caller.
 pub(crate) fn status(refused: MigrationError) -> Status {
     match refused {
         MigrationError::Unsure => Status::unavailable(refused.to_string()),
@@ -74,7 +75,7 @@ pub(crate) fn status(refused: MigrationError) -> Status {
     }
 }
 
-/// The shard that a move is from, if this node leads it.
+/// The source shard, database and version of a migration. Fails unless this node leads that shard.
 fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseId, u64), Status> {
     let moving = moving.ok_or_else(|| Status::invalid_argument("the request names no move"))?;
     cluster_id::check(member.cluster, &moving.cluster, OnMismatch::PermissionDenied)?;
@@ -90,7 +91,8 @@ pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendRe
     }
     let (to, runs) = (request.to, request.runs);
     let in_flight = SlotMigration::try_from(meta::Move { version, runs, to, given_up: false });
-    let SlotMigration { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let SlotMigration { to, runs, .. } =
+        in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let order = MoveOrder::Lend { version, to, runs, have: request.have };
     shard.order(database, order).await.map_err(status)?;
     Ok(LendResponse {})
@@ -109,7 +111,9 @@ pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<Clos
     match shard.order(database, order).await.map_err(status)? {
         MigrationOutcome::Rest(rest) => Ok(CloseResponse { rest, left_bytes: 0 }),
         MigrationOutcome::Left(left_bytes) => Ok(CloseResponse { left_bytes, ..CloseResponse::default() }),
-        MigrationOutcome::Nothing => Err(Status::internal("the shard does not say what is left")),
+        MigrationOutcome::Nothing => {
+            Err(Status::internal("the shard returned no result for closing the slots"))
+        }
     }
 }
 
@@ -119,7 +123,7 @@ pub(crate) async fn reopen(member: &Member, request: ReopenRequest) -> Result<Re
     Ok(ReopenResponse {})
 }
 
-/// Has the leader of the meta group write down what became of a move.
+/// Records the outcome of a migration in the cluster map, forwarding to the meta leader if necessary.
 pub(crate) async fn end(member: &Member, request: EndRequest) -> Result<EndResponse, Status> {
     let moving =
         request.r#move.as_ref().ok_or_else(|| Status::invalid_argument("the request names no move"))?;

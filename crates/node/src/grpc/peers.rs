@@ -1,4 +1,4 @@
-//! Connections to the admin services of other nodes.
+//! Provides gRPC clients for the admin, migration and consistency services of other nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,10 +13,10 @@ use tonic::Status;
 
 use crate::cluster_map::current::CurrentMap;
 
-/// A map with thousands of shards fits.
+/// Large enough for a map with thousands of shards.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// One channel for every node, and for addresses of which no node is known yet.
+/// A pool with one channel per address, including addresses that are not in the map yet.
 #[derive(Debug)]
 pub(crate) struct PeerClients {
     current_map: Arc<CurrentMap>,
@@ -34,7 +34,7 @@ impl PeerClients {
         self.pool.dialer()
     }
 
-    /// The admin service of a node.
+    /// An admin client for `node`.
     pub(crate) fn node(&self, node: NodeId) -> Result<AdminClient, Status> {
         let map = self.current_map.map();
         let node = map
@@ -44,18 +44,19 @@ impl PeerClients {
         self.at(&node.address)
     }
 
-    /// The admin service at `host:port`, over a new connection: an old one tells nothing of a firewall that refuses new ones.
+    /// An admin client for `host:port` over a new connection. A pooled one would not reveal a firewall that refuses
+    /// new connections.
     pub(crate) fn new_connection(&self, address: &str) -> Result<AdminClient, Status> {
         let channel = self.dialer().channel(address).map_err(|error| invalid_address(address, &error))?;
         Ok(AdminServiceClient::new(channel))
     }
 
-    /// Where a node is, as far as is known.
+    /// The address of `node` in the current map.
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.current_map.map().nodes.get(&node).map(|node| node.address.clone())
     }
 
-    /// What a node answers to other shards that take databases over.
+    /// A client for the migration service of `node`.
     pub(crate) fn slots(&self, node: NodeId) -> Result<SlotsClient<Channel>, Status> {
         let address =
             self.address(node).ok_or_else(|| Status::not_found(format!("node {node} is not known here")))?;
@@ -64,14 +65,14 @@ impl PeerClients {
             .max_encoding_message_size(LARGE_MESSAGE_BYTES))
     }
 
-    /// The service by which the leaders of shards compare replicas.
+    /// A client for the consistency service of `node`.
     pub(crate) fn consistency(&self, node: NodeId) -> Result<ConsistencyClient<Channel>, Status> {
         let address =
             self.address(node).ok_or_else(|| Status::not_found(format!("node {node} is not known here")))?;
         Ok(ConsistencyClient::new(self.channel(&address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// The admin service at `host:port`.
+    /// An admin client for `host:port`.
     pub(crate) fn at(&self, address: &str) -> Result<AdminClient, Status> {
         Ok(AdminServiceClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
@@ -85,7 +86,7 @@ fn invalid_address(address: &str, error: &tonic::transport::Error) -> Status {
     Status::invalid_argument(format!("address {address:?}: {error}"))
 }
 
-/// Waits for the answer to a call, but not for ever.
+/// Awaits an RPC, and fails with `DEADLINE_EXCEEDED` after `limit`.
 pub(crate) async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,

@@ -1,4 +1,4 @@
-//! The gRPC face of a node's hub: other processes follow it, publish and ask questions through it.
+//! Serves a node's pub/sub hub over gRPC: other processes subscribe, publish and query each other through it.
 
 use std::{
     pin::Pin,
@@ -13,12 +13,12 @@ use meridian_proto::pubsub::{
 };
 use meridian_router::{
     limits::MESSAGE_BYTES,
-    pubsub::{HubRegistration, Hub, Message, ChannelSpace},
+    pubsub::{ChannelSpace, Hub, HubRegistration, Message},
 };
 use meridian_topology::DatabaseId;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The service of a hub.
+/// Creates the pub/sub service for `hub`.
 pub(crate) fn service(hub: Arc<Hub>) -> PubSubServiceServer<impl PubSubService> {
     PubSubServiceServer::new(PubSubHandler { hub })
         .max_decoding_message_size(MESSAGE_BYTES)
@@ -71,7 +71,8 @@ fn known(space: Option<ChannelSpace>) -> Result<ChannelSpace, Status> {
     space.ok_or_else(|| Status::invalid_argument("unknown kind of names"))
 }
 
-/// A stream under way: polled for messages, it takes what the process says.
+/// An open subscription stream. Polling it for messages also applies the subscription changes that the remote process
+/// sent.
 pub(crate) struct HubStream {
     following: HubRegistration,
     interests: Streaming<Interests>,

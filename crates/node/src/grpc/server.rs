@@ -1,4 +1,5 @@
-//! The gRPC door of a process: administration is open from the start, everything else once the process is a node.
+//! Routes the calls of a process's gRPC listener. The admin service is available from the start, the others once the
+//! process has joined a cluster.
 
 use std::{
     convert::Infallible,
@@ -19,23 +20,23 @@ use tonic::{
 
 use crate::grpc::{cluster_id::OnMismatch, guard::AccessGuard};
 
-/// Routes requests to services that come into being one after the other.
+/// Routes a request to the services available from the start, or to those added on joining a cluster.
 #[derive(Clone)]
 pub(crate) struct ServiceRouter {
     first: Routes,
-    /// Path prefix of what `first` serves.
+    /// The path prefix of the calls that `first` serves.
     prefix: &'static str,
     rest: MemberRoutesCell,
 }
 
-/// The gate with its guard: the service of the listener.
+/// The listener's service: access control, then routing.
 #[derive(Clone)]
 pub(crate) struct GuardedRouter {
     pub(crate) gate: ServiceRouter,
     pub(crate) guard: Arc<AccessGuard>,
 }
 
-/// Behind it is what is served once the process is a node. Clones share it.
+/// Holds the services that become available once the process is a node. Clones share the cell.
 #[derive(Clone, Default)]
 pub(crate) struct MemberRoutesCell(Arc<OnceLock<MemberRoutes>>);
 
@@ -55,7 +56,8 @@ impl ServiceRouter {
 }
 
 impl MemberRoutesCell {
-    /// Opens it, once. What begins with `guarded` is refused to callers who mean another cluster.
+    /// Installs the routes; must be called only once. Calls whose path starts with `guarded` are refused unless their
+    /// header names `cluster`.
     pub(crate) fn open(&self, routes: Routes, guarded: &'static str, cluster: ClusterId) {
         if self.0.set(MemberRoutes { routes, guarded, cluster, cluster_header: cluster.to_string() }).is_err()
         {
@@ -77,7 +79,8 @@ impl Service<http::Request<Body>> for GuardedRouter {
         match self.guard.admit(&mut request).and_then(|pass| Ok((pass, self.gate.routes(&request)?))) {
             Ok((pass, mut routes)) => Box::pin(async move {
                 let response = routes.call(request).await?;
-                // The status of a refusal is in its headers, which must end the stream.
+                // An immediate error carries its status in the headers, which must end the stream: leave its body
+                // unwrapped.
                 let has_ended = response.headers().contains_key("grpc-status");
                 Ok(if has_ended { response } else { response.map(|body| pass.follow(body)) })
             }),

@@ -1,6 +1,6 @@
-//! Says in the log, once, that a node is lost or a shard has lost its majority, and that it is over.
+//! Logs one alert when a node goes silent or a shard loses its quorum, and one message when it recovers.
 //!
-//! Every node says it of the whole cluster: whoever reads the log of any of them knows.
+//! Every node logs these for the whole cluster, so the log of any single node is enough.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::health::conditions::ClusterCondition;
 
-/// Watches for as long as the node runs.
+/// Logs alerts for as long as the node runs.
 pub(crate) async fn watch(
     mut conditions: watch::Receiver<ClusterCondition>,
     mut maps: watch::Receiver<Arc<ClusterMap>>,
@@ -30,18 +30,18 @@ pub(crate) async fn watch(
     }
 }
 
-/// What the log says to be missing.
+/// The silent nodes and the shards without quorum that have already been logged.
 #[derive(Default)]
 struct ActiveAlerts {
     nodes: BTreeMap<NodeId, Instant>,
     shards: BTreeSet<ShardId>,
 }
 
-/// What is new.
+/// The alerts raised and cleared by one update.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct AlertChanges {
     lost: Vec<NodeId>,
-    /// With the seconds for which they were away.
+    /// The nodes that are back, each with its downtime in seconds.
     back: Vec<(NodeId, u64)>,
     without_majority: Vec<ShardId>,
     served_again: Vec<ShardId>,
@@ -51,7 +51,7 @@ impl ActiveAlerts {
     fn update(&mut self, map: &ClusterMap, silent: &BTreeSet<NodeId>, now: Instant) -> AlertChanges {
         let mut changes = AlertChanges::default();
         self.nodes.retain(|node, since| {
-            // One that was taken out of the cluster is not missed any more.
+            // The alert for a node that was removed from the cluster is dropped without a message.
             let is_back = map.nodes.contains_key(node) && !silent.contains(node);
             if is_back {
                 changes.back.push((*node, now.saturating_duration_since(*since).as_secs()));
@@ -84,7 +84,7 @@ impl AlertChanges {
     fn log(&self, map: &ClusterMap, silent: &BTreeSet<NodeId>) {
         for node in &self.lost {
             let address = map.nodes.get(node).map_or("", |node| &node.address);
-            tracing::warn!(%node, address, "a node is lost: it is not heard any more");
+            tracing::warn!(%node, address, "a node is lost: its heartbeats have stopped");
         }
         for (node, seconds) in &self.back {
             tracing::info!(%node, seconds, "a node is back");
@@ -95,7 +95,7 @@ impl AlertChanges {
             tracing::error!(
                 shards = list(self.without_majority.iter().map(name)),
                 missing_nodes = list(voters.intersection(silent)),
-                "shards have lost their majority: what they hold cannot be read or written until enough of these nodes are back"
+                "shards have lost their majority: their data cannot be read or written until enough of these nodes are back"
             );
         }
         if !self.served_again.is_empty() {
@@ -122,7 +122,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Nodes from 1 on, and shards from 1 on with these voters.
+    /// A map with nodes numbered from 1, and shards numbered from 1 that have the given voters.
     pub(crate) fn map(nodes: u64, shards: &[&[u64]]) -> ClusterMap {
         let node = |id| (NodeId(id), NodeInfo::from(Node { id, ..Node::default() }));
         let shard = |voters: &&[u64]| ShardInfo {

@@ -1,8 +1,8 @@
-//! The time of the cluster as this node knows it, and how far this node's wall clock is off.
+//! Tracks the cluster time on this node, and the skew of this node's wall clock.
 //!
-//! The leader of the meta group tells both with its answer to every report (`meridian_meta`'s `clocks` says how it knows).
-//! Between answers the time goes on by a clock that nobody sets. So it does not matter what the wall clock of this node
-//! shows, unless nobody can tell anything else.
+//! The meta leader sends both in its response to every heartbeat (`meridian_meta`'s `clocks` explains how it derives
+//! them). Between responses the time advances with the monotonic clock. So this node's wall clock matters only when no
+//! other source of time is available.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
@@ -14,52 +14,52 @@ use meridian_rt::clock;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The time is not known.
+/// The value of `ahead` while the cluster time is unknown.
 const UNKNOWN_TIME: i64 = i64::MIN;
-/// How long a leader that has something to do waits for somebody who knows the time.
+/// How long a shard leader with pending work waits for the cluster time before it falls back to its wall clock.
 const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
-/// A wall clock is off when it differs by more than this, and agrees again when it differs by no more than that.
+/// A wall clock counts as skewed above the first offset, and as correct again at or below the second.
 const SKEW_ALERT_MS: u64 = 1000;
 const SKEW_CLEARED_MS: u64 = 500;
-/// What a time that was told may have moved since, and what one that nobody tells is drawn to the wall clock: this part of
-/// the time that has passed.
+/// One part in this many of the elapsed time is both the assumed drift of a received time, and the rate at which the
+/// time is slewed towards the wall clock when the cluster sends none.
 const SLEW_RATE_DIVISOR: u64 = 100;
-/// It is drawn for as long as this at most after a pause.
+/// Caps the elapsed time that counts for one slew step, for example after a pause.
 const SLEW_WINDOW_MAX_US: u64 = 10_000_000;
 
-/// See the module. Times are microseconds.
+/// This node's estimate of the cluster time, kept as an offset from the monotonic clock. Times are in microseconds.
 #[derive(Debug)]
 pub struct NodeClock {
-    /// How far the cluster's time is ahead of the steady clock.
+    /// The cluster time minus the monotonic clock.
     ahead: AtomicI64,
     source: Mutex<TimeSource>,
     known: watch::Sender<bool>,
     standing: watch::Sender<ClockStanding>,
 }
 
-/// Who says what time it is.
+/// The source of this node's current time.
 #[derive(Clone, Copy, Debug)]
 enum TimeSource {
     Nobody,
-    /// This node's own wall clock, to which the time was last drawn then.
+    /// This node's own wall clock. `drawn` is the monotonic time of the last slew towards it.
     Own {
         drawn: u64,
     },
-    /// The cluster, which was known so exactly then.
+    /// The cluster. `error` is the error bound of the sample taken at the monotonic time `at`.
     Cluster {
         error: u64,
         at: u64,
     },
 }
 
-/// What the cluster says of this node's wall clock.
+/// The meta leader's assessment of this node's wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockStanding {
-    /// How far it is ahead of those of most nodes, in milliseconds, if that is known.
+    /// How far the clock is ahead of those of most nodes, in milliseconds, if known.
     pub offset_ms: Option<i64>,
-    /// It is off by more than a second.
+    /// The clock is skewed by more than a second.
     pub off: bool,
-    /// It is off, and most nodes agree with each other: this node is to lead nothing.
+    /// The clock is skewed while most nodes agree with each other, so this node must not lead any shard.
     pub wrong: bool,
 }
 
@@ -75,42 +75,42 @@ impl Default for NodeClock {
 }
 
 impl NodeClock {
-    /// Begins with this time, in microseconds since 1970, until the cluster tells another.
+    /// Sets the initial time, in microseconds since 1970. It holds until the cluster time is received.
     pub fn begin(&self, time_us: u64) {
         let now = clock::steady_micros();
         self.set(&mut self.source.lock(), ahead(time_us, now), TimeSource::Own { drawn: now });
     }
 
-    /// How far the cluster's time is ahead of the steady clock, if it is known.
+    /// The cluster time minus the monotonic clock, if known.
     pub(crate) fn ahead(&self) -> Option<i64> {
         Some(self.ahead.load(Ordering::Relaxed)).filter(|ahead| *ahead != UNKNOWN_TIME)
     }
 
     /// Waits until the time is known.
     pub(crate) async fn known(&self) {
-        // The sender is here.
+        // Cannot fail: `self` owns the sender.
         let _ = self.known.subscribe().wait_for(|known| *known).await;
     }
 
-    /// Waits until the time is known, and takes this node's wall clock for it if nobody tells.
+    /// Waits until the time is known. Falls back to this node's wall clock after `CLUSTER_TIME_TIMEOUT`.
     pub(crate) async fn known_in_time(&self) {
         if tokio::time::timeout(CLUSTER_TIME_TIMEOUT, self.known()).await.is_ok() {
             return;
         }
         let mut source = self.source.lock();
         if matches!(*source, TimeSource::Nobody) {
-            tracing::warn!("nobody tells the cluster's time: the clock of this node counts");
+            tracing::warn!("the cluster time is unavailable: using this node's wall clock");
             let (now, wall) = clock::both_micros();
             self.set(&mut source, ahead(wall, now), TimeSource::Own { drawn: now });
         }
     }
 
-    /// How this node's wall clock stands, as it changes.
+    /// Subscribes to the skew status of this node's wall clock.
     pub fn standing(&self) -> watch::Receiver<ClockStanding> {
         self.standing.subscribe()
     }
 
-    /// What is reported to the leader of the meta group.
+    /// The clock readings for a heartbeat. `time_us` is 0 unless the time came from the cluster.
     pub(crate) fn read(&self) -> NodeClocks {
         let reported = matches!(*self.source.lock(), TimeSource::Cluster { .. });
         let (now, wall_us) = clock::both_micros();
@@ -118,17 +118,18 @@ impl NodeClock {
         NodeClocks { wall_us, time_us: time.unwrap_or_default() }
     }
 
-    /// What a node tells whom it cannot answer otherwise.
+    /// The cluster time for the response to a heartbeat that this node cannot accept. `None` unless the time came from
+    /// the cluster.
     pub(crate) fn to_wire(&self) -> Option<ClusterTime> {
         let time_us = self.read().time_us;
         (time_us > 0).then(|| ClusterTime { time_us, ..ClusterTime::default() })
     }
 
-    /// Takes what the leader of the meta group has answered to a report that was sent at `sent` by the steady clock.
+    /// Applies the meta leader's response to a heartbeat that was sent at the monotonic time `sent`.
     pub(crate) fn take(&self, sent: u64, answer: Option<&ClusterTime>) {
         let (now, wall) = clock::both_micros();
         let Some(answer) = answer else {
-            // It is of a version that does not tell the time.
+            // The leader runs an older version that does not send the time.
             self.draw_to_own(now, wall);
             return;
         };
@@ -136,7 +137,7 @@ impl NodeClock {
         self.stand(answer);
     }
 
-    /// Takes the time from a node that does not lead the meta group, if nobody has told it yet.
+    /// Adopts the time from a node that is not the meta leader, but only if no time is known yet.
     pub(crate) fn take_from_peer(&self, sent: u64, answer: Option<&ClusterTime>) {
         if let Some(answer) = answer.filter(|_| self.ahead().is_none()) {
             let (now, wall) = clock::both_micros();
@@ -148,7 +149,7 @@ impl NodeClock {
         if answer.time_us == 0 {
             return;
         }
-        // The answer was made somewhere between: in the middle, with an error of half the way at most.
+        // Assume that the time was read halfway through the round trip; the error is at most half the round trip.
         let way = now.saturating_sub(sent).saturating_sub(answer.held_us);
         let (middle, error) = (ahead(answer.time_us.saturating_add(way / 2), now), way / 2);
         let (least, most) = (middle.saturating_sub_unsigned(error), middle.saturating_add_unsigned(error));
@@ -160,7 +161,8 @@ impl NodeClock {
                 }
                 known.clamp(least, most)
             }
-            // Wall clocks that are kept right agree better than messages can tell.
+            // Prefer the wall clock if it is within the error bound: synchronized clocks are more precise than a round
+            // trip can measure.
             _ => Some(ahead(wall, now)).filter(|own| (least..=most).contains(own)).unwrap_or(middle),
         };
         self.set(&mut source, next, TimeSource::Cluster { error, at: now });
@@ -198,11 +200,11 @@ impl NodeClock {
         match (before.off, off) {
             (false, true) if wrong => tracing::warn!(
                 offset_ms,
-                "this node's clock differs from most others': set it right; until then others lead"
+                "this node's clock differs from most others': correct it; until then other nodes lead its shards"
             ),
             (false, true) => tracing::warn!(
                 offset_ms,
-                "this node's clock and others differ, and nobody can say which is right: set them right"
+                "this node's clock and others differ, and no majority shows which is right: synchronize them"
             ),
             (true, false) => tracing::info!(offset_ms, "this node's clock agrees with the others again"),
             _ => {}
@@ -210,7 +212,7 @@ impl NodeClock {
     }
 }
 
-/// How far a time is ahead of the steady clock.
+/// The offset of `time` from the monotonic time `steady`.
 fn ahead(time: u64, steady: u64) -> i64 {
     time.cast_signed().saturating_sub(steady.cast_signed())
 }
@@ -233,7 +235,7 @@ mod tests {
         clock.adopt(&reported(10_000_000, None, false), 998_000, 1_000_000, 10_000_000 + HOUR);
         assert_eq!(clock.ahead(), Some(9_001_000));
         assert!(clock.to_wire().is_some());
-        // One that took long says nothing new, one that was fast does.
+        // A slow response is ignored; a fast one adjusts the time.
         clock.adopt(&reported(12_500_000, None, false), 1_900_000, 2_000_000, 0);
         assert_eq!(clock.ahead(), Some(9_001_000));
         clock.adopt(&reported(13_005_000, None, false), 4_000_000, 4_000_000, 0);
@@ -253,7 +255,7 @@ mod tests {
         clock.draw_to_own(1_000_000, HOUR);
         assert_eq!(clock.ahead(), Some(HOUR.cast_signed() - 1_000_000));
         assert_eq!(clock.to_wire(), None, "nobody else is to go by this clock");
-        // It is set back by almost an hour.
+        // The wall clock is set back by almost an hour.
         clock.draw_to_own(2_000_000, 5_000_000);
         assert_eq!(clock.ahead(), Some(HOUR.cast_signed() - 1_010_000));
     }

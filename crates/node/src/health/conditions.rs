@@ -1,7 +1,7 @@
-//! How the nodes are: which of them are silent, and whose disks have no room.
+//! Tracks the liveness of all nodes, and which of them have a full disk.
 //!
-//! All nodes report to the leader of the meta group, so that one knows, and tells everybody in its answers. While there is
-//! no such leader, each node asks all others for it, and takes those for silent who do not answer.
+//! All nodes send heartbeats to the meta leader, which returns its view in every response. While the meta group has no
+//! leader, each node contacts all others in search of one, and counts those that do not respond as silent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,29 +15,30 @@ use meridian_topology::{ClusterMap, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Who was not heard for so long is silent. Nodes report every second: three reports may be lost.
+/// A node that has not been heard from for this long is silent. Heartbeats are sent every second, so this spans three
+/// missed ones.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(3500);
 
-/// What is known of the nodes of the map.
+/// The nodes of the map that are silent or have a full disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterCondition {
     pub(crate) silent: BTreeSet<NodeId>,
-    /// Among them perhaps this node itself.
+    /// May include this node.
     pub(crate) disk_full: BTreeSet<NodeId>,
 }
 
-/// What a node knows of itself and the others.
+/// One node's view of its own condition and that of the other nodes.
 pub(crate) struct ConditionTracker {
     node: NodeId,
     known: watch::Sender<ClusterCondition>,
     disk_full_here: AtomicBool,
-    /// What was reported to this node as the leader of the meta group.
+    /// The heartbeats that this node has received as meta leader.
     reports: Mutex<ConditionReports>,
-    /// When each node was last known to be there.
+    /// When each node was last known to be alive.
     heard: Mutex<LastHeartbeats>,
 }
 
-/// When nodes were last heard. Nobody was silent before `since`.
+/// When each node was last heard from. Silence is counted from `since` at the earliest.
 struct LastHeartbeats {
     since: Instant,
     at: BTreeMap<NodeId, Instant>,
@@ -50,21 +51,21 @@ impl LastHeartbeats {
 
     fn silent(&mut self, map: &ClusterMap, now: Instant) -> BTreeSet<NodeId> {
         let since = self.since;
-        // Whoever has just come into the map has not been silent yet.
+        // The silence of a node that is new in the map counts from now.
         let mut last = |node: &NodeId| (*self.at.entry(*node).or_insert(now)).max(since);
         map.nodes.keys().copied().filter(|node| now >= last(node) + HEARTBEAT_TIMEOUT).collect()
     }
 }
 
 struct ConditionReports {
-    /// The term in which they were taken.
+    /// The meta term in which the heartbeats were received.
     term: u64,
     heard: LastHeartbeats,
     disk_full: BTreeSet<NodeId>,
 }
 
 impl ConditionTracker {
-    /// Of a node that has heard nothing yet.
+    /// Creates a tracker that has received no heartbeats yet.
     pub(crate) fn new(node: NodeId) -> ConditionTracker {
         let now = Instant::now();
         ConditionTracker {
@@ -80,22 +81,22 @@ impl ConditionTracker {
         }
     }
 
-    /// Follows what is known.
+    /// Subscribes to the cluster's condition.
     pub(crate) fn watch(&self) -> watch::Receiver<ClusterCondition> {
         self.known.subscribe()
     }
 
-    /// Whether the disk of this node has no room.
+    /// Whether this node's disk is full.
     pub(crate) fn is_disk_full_here(&self) -> bool {
         self.disk_full_here.load(Ordering::Relaxed)
     }
 
-    /// Says whether the disk of this node has no room; told to the others with the next report.
+    /// Records whether this node's disk is full. The next heartbeat reports it.
     pub(crate) fn set_disk_full_here(&self, full: bool) {
         self.disk_full_here.store(full, Ordering::Relaxed);
     }
 
-    /// Takes down a report to this node, which leads the meta group in `term`.
+    /// Records a heartbeat that this node received as meta leader in `term`.
     pub(crate) fn note(&self, term: u64, report: &ReportRequest, now: Instant) {
         let mut reports = self.reports.lock();
         if reports.term != term {
@@ -111,7 +112,7 @@ impl ConditionTracker {
         }
     }
 
-    /// What follows from the reports to this node.
+    /// The conditions derived from the received heartbeats, for a heartbeat response.
     pub(crate) fn to_wire(&self, map: &ClusterMap, now: Instant) -> NodeConditions {
         let mut reports = self.reports.lock();
         let numbers = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
@@ -119,7 +120,8 @@ impl ConditionTracker {
         NodeConditions { silent: numbers(&silent), disk_full: numbers(&reports.disk_full) }
     }
 
-    /// Takes over what the leader of the meta group says. One of an earlier version says nothing, and misses nobody.
+    /// Adopts the conditions reported by the meta leader. A leader of an older version reports none, so no node counts
+    /// as silent.
     pub(crate) fn take(&self, reported: Option<NodeConditions>, map: &ClusterMap, now: Instant) {
         let NodeConditions { silent, disk_full } = reported.unwrap_or_default();
         let nodes = |numbers: Vec<u64>| numbers.into_iter().map(NodeId).collect();
@@ -135,14 +137,16 @@ impl ConditionTracker {
         self.set(known);
     }
 
-    /// Nobody leads the meta group; of all nodes of the map these have said so.
+    /// Updates liveness locally while no meta leader is reachable. `answered` are the nodes that responded to this
+    /// round of heartbeats.
     pub(crate) fn judge(&self, answered: &[NodeId], map: &ClusterMap, now: Instant) {
         let mut heard = self.heard.lock();
         heard.at.extend(answered.iter().chain([&self.node]).map(|node| (*node, now)));
         let mut silent = heard.silent(map, now);
         drop(heard);
         let ClusterCondition { silent: before, disk_full } = self.known.borrow().clone();
-        // The last leader has known of their silence for longer than this node.
+        // Nodes that were silent already stay so until they respond: the last leader observed them for longer than
+        // this node has.
         let stays_silent =
             |node: &NodeId| *node != self.node && !answered.contains(node) && map.nodes.contains_key(node);
         silent.extend(before.into_iter().filter(stays_silent));
@@ -177,9 +181,9 @@ mod tests {
         let later = start + HEARTBEAT_TIMEOUT;
         conditions.note(5, &report(1, false), later);
         assert_eq!(conditions.to_wire(&map, later).silent, [2, 3]);
-        // Whoever joins late was not silent before.
+        // A node that joins later does not start out as silent.
         assert_eq!(conditions.to_wire(&grown, later).silent, [2, 3]);
-        // In another term it begins anew.
+        // A new term resets the state.
         conditions.note(7, &report(1, false), later);
         assert_eq!(conditions.to_wire(&map, later), NodeConditions::default());
     }

@@ -1,13 +1,14 @@
-//! What a node does while its disk is full, and when its log has failed.
+//! Handles a full disk and a failed write-ahead log.
 //!
-//! The log says that there is a lack of room while it still has some. First the logs of groups are [shortened](compaction), which
-//! is most often all it takes. If not, leaderships go to nodes that have room. What stays here, because nobody else has,
-//! takes only commands that free memory; so does a shard whose leader has room when most of its voters have none: they would
-//! stop one after the other. Then what was freed makes the next snapshot small, and that the log.
+//! The log reports a shortage while some space is still left. First the groups' logs are [compacted](compaction),
+//! which is usually enough. If not, leaderships are transferred to nodes with free space. A shard that stays here
+//! because no other node has space accepts only commands that free memory. So does a shard whose leader has space
+//! while most of its voters have none, because they would stop one after another. The freed memory then shrinks the
+//! next snapshot, which in turn shrinks the log.
 //!
-//! A replica that follows a leader with room cannot refuse: it goes on until nothing is left, and stops. That node has to be
-//! started again, once there is room. So has one whose disk has refused a write for another reason: only a new look at the
-//! log tells what is on the disk.
+//! A follower whose leader has space cannot refuse entries: it appends until the disk is full, then stops. Its node
+//! must be restarted once there is space. So must a node whose disk has failed a write for another reason, because
+//! only reopening the log shows which data reached the disk.
 
 mod compaction;
 
@@ -26,14 +27,15 @@ use meridian_topology::NodeId;
 use crate::member::{HAND_OVER_INTERVAL, Member};
 use compaction::LogCompactor;
 
-/// How often the log is asked, and how often while little is left.
+/// How often the log's free space is polled: normally, and while space is low.
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOW_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Of what is left to the log, the shards together get one part in so many until the next look: several nodes may share the
-/// disk. Of what is left when it is full, one batch gets such a part, but no more than so many bytes.
+/// Between two polls, all shards together may use only one part in `FREE_SPACE_DIVISOR` of the log's free space,
+/// because several nodes may share the disk. Once the disk counts as full, a single batch may use such a part, up to
+/// `FREEING_BYTES`.
 const FREE_SPACE_DIVISOR: u64 = 8;
 const FREEING_BYTES: u64 = 1 << 20;
-/// What is left to votes and elections, whatever is asked for.
+/// Space that is always kept free for votes and elections.
 const ELECTION_RESERVE_BYTES: u64 = 64 << 10;
 
 /// Watches the disk for as long as the node runs.
@@ -69,13 +71,13 @@ pub(crate) async fn watch(member: Arc<Member>) {
 fn report_disk_full(member: &Member, full: bool) {
     if full {
         tracing::warn!(
-            "the disk is full: only commands that free memory are taken where no other node can lead"
+            "the disk is full: shards that no other node can lead accept only commands that free memory"
         );
     } else {
         tracing::info!("the disk has room again");
     }
     member.local_replicas.conditions.set_disk_full_here(full);
-    // Wakes the reporter as well.
+    // Also wakes the heartbeat sender.
     member.draining.send_replace(full || member.stopping.load(Ordering::Acquire));
 }
 
@@ -83,8 +85,8 @@ fn has_stopped(member: &Member) -> bool {
     member.raft.groups().iter().any(|group| group.status().role == Role::Stopped)
 }
 
-/// Hands leaderships to nodes that have room. Where nobody has, they stay: going round would stop reads again and again,
-/// and every change of leader is written down.
+/// Transfers leaderships to live nodes with free disk space. Without such a node the leadership stays: passing it
+/// around would repeatedly interrupt reads, and every leader change writes to the log.
 async fn hand_over(member: &Member) {
     let unfit = {
         let conditions = member.local_replicas.conditions.watch();
@@ -96,7 +98,7 @@ async fn hand_over(member: &Member) {
 
 async fn hand_over_group(group: &Group, unfit: &BTreeSet<NodeId>) {
     let status = group.status();
-    // Only a leader knows of any.
+    // `matched` is empty except on a leader, so only leaders find targets.
     let mut targets: Vec<(Reverse<u64>, NodeId)> = status
         .matched
         .iter()
@@ -112,7 +114,7 @@ async fn hand_over_group(group: &Group, unfit: &BTreeSet<NodeId>) {
     }
 }
 
-/// Tells the replicas here what their logs have room for.
+/// Tells this node's replicas how much log space they may use.
 fn limit_log_space(member: &Member, full: bool, cramped: bool) {
     let mut without_room = member.local_replicas.conditions.watch().borrow().disk_full.clone();
     if full {
@@ -133,7 +135,7 @@ fn limit_log_space(member: &Member, full: bool, cramped: bool) {
         };
         let largest = match (most_are_full, full) {
             (true, _) => 0,
-            // Somebody else is about to lead.
+            // Another node is about to take over the leadership.
             (false, true) => u64::MAX,
             (false, false) => all / 2,
         };

@@ -1,7 +1,9 @@
-//! Tells the leader of the meta group what this node leads and has open: at every change, and as a sign of life.
+//! Sends heartbeats to the meta leader, periodically and on every change, listing the replicas that this node has open
+//! and leads.
 //!
-//! The answer tells the time, and how the other nodes are. It also brings the newest map to a node that has missed it. Nobody
-//! else may: a replica of meta that was voted out while its node was away hears nothing any more, not even that.
+//! The response carries the cluster time and the condition of the other nodes. It also delivers the newest map to a
+//! node that has missed it, which may be the only way: a meta replica that was removed from the group while its node
+//! was down receives nothing through Raft, not even its removal.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,27 +29,27 @@ use crate::{
     shard::load::LoadSample,
 };
 
-/// How long the meta leader may take to answer.
+/// Timeout of a heartbeat RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a report that reached nobody is sent again.
+/// Delay before retrying a heartbeat that no meta leader accepted.
 const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Sends reports, for ever.
+/// Sends heartbeats for as long as the node runs.
 pub(crate) struct HeartbeatSender {
     pub(crate) cluster: ClusterId,
     pub(crate) local_replicas: Arc<LocalReplicas>,
     pub(crate) peers: Arc<PeerClients>,
     pub(crate) generation: u64,
     pub(crate) draining: watch::Receiver<bool>,
-    /// Where it says why it has no place in the cluster any more.
-    pub(crate) dismissed: watch::Sender<Option<String>>,
+    /// Set to the reason when this node learns that it was removed from the cluster.
+    pub(crate) decommissioned: watch::Sender<Option<String>>,
     pub(crate) reported: Mutex<SentHeartbeat>,
 }
 
-/// What the leader of the meta group was told.
+/// The figures last sent to the meta leader, from which the next heartbeat's deltas are computed.
 #[derive(Debug, Default)]
 pub(crate) struct SentHeartbeat {
-    /// What databases hold, by database and shard.
+    /// The amount of data held, by database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
     syncs: Latency,
     busy: Option<LoadSample>,
@@ -59,7 +61,8 @@ impl SentHeartbeat {
     }
 
     fn news(&self, held: &[HeldDatabase]) -> Vec<HeldDatabase> {
-        // The end of a dropped database is repeated until the map shows it: a late report of an earlier leader may undo it.
+        // Keep reporting a dropped database as gone until the map shows it: a late heartbeat from the shard's previous
+        // leader may overwrite that.
         let is_news =
             |one: &&HeldDatabase| one.gone || self.held.get(&(one.database, one.shard)) != Some(*one);
         held.iter().filter(is_news).copied().collect()
@@ -79,8 +82,9 @@ impl HeartbeatSender {
             let wrong = standing.borrow_and_update().wrong;
             let knew_time = self.clock().ahead().is_some();
             leader = self.report(leader).await;
-            // Leaders may wait for the time, which the cluster knows once most nodes have reported. The first answer may have
-            // been long on its way, behind the making of the connection: the next one tells better.
+            // Repeat quickly until the time is known: shard leaders may be waiting for it, and the cluster knows it
+            // once most nodes have reported. The first response may have been delayed by connection setup, so fetch a
+            // more precise second one.
             let done = leader.is_some() && knew_time;
             let pause = if done { REPORT_INTERVAL } else { HEARTBEAT_RETRY_DELAY };
             tokio::select! {
@@ -93,7 +97,7 @@ impl HeartbeatSender {
         }
     }
 
-    /// Reports once. Returns who took the report.
+    /// Sends one heartbeat. Returns the meta leader that accepted it.
     async fn report(&self, last: Option<NodeId>) -> Option<NodeId> {
         let report = self.build();
         let (held, syncs) = (
@@ -109,7 +113,7 @@ impl HeartbeatSender {
         };
         let (mut asked, mut answered) = (Vec::new(), Vec::new());
         let mut next = self.local_leader().or(last).or_else(|| self.leader_in_map());
-        // Whoever is asked may know who leads; otherwise ask those who might.
+        // Follow leader hints; without one, try the remaining nodes in turn.
         loop {
             let Some(node) = next.filter(|node| !asked.contains(node)).or_else(|| self.any_other(&asked))
             else {
@@ -122,7 +126,7 @@ impl HeartbeatSender {
             };
             asked.push(node);
             let sent = steady_micros();
-            // Another leader knows nothing yet; the last one has heard the rest.
+            // The same leader as last time needs only the changes; a new leader needs everything.
             let news = if last == Some(node) { self.reported.lock().news(&held) } else { held.clone() };
             let report = ReportRequest { clocks: Some(self.clock().read()), held: news, ..report.clone() };
             match self.send(node, report).await {
@@ -144,12 +148,13 @@ impl HeartbeatSender {
                     next = (answer.leader != 0).then_some(NodeId(answer.leader));
                 }
                 Err(status) if status.code() == Code::PermissionDenied => {
-                    // Voted out and taken out at once, it hears of neither in another way.
-                    self.dismissed.send_replace(Some(status.message().to_owned()));
+                    // A node that was removed from its groups and from the cluster at once has no other way to learn
+                    // of it.
+                    self.decommissioned.send_replace(Some(status.message().to_owned()));
                     return None;
                 }
                 Err(status) => {
-                    tracing::debug!(%node, status = status.message(), "the report was not taken");
+                    tracing::debug!(%node, status = status.message(), "the heartbeat failed");
                     next = None;
                 }
             }
@@ -159,7 +164,7 @@ impl HeartbeatSender {
     fn note_unreachable(&self, unreachable: bool) {
         if self.local_replicas.unreachable.send_replace(unreachable) != unreachable && unreachable {
             tracing::warn!(
-                "other nodes cannot call this one at the address that it advertises: it hands over what it leads"
+                "other nodes cannot call this one at the address that it advertises: transferring its leaderships"
             );
         }
     }
@@ -169,11 +174,12 @@ impl HeartbeatSender {
     }
 
     fn build(&self) -> ReportRequest {
-        // Before what is open: nothing in that is still to be closed for this map.
+        // Read the epoch before listing the open replicas, so that none of those listed is still to be closed for that
+        // epoch's map.
         let epoch = self.local_replicas.opened.borrow().0;
         let leading = self.local_replicas.leading.borrow().clone();
         let groups = leading.keys().filter_map(|shard| Some((*shard, self.local_replicas.group(*shard)?)));
-        // What has stopped is not counted on.
+        // A replica that has stopped is not reported as open.
         let (mut open, mut stopped, unfit) =
             (Vec::new(), Vec::new(), self.local_replicas.unfit.lock().clone());
         let mut forgetful: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
@@ -183,7 +189,7 @@ impl HeartbeatSender {
             if unfit.contains(shard) {
                 continue;
             }
-            // A change of voters that lost its quorum half way never reaches the map.
+            // Report the voters in the log: a membership change that lost its quorum halfway never reaches the map.
             let by_map = map.shards.get(shard).map(|info| info.voters().collect());
             if status.voter_sets != by_map.as_slice() && !group.can_propose() {
                 logged_voters.extend(status.voter_sets.iter().map(|voters| LoggedVoters {
@@ -191,7 +197,7 @@ impl HeartbeatSender {
                     voters: voters.iter().map(|node| node.0).collect(),
                 }));
             }
-            // The control plane takes such a replica out of its group, and places a new one.
+            // The control plane removes such a replica from its group, and places a new one.
             if status.forgetful
                 || self.local_replicas.shards.get(*shard).is_some_and(|shard| shard.is_to_be_rebuilt())
             {
@@ -232,7 +238,8 @@ impl HeartbeatSender {
         if node == self.local_replicas.node {
             let control = self.local_replicas.control.borrow().clone();
             let control = control.ok_or_else(|| Status::unavailable("no replica of meta here"))?;
-            // It may take itself for the leader though the others have voted it out since.
+            // A timeout even for the local call: the replica may still believe that it leads after it was removed from
+            // the group.
             return within(
                 RPC_TIMEOUT,
                 answer(&control, self.clock(), &self.local_replicas.conditions, report),
@@ -252,7 +259,7 @@ impl HeartbeatSender {
         self.local_replicas.current_map.map().shards.get(&ShardId::META)?.leader_hint
     }
 
-    /// Those first that have a replica of meta, as far as is known here.
+    /// The next node to try, preferring the voters of the meta group in the local map.
     fn any_other(&self, asked: &[NodeId]) -> Option<NodeId> {
         let map = self.local_replicas.current_map.map();
         let voters = map.shards.get(&ShardId::META).into_iter().flat_map(|meta| meta.voters());
@@ -268,7 +275,7 @@ impl HeartbeatSender {
     }
 }
 
-/// Takes a report, and answers the node that sent it.
+/// Handles a heartbeat on a node with a meta replica, and builds the response.
 pub(crate) async fn answer(
     control: &Control,
     clock: &NodeClock,
@@ -302,14 +309,15 @@ pub(crate) async fn answer(
     }
 }
 
-/// Answers that the report is to be sent to the leader of the meta group.
+/// Builds a response that redirects the heartbeat to the meta leader.
 pub(crate) fn not_here(leader: Option<NodeId>, clock: &NodeClock) -> Response<ReportResponse> {
     let leader = leader.map_or(0, |node| node.0);
     Response::new(ReportResponse { leader, time: clock.to_wire(), ..ReportResponse::default() })
 }
 
-/// What the leader of a group says of it. Whoever votes in a part of it only, as a change of voters was begun, counts as a
-/// learner: so the change is still to be made, by this leader if an earlier one was lost over it.
+/// Describes a group as its leader sees it. During joint consensus, a node that votes in only one of the two
+/// configurations is reported as a learner. The change thus shows as unfinished, and this leader completes it if an
+/// earlier one failed halfway.
 pub(crate) fn record(leader: NodeId, shard: ShardId, group: &Group) -> GroupRecord {
     let status = group.status();
     GroupRecord {

@@ -1,4 +1,4 @@
-//! What a process says of itself to `meridian status` and to its own operators.
+//! Builds the status of a process for `meridian status` and for the process's own monitoring.
 
 use std::{
     sync::{Arc, Weak},
@@ -17,28 +17,28 @@ use meridian_topology::{Format, NodeId, ShardId};
 
 use crate::{VERSION, member::Member, node::NodeProcess};
 
-/// Looks at a node, and does not keep it running.
+/// A weak handle for inspecting a node; it does not keep the node alive.
 #[derive(Clone)]
 pub struct Observer(pub(crate) Weak<NodeProcess>);
 
 impl Observer {
-    /// How the node is, as `meridian status` shows it. `None` once the node has ended.
+    /// The node's status as `meridian status` shows it. `None` once the node has ended.
     pub fn status(&self) -> Option<StatusResponse> {
         self.0.upgrade().map(|process| of(&process))
     }
 
-    /// Whether nothing is left to look at.
+    /// Whether the node has ended.
     pub fn has_ended(&self) -> bool {
         self.0.strong_count() == 0
     }
 
-    /// Its part in a cluster, if it has one by now.
+    /// The node's cluster membership, once it has joined a cluster.
     pub fn member(&self) -> Option<Arc<Member>> {
         self.0.upgrade()?.member.borrow().clone()
     }
 }
 
-/// How many expiring certificates a status names.
+/// The maximum number of expiring certificates listed in a status.
 const CERTIFICATES_MAX: usize = 10;
 
 fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {

@@ -1,4 +1,4 @@
-//! What a command has used: its keys, and bytes as its client has sent and got them.
+//! Measures a command for `HOTKEYS`: its keys, and the RESP bytes of its request and reply.
 
 use bytes::Bytes;
 use meridian_command::{
@@ -6,16 +6,17 @@ use meridian_command::{
     wire::{Record, Records, without_key},
 };
 
-/// A command that names keys.
+/// The resource usage of a command that has keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CommandUsage {
-    /// At least one.
+    /// Never empty.
     pub(super) keys: Vec<Bytes>,
     pub(super) nanos: u64,
     pub(super) bytes: u64,
 }
 
-/// Adds what a command has used, or the commands of a transaction, which share time and reply.
+/// Appends a command's usage to `all`. The commands of a transaction are listed one by one, with equal shares of its
+/// time and reply size.
 pub(super) fn used(call: &Record<'_>, nanos: u64, reply_bytes: u64, all: &mut Vec<CommandUsage>) {
     let call = without_key(call.clone());
     let args = call.args();
@@ -26,7 +27,7 @@ pub(super) fn used(call: &Record<'_>, nanos: u64, reply_bytes: u64, all: &mut Ve
         return inner.iter().for_each(|call| used(call, nanos / count, reply_bytes / count, all));
     }
     let spec = call.head.command.spec();
-    // The shard is told first for which slots a script was let through.
+    // A script call has an internal first argument: the slots that the script may access.
     let internal = usize::from(spec.route == Route::Script);
     let words: Vec<&[u8]> =
         spec.name.split('|').map(str::as_bytes).chain(args.from(internal).iter()).collect();
@@ -38,7 +39,7 @@ pub(super) fn used(call: &Record<'_>, nanos: u64, reply_bytes: u64, all: &mut Ve
     }
 }
 
-/// Of a line with a sign and a number.
+/// The length of a RESP header line: type byte, number and CRLF.
 fn head_bytes(number: usize) -> u64 {
     u64::from(number.checked_ilog10().unwrap_or(0)) + 4
 }
@@ -65,7 +66,7 @@ mod tests {
         all.iter().map(|used| (used.keys.iter().map(text).collect(), used.bytes)).collect()
     }
 
-    /// The bytes are those that Redis 8.8 tells of the same commands.
+    /// The expected byte counts are those that Redis 8.8 reports for the same commands.
     #[test]
     fn bytes_are_those_of_the_protocol() {
         let key = |keys: &[&str], bytes| vec![(keys.iter().map(ToString::to_string).collect(), bytes)];

@@ -1,8 +1,8 @@
-//! Makes sure that only one process makes the new cluster.
+//! Ensures that only one process bootstraps a new cluster.
 //!
-//! Every process may have the same list of nodes to join, and any of them may be told to make the cluster, even several at
-//! once. A process shows the others that it is about to, and only then asks them whether they are or have a cluster. Of two
-//! that do so at the same time at least one sees the other.
+//! All processes may have the same `join` list, and any of them may be asked to create the cluster, even several at
+//! once. A process first publishes its intent, and only then asks the others whether they have a cluster or are
+//! creating one. So of two concurrent attempts, at least one sees the other.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,22 +21,22 @@ use crate::{
     node::{InitError, NodeProcess},
 };
 
-/// How long a node may take to say whether it belongs to a cluster.
+/// Timeout for asking a node whether it belongs to a cluster.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a node is asked again that has yet to give way.
+/// Delay before polling again while a competing process has yet to back off.
 const RIVAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// This process makes the cluster. Held until the cluster is there.
+/// Publishes that this process is creating the cluster. Held until the cluster exists.
 pub(crate) struct BootstrapGuard<'a> {
     shown: &'a Mutex<Option<u128>>,
     pub(crate) nodes: SeedNodes,
 }
 
-/// The nodes that `join` names, and this one.
+/// Counts the nodes in `join`, including this one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeedNodes {
     pub(crate) all: u32,
-    /// Those that have answered.
+    /// The number that responded.
     pub(crate) up: u32,
 }
 
@@ -57,11 +57,11 @@ impl Drop for BootstrapGuard<'_> {
     }
 }
 
-/// Returns when the process may make the cluster.
+/// Waits until this process may create the cluster.
 ///
 /// # Errors
-/// If another node belongs to a cluster or makes one, or if most nodes that are to be joined do not answer: they may have a
-/// cluster.
+/// If another node belongs to a cluster or is creating one, or if no majority of the nodes in `join` responds: they
+/// may already have a cluster.
 pub(crate) async fn begin(process: &NodeProcess) -> Result<BootstrapGuard<'_>, InitError> {
     let join = &process.options.join;
     let mut bootstrap_guard =
@@ -88,7 +88,8 @@ pub(crate) async fn begin(process: &NodeProcess) -> Result<BootstrapGuard<'_>, I
     }
 }
 
-/// Whether the process may go on; if not, it may ask again at once.
+/// Whether this process may create the cluster. `false` means that a competitor has yet to back off, and the caller
+/// should poll again.
 fn judge(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> Result<bool, InitError> {
     let (mut others, mut silent, mut is_contested) = (0, Vec::new(), false);
     for (address, answer) in answers {
@@ -97,7 +98,7 @@ fn judge(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> Result<bool, 
             silent.push(*address);
             continue;
         };
-        // The list may name this process by another name than its address.
+        // Recognize this process by its guard: the list may name it by an alias of its address.
         if status.founding == bytes_of_u128(own) {
             continue;
         }

@@ -1,7 +1,8 @@
-//! Nodes that have no part in the cluster any more: they are refused, learn of it, and end.
+//! Handles nodes that were removed from the cluster or declared lost: they are refused, learn why, and exit.
 //!
-//! Those that were declared lost may come back with their old data, and several of them may be a majority of groups as they
-//! knew them. So a node does not only believe its own map: it asks every other node once whether it still belongs to them.
+//! Nodes that were declared lost may come back with their old data, and together they may form a quorum of their
+//! groups' old memberships. So a node does not rely on its own map alone: it asks every other node once whether it is
+//! still a member.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -12,12 +13,12 @@ use tonic::{Code, Status};
 
 use crate::{grpc::peers::within, member::Member};
 
-/// How often those are asked who have not answered yet.
+/// How often the nodes that have not responded yet are asked again.
 const DECOMMISSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long they may take.
+/// Timeout of each such RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a node is refused, if it is.
+/// The reason for refusing `node`, if it was removed or declared lost.
 pub(crate) fn reason(map: &ClusterMap, node: NodeId) -> Option<String> {
     map.is_decommissioned(node).then(|| {
         format!(
@@ -26,29 +27,29 @@ pub(crate) fn reason(map: &ClusterMap, node: NodeId) -> Option<String> {
     })
 }
 
-/// Refuses a node that has no part in the cluster any more.
+/// Fails with `PERMISSION_DENIED` if `node` was removed or declared lost.
 pub(crate) fn check(map: &ClusterMap, node: NodeId) -> Result<(), Status> {
     reason(map, node).map_or(Ok(()), |reason| Err(Status::permission_denied(reason)))
 }
 
-/// Returns when this node has no part in its cluster any more, and says why.
+/// Waits until this node learns that it is no longer a member of its cluster, and returns the reason.
 pub(crate) async fn watch(member: Arc<Member>) -> String {
     let mut maps = member.current_map.watch();
-    let told = async {
+    let reported = async {
         let map = maps.wait_for(|map| map.is_decommissioned(member.id)).await;
         match map.ok().and_then(|map| reason(&map, member.id)) {
             Some(reason) => reason,
-            // The member outlives its tasks: it stops.
+            // The sender is dropped only when the member stops, which also cancels this task.
             None => std::future::pending().await,
         }
     };
     tokio::select! {
-        reason = told => reason,
+        reason = reported => reason,
         reason = ask_everybody(&member) => reason,
     }
 }
 
-/// Asks every node until it has answered once. Returns only if one of them refuses this node.
+/// Asks every other node until it has responded once. Returns only if one of them refuses this node.
 async fn ask_everybody(member: &Member) -> String {
     let mut answered = BTreeSet::from([member.id]);
     loop {

@@ -1,4 +1,5 @@
-//! Follows the cluster's format on this node: first the directory is closed to earlier versions, then the node writes it.
+//! Follows upgrades of the cluster's format on this node: first marks the data directory as unreadable for older
+//! versions, then starts to write the new format.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,12 +9,13 @@ use meridian_topology::{ClusterMap, Format, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Pause before a disk that has refused is asked again.
+/// Delay before retrying after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Raises `written` with the map's format, for ever, or until that is one which this build cannot read: returns it then.
+/// Keeps raising `written` to the map's format. Returns only if the map has a format that this build cannot read, and
+/// returns that format.
 ///
-/// The directory is missing once the process stops.
+/// `directory` holds `None` once the process is stopping.
 pub(crate) async fn follow(
     mut maps: watch::Receiver<Arc<ClusterMap>>,
     directory: Arc<Mutex<Option<DataDir>>>,
@@ -34,7 +36,7 @@ pub(crate) async fn follow(
                 Ok(rose) => {
                     written.raise(format);
                     if rose {
-                        tracing::info!(%format, "every node reads this format: from now on it is written");
+                        tracing::info!(%format, "all nodes can read this format: writing it from now on");
                     }
                 }
                 Err(error) => {

@@ -1,4 +1,4 @@
-//! Changes of a group that its leader carries out: who votes, and who leads.
+//! Carries out membership changes and leadership transfers on the leader of a Raft group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,21 +28,21 @@ use crate::{
     lifecycle::reconcile::LocalReplicas,
 };
 
-/// How long a change of voters may take, the catching up of new ones included. The driver asks again after it; what the
-/// new replica has received by then counts.
+/// Timeout of a membership change, including the catch-up of new voters. The meta leader's driver then retries, and
+/// new replicas keep their progress.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a transfer of leadership may take.
+/// Timeout of a leadership transfer.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node may take to say that it is there.
+/// Timeout of a reachability probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long new voters wait for each other, and for how long one may not answer the leader.
+/// How long new voters wait for each other, and how long one may be unresponsive before it counts as a straggler.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A new replica becomes a voter when it lacks no more than so many entries, and has restored its state.
+/// A new replica is promoted to voter once it lags by at most this many entries and has restored its state.
 const PROMOTION_LAG_MAX: u64 = 256;
-/// How often a new replica's progress is looked at: first, and at most.
+/// Backoff for polling a new replica's progress: initial and maximum delay.
 const CATCH_UP_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
-/// Makes exactly these nodes the members of a group that this node leads.
+/// Changes a group that this node leads to exactly these voters and learners (`readers`).
 pub(crate) async fn change_voters(
     node: NodeId,
     shard: ShardId,
@@ -60,12 +60,12 @@ pub(crate) async fn change_voters(
     };
     add(voters).await?;
     caught_up(group, voters).await?;
-    // A change that an earlier leader began and did not finish is finished by the same request.
+    // This also completes a change that an earlier leader left unfinished.
     let status = group.status();
     if status.changing || status.voters != *voters {
         group.change_voters(voters.clone()).await.map_err(refused)?;
     }
-    // Among them may be some that have voted until now.
+    // Add the learners only now: some of them may have been voters until this change.
     add(readers).await?;
     for learner in group.status().learners {
         if !voters.contains(&learner) && !readers.contains(&learner) {
@@ -73,38 +73,37 @@ pub(crate) async fn change_voters(
         }
     }
     tracing::info!(%shard, ?voters, ?readers, "members changed");
-    // From what was agreed on, not from how far this replica's view of it is.
+    // Report the committed membership; this replica's status may lag behind it.
     let numbers = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
     let (voters, learners) = (numbers(voters), numbers(readers));
     Ok(GroupRecord { voters, learners, only: true, ..record(node, shard, group) })
 }
 
-/// Lets one change of a group at a time through, and none of a meta leader that has been succeeded: what it believes the
-/// group to become is no longer what the map will say.
+/// Serializes the membership changes of each group, and fences off deposed meta leaders by their term: the membership
+/// that such a leader wants may no longer match the map.
 #[derive(Default)]
 pub(crate) struct MembershipFences {
     shards: Mutex<BTreeMap<ShardId, Arc<AsyncMutex<u64>>>>,
 }
 
-/// Held while a change is under way.
+/// Held while a membership change is in progress.
 pub(crate) type FenceGuard = OwnedMutexGuard<u64>;
 
 impl MembershipFences {
-    /// Waits for the change before this one.
+    /// Waits for the group's previous change to finish. Fails if a meta leader of a later term has requested a change.
     pub(crate) async fn pass(&self, shard: ShardId, meta_term: u64) -> Result<FenceGuard, Status> {
         let fence = Arc::clone(self.shards.lock().entry(shard).or_default());
         let mut latest = fence.lock_owned().await;
         if meta_term < *latest {
-            return Err(Status::failed_precondition(format!(
-                "a meta leader of term {latest} has asked since"
-            )));
+            return Err(Status::failed_precondition(format!("superseded by a meta leader of term {latest}")));
         }
         *latest = meta_term;
         Ok(latest)
     }
 }
 
-/// Waits until every one of `voters` may vote. A straggler does not keep the others from becoming copies meanwhile.
+/// Waits until all `voters` are ready to vote. If one is unresponsive, fails, but first promotes the others where that
+/// only adds voters, so that a straggler does not delay redundancy.
 async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Status> {
     let (mut backoff, begun) = (CATCH_UP_POLL_BACKOFF, Instant::now());
     loop {
@@ -133,14 +132,15 @@ async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Statu
     }
 }
 
-/// Whether a replica votes already, or has nearly all of the log, and its state: it may have to lead soon.
+/// Whether a replica is a voter already, or is fit to become one. That takes nearly all of the log and a restored
+/// state, because it may have to lead soon.
 fn may_vote(status: &GroupStatus, replica: NodeId) -> bool {
     let matched = status.matched.get(&replica).copied().unwrap_or_default();
     let has_the_log = matched > 0 && matched + PROMOTION_LAG_MAX >= status.last_index;
     status.voters.contains(&replica) || has_the_log && !status.restoring.contains(&replica)
 }
 
-/// Hands the leadership over to `target` and waits until it leads.
+/// Transfers the leadership to `target`, and waits until it leads.
 pub(crate) async fn transfer(shard: ShardId, group: &Group, target: NodeId) -> Result<GroupRecord, Status> {
     group.transfer(target).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
     let Leadership { leader, term, .. } = *group.leadership().borrow();
@@ -153,7 +153,7 @@ pub(crate) async fn transfer(shard: ShardId, group: &Group, target: NodeId) -> R
     }
 }
 
-/// Asks shards' leaders, wherever they are.
+/// Sends the meta leader's requests to shard leaders, on this node or remote.
 pub(crate) struct ShardLeaderClient {
     cluster: ClusterId,
     node: NodeId,
@@ -167,9 +167,9 @@ impl ShardLeaderClient {
         ShardLeaderClient { cluster, node, peers, local_replicas: OnceLock::new() }
     }
 
-    /// Where this node's own replicas are found.
+    /// Connects the client to this node's own replicas.
     pub(crate) fn attach(&self, local_replicas: &Arc<LocalReplicas>) {
-        // Attached once, by whoever made both.
+        // Cannot fail: `Member::start` calls this only once.
         let _ = self.local_replicas.set(Arc::downgrade(local_replicas));
     }
 
@@ -187,7 +187,7 @@ fn text(status: Status) -> String {
 }
 
 fn group_of(record: Option<GroupRecord>) -> Result<GroupRecord, String> {
-    record.ok_or_else(|| "the answer says nothing of the group".to_owned())
+    record.ok_or_else(|| "the response does not describe the group".to_owned())
 }
 
 impl Leaders for ShardLeaderClient {
@@ -258,7 +258,7 @@ impl Leaders for ShardLeaderClient {
             let answer =
                 within(PROBE_TIMEOUT, client.map_err(wrong)?.await_epoch(request)).await.map_err(wrong)?;
             match NodeId(answer.node) {
-                // An earlier version does not say who it is.
+                // Older versions do not send their node id.
                 NodeId(0) => Ok(()),
                 found if found == node => Ok(()),
                 found => Err(format!("{address} leads to node {found}")),

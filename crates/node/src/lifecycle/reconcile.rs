@@ -1,8 +1,8 @@
-//! Keeps the replicas that are open here equal to those that the map places here.
+//! Opens and closes this node's replicas to match the placement in the cluster map.
 //!
-//! The map is on disk before a replica that it places is opened, so a restart opens the same ones. A replica's data is
-//! removed only when a later map no longer places it here; the driver takes a replica out of the map after its group has
-//! voted it out.
+//! The map is saved before any replica that it places is opened, so a restart opens the same replicas. A replica's
+//! data is deleted only when a later map no longer places it here. The meta leader's driver takes a replica out of the
+//! map only after its Raft group has removed it.
 
 mod bootstrap;
 
@@ -35,7 +35,7 @@ use crate::{
     tasks::MemberTasks,
 };
 
-/// Pause before what the disk has refused is tried again.
+/// Delay before retrying after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The replicas of a node.
@@ -48,49 +48,52 @@ pub(crate) struct LocalReplicas {
     pub(crate) cache: MapFile,
     /// The meta group's replica, if one is placed here.
     pub(crate) control: watch::Sender<Option<Control>>,
-    /// What drives while the meta group is led here.
+    /// The control plane's driver task, which acts while this node leads the meta group.
     pub(crate) driver: Mutex<Option<AbortHandle>>,
     pub(crate) tasks: MemberTasks,
     /// All open groups, meta among them.
     pub(crate) groups: RwLock<BTreeMap<ShardId, Group>>,
-    /// The last map of which the replicas were opened: one that it places here is closed for a later map only. Wakes who
-    /// waits when a replica was opened.
+    /// The epoch of the last map whose replicas were opened. A replica that this map places here is closed only
+    /// because of a later map. Receivers are notified only after an attempt to open a replica.
     pub(crate) opened: watch::Sender<Epoch>,
     pub(crate) restarts: Arc<ReplicaRestarts>,
-    /// Replicas that have to be built anew from the others, as one with a damaged snapshot. They are reported as forgetful.
+    /// Replicas that must be rebuilt from the others, for example because of a damaged snapshot. Heartbeats report
+    /// them as `forgetful`.
     pub(crate) unfit: Mutex<BTreeSet<ShardId>>,
-    /// Replicas that the last attempt could not open, and that are tried again.
+    /// Replicas that failed to open in the last attempt and will be retried.
     pub(crate) unopened: Mutex<BTreeSet<ShardId>>,
-    /// Moves to shards that are led here whose steps keep failing, with the last error.
+    /// Migrations into shards led by this node whose steps keep failing, each with its last error.
     pub(crate) stalled_moves: Mutex<BTreeMap<DatabaseId, String>>,
-    /// The leader of the meta group says that it cannot call this node.
+    /// Whether the meta leader reports that it cannot reach this node.
     pub(crate) unreachable: watch::Sender<bool>,
-    /// For how long a node may be silent before others take over what it holds, where this one leads meta; `None`: for ever.
+    /// How long a node may be silent before its replicas are replaced; `None` means never. Applies while this node is
+    /// the meta leader.
     pub(crate) replace_after: Option<Duration>,
-    /// For how long a shard may have too much to do before one of its databases moves away; `None`: for ever.
+    /// How long a shard may be overloaded before one of its databases is migrated away; `None` means never.
     pub(crate) rebalance_after: Option<Duration>,
     /// Held while replicas are opened and closed.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    /// How the nodes are.
+    /// The liveness and disk state of all nodes.
     pub(crate) conditions: ConditionTracker,
-    /// What there is to replay.
+    /// The write-ahead log. With `snapshots`, it shows how much each replica has to replay.
     pub(crate) log: Log,
     pub(crate) snapshots: Snapshots,
-    /// Keeps changes of one group apart.
+    /// Serializes the membership changes of each group.
     pub(crate) fences: MembershipFences,
-    /// The shards that this node leads and is ready to serve, and the term in which it does.
+    /// The shards that this node leads and is ready to serve, each with its term.
     pub(crate) leading: Arc<watch::Sender<BTreeMap<ShardId, u64>>>,
 }
 
 /// The map that is on disk.
 struct SavedMap {
     map: Arc<ClusterMap>,
-    /// Before that a map that only differs in its databases is not saved.
+    /// The earliest time for the next save that is not urgent.
     next: Instant,
 }
 
 impl LocalReplicas {
-    /// Follows the map. `found` are the groups that the log holds at the start, `saved` is the map on disk.
+    /// Reconciles the replicas with every new map. `found` are the groups in the log at startup, and `saved` is the
+    /// map on disk.
     pub(crate) async fn run(self: Arc<Self>, mut found: Vec<ShardId>, saved: ClusterMap) {
         let mut maps = self.current_map.watch();
         let mut saved = SavedMap { map: Arc::new(saved), next: Instant::now() };
@@ -100,7 +103,7 @@ impl LocalReplicas {
             let mut done = self.take_over(&map, &mut saved).await;
             let is_saved = SaveUrgency::of(&saved.map, &map) == SaveUrgency::Nothing;
             if done && map.epoch > Epoch(0) && !map.is_decommissioned(self.node) {
-                // What an earlier run was about to remove when it ended.
+                // Finish the removals that a previous run of the process left undone.
                 done = self.forget(&map, &mut found).await;
             }
             drop(turn);
@@ -134,18 +137,20 @@ impl LocalReplicas {
                 Ok(()) => saved.map = Arc::clone(map),
                 Err(error) => {
                     tracing::error!(%error, "the cluster map cannot be saved");
-                    // Their groups have voted these replicas out, and removing them may make the room.
+                    // Safe without a saved map, since their groups have already removed these replicas. Deleting them
+                    // may free the space needed.
                     self.close_unplaced(map).await;
-                    // The other replicas that were placed here before can be served all the same, from a full disk too.
+                    // Keep serving the other replicas of the last saved map, even with a full disk.
                     let mut kept = ClusterMap::clone(&saved.map);
-                    kept.shards.retain(|shard, _| self.placed(map, *shard) || map.is_decommissioned(self.node));
+                    kept.shards
+                        .retain(|shard, _| self.placed(map, *shard) || map.is_decommissioned(self.node));
                     (done, fallback) = (false, Arc::new(kept));
                     map = &fallback;
                 }
             }
         }
         if map.is_decommissioned(self.node) {
-            // The process ends. What is here may be all that is left of something: nobody but the owner removes it.
+            // The process is about to exit. Its data may be the last remaining copy, so only the operator deletes it.
             return done;
         }
         let opened = self.open_missing(map).await;
@@ -156,7 +161,7 @@ impl LocalReplicas {
         let mut unopened = BTreeSet::new();
         for (shard, error) in opened.into_iter().filter_map(Result::err) {
             if matches!(error, OpenError::Damaged(_)) && has_other_voters(map, shard, self.node) {
-                tracing::error!(%shard, %error, "a replica cannot be opened: it is built anew from the others");
+                tracing::error!(%shard, %error, "a replica cannot be opened: rebuilding it from the other replicas");
                 self.unfit.lock().insert(shard);
                 continue;
             }
@@ -184,10 +189,10 @@ impl LocalReplicas {
         }
     }
 
-    /// Opens the replicas that the map places here and that are not open, side by side.
+    /// Opens, in parallel, the replicas that the map places here and that are not open yet.
     ///
-    /// Each has a thread of its own: to replay its log takes a processor for as long as it lasts. Those with the least to
-    /// replay come first, the meta group mostly among them, and serve while the others are still at it.
+    /// Each gets its own thread, because replaying a log occupies a CPU throughout. Those with the least to replay go
+    /// first, usually including the meta group, and serve while the others are still replaying.
     async fn open_missing(self: &Arc<Self>, map: &Arc<ClusterMap>) -> Vec<Result<(), (ShardId, OpenError)>> {
         let open =
             |shard: &ShardId| self.groups.read().contains_key(shard) || self.unfit.lock().contains(shard);
@@ -204,7 +209,7 @@ impl LocalReplicas {
         opened.buffer_unordered(blocking::parallelism()).collect().await
     }
 
-    /// Tells each group which of its voters are where its leader is to be.
+    /// Tells each group which nodes are in its home region, where its leader should be.
     fn set_homes(&self, map: &ClusterMap) {
         for (shard, group) in &*self.groups.read() {
             let home = map.shards.get(shard).and_then(|info| info.placement.home.as_ref());
@@ -260,7 +265,7 @@ impl LocalReplicas {
         Ok(group)
     }
 
-    /// Registers an open group and follows its leadership until it is closed.
+    /// Registers an open group, and keeps `leading` up to date for it until it is closed.
     fn watch(&self, shard: ShardId, group: Group) {
         let mut leadership = group.leadership();
         let leading = Arc::clone(&self.leading);
@@ -281,13 +286,13 @@ impl LocalReplicas {
         });
     }
 
-    /// Removes what is on disk of replicas that are not placed here.
+    /// Deletes the leftover data of replicas in `found` that are not placed here. Returns whether that succeeded.
     async fn forget(&self, map: &ClusterMap, found: &mut Vec<ShardId>) -> bool {
         while let Some(shard) = found.pop() {
             if self.placed(map, shard) {
                 continue;
             }
-            tracing::info!(%shard, "removing what is left of a replica that is no longer placed here");
+            tracing::info!(%shard, "removing the leftover data of a replica that is no longer placed here");
             if let Err(error) = self.host.close(shard, true).await {
                 tracing::error!(%shard, %error, "the replica's data could not be removed");
                 found.push(shard);
@@ -301,7 +306,7 @@ impl LocalReplicas {
         map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(&self.node))
     }
 
-    /// Closes a replica that has stopped by itself, and keeps its data: it is opened again at once.
+    /// Closes a replica that has failed, keeping its data. The next reconciliation reopens it immediately.
     async fn close_stopped(&self, shard: ShardId) {
         let _turn = self.turn.lock().await;
         if self.group(shard).is_none_or(|group| group.status().failure.is_none()) {
@@ -322,8 +327,12 @@ impl LocalReplicas {
         }
     }
 
-    /// Makes the replica here the only voter of its group: for when the majority is gone for ever.
-    pub(crate) async fn go_on_alone(self: &Arc<Self>, log: &Log, shard: ShardId) -> io::Result<LogPosition> {
+    /// Makes the local replica the only voter of its group, to recover from a permanent loss of quorum.
+    pub(crate) async fn force_single_voter(
+        self: &Arc<Self>,
+        log: &Log,
+        shard: ShardId,
+    ) -> io::Result<LogPosition> {
         let _turn = self.turn.lock().await;
         let map = self.current_map.map();
         let info = map.shards.get(&shard).filter(|info| info.replicas.contains_key(&self.node));
@@ -331,18 +340,19 @@ impl LocalReplicas {
         self.leave(shard);
         self.host.close(shard, false).await?;
         let first = if shard == ShardId::META { adoption(&map) } else { None };
-        let begun = meridian_raft::go_on_alone(log, shard, self.node, info.leader_term, first).await;
+        let begun = meridian_raft::force_single_voter(log, shard, self.node, info.leader_term, first).await;
         self.open(&map, shard, info).await.map_err(io::Error::other)?;
         begun
     }
 
-    /// Serves none any more. Whoever still holds this, like a stream that is about to end, keeps no data in memory.
+    /// Stops serving all replicas, so that remaining references to `self`, such as a closing stream, keep no shard
+    /// data in memory.
     pub(crate) fn leave_all(&self) {
         let shards: Vec<ShardId> = self.groups.read().keys().copied().collect();
         shards.into_iter().for_each(|shard| self.leave(shard));
     }
 
-    /// Serves a replica no more, before it is closed.
+    /// Stops serving a replica, in preparation for closing it.
     fn leave(&self, shard: ShardId) {
         self.groups.write().remove(&shard);
         self.shards.remove(shard);
@@ -354,13 +364,13 @@ impl LocalReplicas {
         }
     }
 
-    /// An open group.
+    /// The group of `shard`, if its replica is open here.
     pub(crate) fn group(&self, shard: ShardId) -> Option<Group> {
         self.groups.read().get(&shard).cloned()
     }
 }
 
-/// Whether other nodes than this one have the acknowledged writes of a shard.
+/// Whether a shard has voters besides `node`, and thus other copies of its acknowledged writes.
 pub(crate) fn has_other_voters(map: &ClusterMap, shard: ShardId, node: NodeId) -> bool {
     map.shards.get(&shard).is_some_and(|info| info.voters().any(|voter| voter != node))
 }

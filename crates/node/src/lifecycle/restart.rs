@@ -1,8 +1,8 @@
-//! Replicas that have stopped by themselves are opened again, after pauses that grow.
+//! Reopens replicas that have failed, with exponential backoff.
 //!
-//! The consensus library ends a replica for good at the first error of its storage, and by a panic. What was the reason is
-//! most often over at the next attempt: a file that could not be read, a snapshot for which there was no room. Without a new
-//! attempt the shard would be without its spare copy for as long as the process runs.
+//! The Raft library stops a replica permanently on the first storage error or on a panic. The cause is usually
+//! transient, such as a failed read or a lack of space for a snapshot. Without a retry the shard would stay
+//! under-replicated until the process restarts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,12 +16,12 @@ use meridian_topology::ShardId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Before the first new attempt, and at most.
+/// Backoff before reopening a replica: initial and maximum delay.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-/// A replica that has run for so long has no earlier failures.
+/// The backoff is reset if the replica ran for longer than this.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// Who has stopped, and how often.
+/// The restart backoff of each failed replica, and the replicas due for reopening.
 #[derive(Default)]
 pub(crate) struct ReplicaRestarts {
     backoffs: Mutex<BTreeMap<ShardId, Backoff>>,
@@ -30,7 +30,7 @@ pub(crate) struct ReplicaRestarts {
 }
 
 impl ReplicaRestarts {
-    /// Looks after a replica until it is closed, or has stopped and is to be opened again.
+    /// Watches a replica until it is closed. If it fails instead, schedules its reopening.
     pub(crate) fn supervise(self: &Arc<Self>, group: &Group) {
         let (this, shard, stopped) = (Arc::clone(self), group.shard(), group.stopped());
         let opened_at = Instant::now();
@@ -46,7 +46,7 @@ impl ReplicaRestarts {
         });
     }
 
-    /// Waits for a replica that is to be opened again.
+    /// Waits until a replica is due for reopening.
     pub(crate) async fn next(&self) -> ShardId {
         loop {
             if let Some(shard) = self.due.lock().pop_first() {

@@ -1,4 +1,5 @@
-//! Tells the cluster what is new about this node: that it has started, and where it serves clients.
+//! Announces this node's details to the cluster: its new generation and address after a start, and its client
+//! listeners.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,28 +17,29 @@ use tonic::Code;
 use super::Member;
 use crate::grpc::peers::within;
 
-/// Pause between rounds of announcing something: first, and at most.
+/// Backoff between rounds of announcements: initial and maximum delay.
 const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-/// How long a node may take to answer an announcement.
+/// Timeout of an announcement RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where clients reach the listeners of a process, as `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientListeners {
-    /// The one without a name; empty if there is none.
+    /// The address of the unnamed listener; empty if there is none.
     pub usual: String,
-    /// Those with names.
+    /// The addresses of the named listeners, by name.
     pub named: BTreeMap<String, String>,
 }
 
 impl Member {
-    /// Has the cluster map say where this process serves clients. Returns at once; named listeners are told once all nodes
-    /// know what that is.
+    /// Publishes this process's client addresses in the cluster map. Returns immediately; they are announced once the
+    /// cluster's format supports listeners.
     pub fn announce_listeners(&self, listeners: ClientListeners) {
         self.client_listeners.send_replace(Some(listeners));
     }
 
-    /// Writes down in the map what a node says of itself, if this node leads the meta group. Returns whether the map has it.
+    /// Records a node's announcement in the map, if this node is the meta leader. Returns whether the map now reflects
+    /// it.
     pub(crate) async fn record_node(&self, node: meta::Node) -> Result<bool, control::Error> {
         let Some(control) = self.control() else { return Ok(false) };
         let announced = NodeInfo::from(node.clone());
@@ -58,7 +60,7 @@ impl Member {
         }
     }
 
-    /// This node as the map is to have it, if that lacks where clients are served or that the node has a secret.
+    /// This node's updated map entry, if the map's has outdated client addresses or an outdated secret fingerprint.
     fn news(&self) -> Option<NodeInfo> {
         let map = self.current_map.map();
         let known = map.nodes.get(&self.id).filter(|_| map.format >= Format::LISTENERS)?;
@@ -79,8 +81,8 @@ fn serves_alike(one: &NodeInfo, other: &NodeInfo) -> bool {
         && one.secret == other.secret
 }
 
-/// Announces that this node has started, until the meta group has taken it down; then where it serves clients, whenever the
-/// map says something else. Does not return.
+/// Announces this node's start until the meta group has recorded it, and then its client addresses whenever the map
+/// differs from them. Never returns.
 pub(super) async fn run(member: Arc<Member>, seeds: Vec<String>) {
     let own = |member: &Member| member.current_map.map().nodes.get(&member.id).cloned();
     until_recorded(&member, &seeds, || Some(own(&member))).await;
@@ -97,8 +99,8 @@ pub(super) async fn run(member: Arc<Member>, seeds: Vec<String>) {
     }
 }
 
-/// Tells everybody who may be there what is new, again and again, until the meta group has taken it down or nothing is. The node
-/// itself may not be known yet.
+/// Repeats an announcement to all known nodes and seeds until the meta group has recorded it, or `news` returns
+/// `None`. `Some(None)` means that this node is not in the map yet.
 async fn until_recorded(member: &Member, seeds: &[String], news: impl Fn() -> Option<Option<NodeInfo>>) {
     let mut backoff = ANNOUNCE_BACKOFF;
     while let Some(node) = news() {
@@ -111,7 +113,7 @@ async fn until_recorded(member: &Member, seeds: &[String], news: impl Fn() -> Op
     }
 }
 
-/// Tells all nodes once; whether the map has it.
+/// Sends one round of announcements. Returns whether the map now reflects `node`.
 async fn announce_once(member: &Member, seeds: &[String], node: meta::Node) -> bool {
     if let Ok(true) = member.record_node(node.clone()).await {
         return true;
@@ -129,7 +131,8 @@ async fn announce_once(member: &Member, seeds: &[String], node: meta::Node) -> b
             let mut client = member.peers.at(address)?;
             let answer = within(RPC_TIMEOUT, client.announce(request.clone())).await;
             answer.inspect_err(|status| {
-                // Only what was configured counts: an address of the map may have passed to somebody else.
+                // Only a configured seed proves a misconfiguration: an address from the map may have been reused by
+                // another cluster.
                 if status.code() == Code::FailedPrecondition && seeds.contains(address) {
                     member.stranger.send_replace(Some(format!("{address}: {}", status.message())));
                 }
@@ -143,7 +146,7 @@ async fn announce_once(member: &Member, seeds: &[String], node: meta::Node) -> b
                 answer.nodes.into_iter().for_each(|node| member.current_map.learn(&NodeInfo::from(node)));
                 recorded |= answer.recorded;
             }
-            Err(status) => tracing::debug!(status = status.message(), "announcement not heard"),
+            Err(status) => tracing::debug!(status = status.message(), "an announcement failed"),
         }
     }
     recorded

@@ -1,4 +1,4 @@
-//! Asks the leader of another shard, wherever it is.
+//! Sends migration requests to the leader of the source shard, on this node or remote.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,17 +15,17 @@ use crate::{
     member::Member,
 };
 
-/// How long a node may take to answer.
+/// Timeout of an RPC to one node.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the leader of a shard is asked.
+/// A request to the source shard's leader.
 pub(super) trait SourceRequest: Clone {
     type Answer;
 
-    /// Answered by this node.
+    /// Handles the request on this node.
     fn here(self, member: &Member) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
 
-    /// Answered by another.
+    /// Sends the request to another node.
     fn there(
         self,
         client: &mut SlotsClient<Channel>,
@@ -55,11 +55,11 @@ questions! {
     ReopenRequest => ReopenResponse, reopen;
 }
 
-/// A shard of which the leader is asked.
+/// A client that finds and calls the source shard's leader.
 pub(super) struct SourceClient {
     member: Arc<Member>,
     shard: ShardId,
-    /// Who has answered last.
+    /// The node that served the last request.
     leader: Option<NodeId>,
 }
 
@@ -68,7 +68,8 @@ impl SourceClient {
         SourceClient { member: Arc::clone(member), shard, leader: None }
     }
 
-    /// The answer of the leader: whoever answered last is asked first, then who should lead, then all others.
+    /// Sends a request to the leader. Tries the node that served the last request, then the map's leader hint, then
+    /// all other replicas.
     pub(super) async fn ask<Q: SourceRequest>(&mut self, question: Q) -> Result<Q::Answer, Status> {
         let map = self.member.current_map.map();
         let info = map.shards.get(&self.shard);
@@ -94,7 +95,7 @@ impl SourceClient {
                     self.leader = Some(node);
                     return Ok(answer);
                 }
-                // It leads, and has said no.
+                // The leader has refused the request, which is final.
                 Err(status) if status.code() == Code::FailedPrecondition => return Err(status),
                 Err(status) => last = status,
             }

@@ -1,8 +1,9 @@
-//! Clients that wait in a shard, and the proxies that ask for what they get.
+//! Delivers the replies of blocking commands to proxies, and unblocks clients whose proxy is gone.
 //!
-//! A proxy asks the leader as long as its client waits. Where nobody asks any more (the proxy has died, or could not say
-//! that its client has gone), the leader ends the waiting: what is pushed next goes to somebody who gets it. A proxy that
-//! is there after all then hears that its client does not wait any more, and sends the command again.
+//! While a client is blocked, its proxy keeps a request for the reply open at the leader. If there is no such request
+//! (the proxy has died, or could not report that its client disconnected), the leader unblocks the client, so that the
+//! next pushed element goes to a client that can receive it. If the proxy is alive after all, it learns that its
+//! client is no longer blocked, and resends the command.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,7 @@ use std::{
 
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{Engine, Waiting};
-use meridian_router::local::{Batch, Outcome, Replica, OutcomeSink, BatchTicket};
+use meridian_router::local::{Batch, BatchTicket, Outcome, OutcomeSink, Replica};
 use meridian_rt::clock;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -20,19 +21,19 @@ use tokio::sync::watch;
 
 use super::Shard;
 
-/// How often a replica looks, as long as somebody waits.
+/// How often a replica looks for abandoned clients while any client is blocked.
 const ABANDONED_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// So long a proxy may take to ask, after its client has begun to wait or this node to lead.
+/// How long a proxy has to request the reply, after its client blocked or this node became leader.
 const PROXY_CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Session and sequence of a command.
 pub(super) type CommandOrigin = (u64, u64);
 
-/// Who asks for late replies.
+/// The proxies' open requests for the replies to blocking commands.
 #[derive(Debug)]
 pub(super) struct LateReplyRequests {
     asked: Mutex<BTreeMap<CommandOrigin, BatchTicket>>,
-    /// Somebody waits, or asks.
+    /// Whether any client is blocked or any request is open.
     any: watch::Sender<bool>,
 }
 
@@ -43,9 +44,14 @@ impl Default for LateReplyRequests {
 }
 
 impl LateReplyRequests {
-    /// Takes a question, unless it has an answer.
-    pub(super) fn put(&self, engine: &Engine, origin: CommandOrigin, ticket: &BatchTicket) -> Result<(), Outcome> {
-        // While the engine is held nothing is applied: no reply can come between the look and the entry.
+    /// Registers a request. Returns the outcome as `Err` instead if the command already has a reply or is unknown.
+    pub(super) fn put(
+        &self,
+        engine: &Engine,
+        origin: CommandOrigin,
+        ticket: &BatchTicket,
+    ) -> Result<(), Outcome> {
+        // No entry is applied while the engine is locked, so no reply can arrive between this check and the insertion.
         match engine.waiting(origin.0, origin.1) {
             Waiting::Answered(reply) => Err(Outcome::Done(reply)),
             Waiting::Unknown => Err(Outcome::WaiterUnknown),
@@ -57,26 +63,26 @@ impl LateReplyRequests {
         }
     }
 
-    /// The question for somebody who was served.
+    /// Removes and returns the request for a client that has been served.
     pub(super) fn take(&self, origin: CommandOrigin) -> Option<BatchTicket> {
         self.asked.lock().remove(&origin)
     }
 
-    /// An entry was applied.
+    /// Called after an entry is applied; wakes the supervisor if clients are blocked.
     pub(super) fn note(&self, engine: &Engine) {
         if engine.waiters().len() > 0 && !*self.any.borrow() {
             self.any.send_replace(true);
         }
     }
 
-    /// The state was replaced: whoever asks has to ask again.
+    /// Fails all requests with `NotLeader` after a snapshot has replaced the state, so that the proxies repeat them.
     pub(super) fn refuse_all(&self) {
         for ticket in std::mem::take(&mut *self.asked.lock()).into_values() {
             ticket.sink.complete(ticket.number, Outcome::NotLeader(None));
         }
     }
 
-    /// Takes out the questions for clients that do not wait any more.
+    /// Removes and returns the requests for clients that are no longer blocked.
     fn take_lost(&self, engine: &Engine) -> Vec<BatchTicket> {
         let mut asked = self.asked.lock();
         let lost = asked
@@ -84,7 +90,8 @@ impl LateReplyRequests {
         lost.map(|(_, ticket)| ticket).collect()
     }
 
-    /// Those who wait and for whom nobody asks. With `patience` that counts only for those whose proxy did ask and has gone.
+    /// The blocked clients without a live request from their proxy. With `in_grace_period`, only those whose proxy
+    /// sent a request and then disconnected.
     fn abandoned(&self, engine: &Engine, now_ms: u64, in_grace_period: bool) -> Vec<CommandOrigin> {
         let asked = self.asked.lock();
         let since_max = now_ms.saturating_sub(PROXY_CLAIM_TIMEOUT.as_millis() as u64);
@@ -100,7 +107,7 @@ impl LateReplyRequests {
     }
 }
 
-/// Looks after those who wait, as long as the shard's replica is here.
+/// Cleans up abandoned blocked clients and stale requests for as long as the replica exists.
 pub(super) async fn supervise(shard: Weak<Shard>) {
     let Some(mut any) = shard.upgrade().map(|shard| shard.state.questions().any.subscribe()) else { return };
     let mut leads_since = None;
@@ -119,19 +126,20 @@ pub(super) async fn supervise(shard: Weak<Shard>) {
             questions.any.send_replace(engine.waiters().len() > 0 || !questions.asked.lock().is_empty());
             (lost, if leads { questions.abandoned(engine, now_ms, in_grace_period) } else { Vec::new() })
         });
-        // Not while the state is held: a sink has locks of its own, and whoever has these may wait for the state.
+        // Complete these outside the engine lock: a sink has its own locks, whose holder may be waiting for the
+        // engine.
         for ticket in lost {
             ticket.sink.complete(ticket.number, Outcome::WaiterUnknown);
         }
         if !abandoned.is_empty() {
-            tracing::debug!(shard = %shard.id, count = abandoned.len(), "clients wait for whom nobody asks");
-            // A full queue is looked at again soon.
+            tracing::debug!(shard = %shard.id, count = abandoned.len(), "unblocking clients whose proxy is gone");
+            // If the queue is full, the next poll retries.
             drop(shard.proposer.push(end_of(&abandoned)));
         }
     }
 }
 
-/// What ends the waiting of clients whom nobody could tell.
+/// Builds the batch that unblocks abandoned clients.
 fn end_of(abandoned: &[CommandOrigin]) -> Batch {
     let head = wire::Head { command: EngineCommand::EndWaiters, protocol: Protocol::Resp2, db_index: 0 };
     let origins: Vec<u8> = abandoned
@@ -154,7 +162,7 @@ fn end_of(abandoned: &[CommandOrigin]) -> Batch {
     }
 }
 
-/// Nobody wants to know: who still waits is looked at again.
+/// Ignores the outcome: the next poll finds any clients that are still blocked.
 #[derive(Debug)]
 struct DiscardSink;
 

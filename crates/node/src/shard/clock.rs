@@ -1,8 +1,8 @@
-//! The time of a shard: by it keys expire, and every entry of the log says what it is.
+//! Keeps a shard's time, which determines key expiry and is written into every log entry.
 //!
-//! It is the cluster's time, which all nodes know alike, so another leader goes on with it. A shard whose log is ahead of
-//! that (nodes were led by a clock that was ahead once) does not wait for it: its time goes on from the last entry, a
-//! hundredth more slowly, until the two meet. It never goes back.
+//! It follows the cluster time, which all nodes share, so it continues across a failover. If a shard's log is ahead of
+//! the cluster time (an earlier leader's clock was fast), the shard's time does not stall: it continues from the last
+//! entry, 1 % slower, until the two meet. It never goes back.
 
 use std::sync::{
     Arc,
@@ -13,21 +13,21 @@ use meridian_rt::clock::steady_micros;
 
 use crate::health::clock::NodeClock;
 
-/// By this part of its speed the time of a shard that is ahead goes more slowly.
+/// A shard's time that is ahead runs slower by one part in this many.
 const SLEW_RATE_DIVISOR: u64 = 100;
-/// For as long as this at most after an entry.
+/// The slowdown applies for at most this long after each entry.
 const SLEW_WINDOW_MAX_US: u64 = 1_000_000;
 
-/// See the module.
+/// A replica's view of its shard's time: the later of the cluster time and the time extrapolated from the log.
 #[derive(Debug)]
 pub(super) struct ShardClock {
     node: Arc<NodeClock>,
-    /// How far the time was ahead of the steady clock after the last entry, in microseconds. One that is applied long after
-    /// it was made makes no difference: the time has gone on since.
+    /// The shard's time minus the monotonic clock after the last entry, in microseconds. An entry that is applied long
+    /// after it was proposed does not lower it, because time has advanced since.
     ahead: AtomicI64,
-    /// What the steady clock showed then.
+    /// The monotonic time at which `ahead` was set, in microseconds.
     looked: AtomicU64,
-    /// What was said before, in milliseconds.
+    /// The latest time applied or fixed so far, in milliseconds. The clock never returns less.
     last_ms: AtomicU64,
 }
 
@@ -37,12 +37,12 @@ impl ShardClock {
         ShardClock { node, ahead: AtomicI64::new(i64::MIN), looked, last_ms }
     }
 
-    /// The cluster's time, by which this one goes.
+    /// The cluster time that this clock follows.
     pub(super) fn node(&self) -> &NodeClock {
         &self.node
     }
 
-    /// Whether it is known how late it is. A process that has just been started only knows the log.
+    /// Whether the cluster time is known. A process that has just started knows only the time in its log.
     pub(super) fn is_known(&self) -> bool {
         self.node.ahead().is_some()
     }
@@ -52,7 +52,7 @@ impl ShardClock {
         self.at(steady_micros())
     }
 
-    /// The same, and nothing later is before it.
+    /// Like `now_ms`, and also guarantees that no later reading is earlier.
     pub(super) fn fix_ms(&self) -> u64 {
         let now = self.now_ms();
         self.last_ms.fetch_max(now, Ordering::Relaxed).max(now)
@@ -66,7 +66,8 @@ impl ShardClock {
         now.max(self.last_ms.load(Ordering::Relaxed))
     }
 
-    /// How far the time is ahead by the log when the steady clock shows `steady`, and that of the cluster is `node`.
+    /// The offset from the monotonic clock according to the log, at the monotonic time `steady`, slewed towards the
+    /// cluster's offset `node`.
     fn by_log(&self, node: Option<i64>, steady: u64) -> i64 {
         let ahead = self.ahead.load(Ordering::Relaxed);
         let Some(node) = node.filter(|node| ahead > *node) else { return ahead };
@@ -74,7 +75,7 @@ impl ShardClock {
         ahead.saturating_sub_unsigned(passed / SLEW_RATE_DIVISOR).max(node)
     }
 
-    /// An entry was applied after which the shard's time is this. Not called twice at once.
+    /// Records the shard's time after an entry was applied. Must not be called concurrently.
     pub(super) fn applied(&self, time_ms: u64) {
         self.applied_at(time_ms, steady_micros());
     }
@@ -101,11 +102,11 @@ mod tests {
         ShardClock::new(Arc::default())
     }
 
-    /// The steady clock shows so many milliseconds; the cluster's time is this.
+    /// Sets the cluster time to `time_ms` at the monotonic time `steady_ms`.
     fn tell(clock: &ShardClock, steady_ms: u64, time_ms: u64) {
         let now = steady_micros();
         clock.node.begin(now + (time_ms - steady_ms) * 1000);
-        // What passed between the two looks.
+        // Allow for the real time that passes between the two clock readings.
         assert!(clock.at(steady_ms * 1000).abs_diff(time_ms) < 1000);
     }
 
@@ -117,7 +118,7 @@ mod tests {
         clock.applied_at(TODAY + HOUR, 0);
         assert_eq!(clock.at(0), TODAY + HOUR);
         assert_eq!(clock.at(3_000_000), TODAY + HOUR + 2990);
-        // An entry every second: a hundredth more slowly, and never back.
+        // With an entry every second, time runs 1 % slower and never goes back.
         let mut last = 0;
         for second in 1..=100 {
             let steady = second * 1_000_000;

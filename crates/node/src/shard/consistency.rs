@@ -1,4 +1,5 @@
-//! A replica's part in the consistency checks of its shard: its rolling hashes, its digests, and obeying the verdict.
+//! Implements a replica's side of the consistency checks: it keeps rolling hashes, computes digests and enforces the
+//! verdict.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +11,7 @@ use std::{
 };
 
 use meridian_command::{EngineCommand, wire};
-use meridian_engine::{ExportHandle, Digest, Engine, Verdict, entry::SectionHead};
+use meridian_engine::{Digest, Engine, ExportHandle, Verdict, entry::SectionHead};
 use meridian_raft::ProposeError;
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::{DatabaseId, Format};
@@ -25,12 +26,12 @@ const CHECK_ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Runs of slots, by database and first slot.
 pub(crate) type SlotRuns = BTreeSet<(DatabaseId, u16)>;
 
-/// Kept beside the engine, so that nobody has to wait for its lock.
+/// A replica's consistency state, kept outside the engine so that reading it needs no engine lock.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaConsistency {
     hashes: Mutex<RollingHashes>,
     verdict: watch::Sender<Verdict>,
-    /// The checks whose entries are waited for, by id. Others, as in a replay, begin no digest.
+    /// The checks whose log entries are awaited, by id. Other check entries, such as replayed ones, start no digest.
     expected: Mutex<BTreeMap<u64, ExpectedCheck>>,
     /// The index of the first snapshot that was restored.
     first_restore: AtomicU64,
@@ -43,7 +44,7 @@ struct ExpectedCheck {
 }
 
 impl ReplicaConsistency {
-    /// Called with the engine's lock after every entry.
+    /// Called after every entry, with the engine locked.
     pub(super) fn applied(&self, index: u64, engine: &Engine) {
         let Some(hash) = engine.rolling_hash() else { return };
         self.hashes.lock().push(index, hash);
@@ -52,7 +53,7 @@ impl ReplicaConsistency {
         }
     }
 
-    /// The same after a restore.
+    /// Called after a snapshot is restored, with the engine locked.
     pub(super) fn restored(&self, engine: &Engine) {
         *self.hashes.lock() = RollingHashes::default();
         self.applied(engine.index(), engine);
@@ -61,11 +62,11 @@ impl ReplicaConsistency {
         }
     }
 
-    /// The same after the entry of a check.
+    /// Called after a check's entry, with the engine locked. Starts the digest if the check is expected.
     pub(super) fn begin_check(&self, id: u64, engine: &mut Engine) {
         let Some(ExpectedCheck { detail, begun }) = self.expected.lock().remove(&id) else { return };
         if let Some(digest) = engine.begin_digest(id, detail) {
-            // If the check was given up meanwhile, dropping its `PendingDigest` ends the walk.
+            // If the check was cancelled meanwhile, dropping its `PendingDigest` ends the scan.
             drop(begun.send(digest));
         }
     }
@@ -82,7 +83,7 @@ pub(crate) enum DigestError {
     Unreadable,
 }
 
-/// A digest that waits for its entry, or is being computed. Dropping it ends both.
+/// A digest that is waiting for its log entry or being computed. Dropping it cancels either.
 pub(crate) struct PendingDigest {
     state: Arc<ShardState>,
     id: u64,
@@ -90,7 +91,7 @@ pub(crate) struct PendingDigest {
 }
 
 impl PendingDigest {
-    /// Waits for the entry, and walks the state as of then.
+    /// Waits for the check's entry, then scans the state as of that entry at up to `bytes_per_second`.
     pub(crate) async fn finish(mut self, bytes_per_second: u64) -> Result<Digest, DigestError> {
         let begun = tokio::time::timeout(CHECK_ENTRY_TIMEOUT, &mut self.begun).await;
         let (copying, mut digest) = begun.ok().and_then(Result::ok).ok_or(DigestError::Behind)?;
@@ -113,7 +114,7 @@ impl PendingDigest {
 
 impl Drop for PendingDigest {
     fn drop(&mut self) {
-        // In this order: the walk begins with the engine's lock, while it is still expected.
+        // The order matters: the scan starts under the engine lock, and only while the check is still expected.
         self.state.consistency().expected.lock().remove(&self.id);
         self.state.end_copy(self.id);
     }
@@ -135,7 +136,8 @@ impl Shard {
         self.state.consistency().hashes.lock().last(count, up_to)
     }
 
-    /// The index of the snapshot with which this replica began empty in this process; 0 if it did not.
+    /// The index of the first snapshot that this replica restored, if it was opened empty in this process; otherwise 0.
+    ///
     pub(crate) fn built_from(&self) -> u64 {
         if self.group.was_empty() {
             self.state.consistency().first_restore.load(Ordering::Relaxed)
@@ -144,20 +146,21 @@ impl Shard {
         }
     }
 
-    /// Whether the verdict says that this replica is to be built anew, and it is not the new one.
+    /// Whether the verdict orders this replica to be rebuilt, and it is not already the replacement.
     pub(crate) fn is_to_be_rebuilt(&self) -> bool {
         let verdict = self.state.consistency().verdict.borrow();
         verdict.rebuilding == Some(self.node) && self.built_from() < verdict.snapshot_index
     }
 
-    /// Has a digest begin once the entry of the check `id` is applied, with the sums of single keys in `detail`.
+    /// Arranges for a digest to start when the entry of check `id` is applied, with per-key checksums for the slot
+    /// runs in `detail`.
     pub(crate) fn expect_check(&self, id: u64, detail: SlotRuns) -> PendingDigest {
         let (sender, begun) = oneshot::channel();
         self.state.consistency().expected.lock().insert(id, ExpectedCheck { detail, begun: sender });
         PendingDigest { state: Arc::clone(&self.state), id, begun }
     }
 
-    /// Proposes the entry of a check. Returns an index that is not before it.
+    /// Proposes the entry of a check. Returns a log index at or after that entry.
     pub(crate) async fn propose_check(&self, id: u64) -> Result<u64, ProposeError> {
         self.propose_own(EngineCommand::Check, &id.to_le_bytes()).await?;
         Ok(self.state.index())
@@ -172,7 +175,7 @@ impl Shard {
     }
 
     async fn propose_own(&self, command: EngineCommand, argument: &[u8]) -> Result<(), ProposeError> {
-        // An entry with a time that is not known could make keys expire early.
+        // Wait for the cluster time: an entry with a wrong time could expire keys early.
         self.state.clock().node().known_in_time().await;
         let mut builder = own_entry(self.format.get(), &self.state);
         builder
@@ -180,7 +183,7 @@ impl Shard {
         self.commit(builder.finish()).await.map(drop)
     }
 
-    /// Puts the verdict into force for this replica.
+    /// Enforces the verdict on this replica: sets the fences, and compacts the log if the verdict requires it.
     pub(super) fn obey_verdict(&self) {
         let verdict = self.verdict();
         let is_fenced = verdict.fenced.contains(&self.node);
@@ -191,7 +194,7 @@ impl Shard {
     }
 }
 
-/// Obeys every new verdict, as long as there is the replica.
+/// Enforces every new verdict for as long as the replica exists.
 pub(super) async fn obey_verdicts(shard: Weak<Shard>) {
     let Some(mut verdicts) = shard.upgrade().map(|shard| shard.state.consistency().verdict.subscribe())
     else {

@@ -1,4 +1,4 @@
-//! Makes one replica differ, for the tests of the consistency check. Only a build with debug assertions can.
+//! Makes one replica diverge, to test the consistency checks. Works only in builds with debug assertions.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 const CORRUPTION_MARKER: &[u8] = b"corrupt-me";
 
-/// The entry that this replica applies. With the variable `CORRUPT_REPLICA`, it has `corrupt-mE` in place of `corrupt-me`.
+/// If the environment variable `CORRUPT_REPLICA` is set, returns `payload` with its first `corrupt-me` changed to
+/// `corrupt-mE`.
 pub(super) fn corrupted(payload: &Bytes) -> Option<Bytes> {
     static IS_CORRUPTION_ENABLED: LazyLock<bool> =
         LazyLock::new(|| std::env::var_os("CORRUPT_REPLICA").is_some());

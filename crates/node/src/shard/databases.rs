@@ -1,9 +1,8 @@
-//! Carries out in a shard's log what the cluster map says of its databases: how much memory each may take, and that one was
-//! dropped.
+//! Applies the cluster map's database settings through a shard's log: memory limits, and the deletion of dropped
+//! databases.
 //!
-//! The shard's leader compares the map with the applied state and proposes what is missing, until nothing is. What it proposes
-//! may be done twice. A map that is old cannot do harm: a database that was dropped does not come back, and its number is never
-//! used again.
+//! The shard's leader compares the map with the applied state, and proposes commands until they match. These commands
+//! are idempotent. A stale map does no harm: a dropped database never comes back, and its id is never reused.
 
 use std::{
     collections::BTreeMap,
@@ -22,12 +21,12 @@ use tokio::sync::watch;
 use super::{Shard, Shards, state::AppliedEntry};
 use crate::shard::notifications;
 
-/// Pause before something is proposed again.
+/// Delay before comparing and proposing again.
 const PROPOSE_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// So many databases are seen to by one entry.
+/// The maximum number of databases updated by one entry.
 const DATABASES_PER_ENTRY: usize = 100;
 
-/// Follows the map as long as there is the shard.
+/// Reconciles the shard with the map for as long as the replica exists.
 pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<ClusterMap>>) {
     let Some(mut leadership) = shard.upgrade().map(|shard| shard.group.leadership()) else { return };
     let mut described = BTreeMap::new();
@@ -47,7 +46,7 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
 }
 
 impl Shard {
-    /// The databases that it has besides the first.
+    /// The databases with slots in this shard, except the default one.
     fn databases<'m>(
         &self,
         map: &'m ClusterMap,
@@ -68,7 +67,8 @@ impl Shard {
             .map(|(id, database)| (*id, &**database))
     }
 
-    /// Tells the engine the names of the databases and the bytes of their users, where they differ from `described`.
+    /// Passes each database's name and the size of its users to the engine, if that size differs from the one in
+    /// `described`.
     fn describe(&self, map: &ClusterMap, described: &mut BTreeMap<DatabaseId, usize>) {
         let all =
             self.databases(map).map(|(id, database)| (id, database.name.as_str(), database.user_bytes()));
@@ -79,13 +79,14 @@ impl Shard {
         }
     }
 
-    /// Proposes what is missing. Whether nothing is, or another node sees to it.
+    /// Proposes the commands needed to match the map. Returns `true` if none are needed, or another node is
+    /// responsible.
     async fn carry_out(&self, map: &ClusterMap) -> bool {
         if self.databases(map).next().is_none() {
             return true;
         }
         if !self.group.can_propose() {
-            // A leader gets its lease back, or fails to hand over, without any change of the leadership.
+            // A leader must keep polling: it can regain its lease, or fail a transfer, without any leadership event.
             return !self.group.leadership().borrow().ready;
         }
         let missing: Vec<(DatabaseId, Vec<InternalCommand>)> = self.state.with_engine(|engine| {
@@ -93,7 +94,8 @@ impl Shard {
             missing.filter(|(_, calls)| !calls.is_empty()).take(DATABASES_PER_ENTRY).collect()
         });
         if missing.is_empty() {
-            // A write that was on its way may still reach a dropped database, which then has to be flushed again.
+            // Keep polling while a database is dropped: an in-flight write may still reach it and require another
+            // flush.
             return !self.databases(map).any(|(_, database)| database.dropped);
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
@@ -107,11 +109,11 @@ impl Shard {
             builder.section(SectionHead { database, count, ..SectionHead::default() }, &commands);
         }
         drop(self.commit(builder.finish()).await);
-        // There may be more, or it was not done.
+        // Check again: more may be missing, or the proposal may have failed.
         false
     }
 
-    /// Has an entry of the leader's own applied, beside those of the queue.
+    /// Proposes one of the leader's own entries, bypassing the queue, and waits until it is applied.
     pub(super) async fn commit(&self, entry: Bytes) -> Result<AppliedEntry, ProposeError> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let hub = Arc::clone(&self.hub);
@@ -121,19 +123,19 @@ impl Shard {
                 notifications::publish(&hub, &applied.effects);
                 *applied
             });
-            // Whoever waits may have gone away.
+            // The caller may have been cancelled.
             let _ = sender.send(applied);
         });
         self.group.propose(entry, done);
         receiver.await.unwrap_or(Err(ProposeError::Unknown))
     }
 
-    /// What it holds of databases. Nothing if another node leads.
+    /// The size of each database in this shard. Empty unless this node holds the leader's lease.
     fn held(&self, map: &ClusterMap) -> Vec<HeldDatabase> {
         if !self.group.can_read() {
             return Vec::new();
         }
-        // The report must not wait for a long command: the node would count as lost.
+        // The heartbeat must not wait for a long command, or the node would count as silent.
         let held = self.state.try_with_engine(|engine| {
             let sizes: BTreeMap<_, _> = engine.sizes().collect();
             let held = self.all_databases(map).map(|(id, database)| {
@@ -154,13 +156,13 @@ impl Shard {
 }
 
 impl Shards {
-    /// What the shards that this node leads hold of databases.
+    /// The size of each database in the shards that this node leads.
     pub fn held(&self, map: &ClusterMap) -> Vec<HeldDatabase> {
         self.all().iter().flat_map(|shard| shard.held(map)).collect()
     }
 }
 
-/// A command of the cluster itself.
+/// A command issued by the cluster rather than by a client.
 struct InternalCommand(EngineCommand, Vec<String>);
 
 fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
@@ -192,7 +194,7 @@ fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<Internal
     vec![set("maxmemory", limits.memory_bytes.to_string()), set("maxmemory-policy", policy)]
 }
 
-/// The settings with that policy; one that this version does not know lets no key go.
+/// Default settings with the given eviction policy. A policy unknown to this version evicts nothing.
 fn eviction(policy: &str) -> Settings {
     let mut settings = Settings::default();
     if let Some(setting) =
@@ -202,7 +204,7 @@ fn eviction(policy: &str) -> Settings {
         tracing::error!(
             policy,
             reason,
-            "a database is not evicted from: this version does not know its policy"
+            "eviction is disabled for a database: this version does not know its policy"
         );
     }
     settings

@@ -1,7 +1,7 @@
-//! A lock that somebody may hold for long, on threads that have other tasks.
+//! Provides a read-write lock that may be held for long without stalling the async runtime.
 //!
-//! Applying an entry takes microseconds, or a second where a script or a walk over all keys is in it. Whoever waits for
-//! the lock does not know which. So it waits a moment, and then lets another thread take over the tasks of this one.
+//! Applying an entry takes microseconds, or up to a second if it contains a script or a scan of all keys, and a waiter
+//! cannot tell which. So it waits briefly, and then hands its thread's other tasks to another thread before it blocks.
 
 use std::{
     sync::{
@@ -14,23 +14,23 @@ use std::{
 use meridian_rt::blocking;
 use parking_lot::{ArcRwLockReadGuard, RawRwLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// Longer than most turns; shorter than anybody notices.
+/// Longer than the lock is usually held, but too short to delay other tasks noticeably.
 const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 
-/// A turn to read that another thread may take over.
+/// A read guard that can be moved to another thread.
 pub(super) type OwnedReadGuard<T> = ArcRwLockReadGuard<RawRwLock, T>;
 
-/// See the module.
+/// The read-write lock around a replica's engine. Waiters block a runtime thread only briefly.
 #[derive(Debug)]
 pub(super) struct EngineLock<T> {
     lock: Arc<RwLock<T>>,
-    /// The lock is held for long: nobody who can do without waits for it.
+    /// Set while the lock is held for long, so that `read_soon` fails without waiting.
     long: AtomicBool,
-    /// Somebody has left the value half changed.
+    /// Set when a writer has panicked and may have left the value half changed.
     broken: AtomicBool,
 }
 
-/// While it is held, a panic leaves the value half changed. To be dropped before the lock.
+/// Poisons the lock if a panic occurs while it is held. Must be dropped before the write guard.
 pub(super) struct PoisonOnPanic<'a>(&'a AtomicBool);
 
 impl Drop for PoisonOnPanic<'_> {
@@ -50,17 +50,17 @@ impl<T> EngineLock<T> {
         }
     }
 
-    /// Waits for a turn to read.
+    /// Locks for reading, however long that takes.
     pub(super) fn read(&self) -> RwLockReadGuard<'_, T> {
         self.read_soon().unwrap_or_else(|| blocking::in_place(|| self.lock.read()))
     }
 
-    /// A turn to read, unless that takes more than a moment, or the value was left half changed.
+    /// Locks for reading, unless that takes longer than `SHORT_LOCK_TIMEOUT` or the lock is poisoned.
     pub(super) fn read_soon(&self) -> Option<RwLockReadGuard<'_, T>> {
         let mut turn = self.lock.try_read();
         if turn.is_none() && !self.long.load(Ordering::Relaxed) {
             turn = self.lock.try_read_for(SHORT_LOCK_TIMEOUT);
-            // Many readers that wait a moment each would keep all threads.
+            // Let later readers fail fast: many that each wait briefly would tie up all threads.
             self.long.store(turn.is_none(), Ordering::Relaxed);
         } else if turn.is_some() && self.long.load(Ordering::Relaxed) {
             self.long.store(false, Ordering::Relaxed);
@@ -68,23 +68,24 @@ impl<T> EngineLock<T> {
         turn.filter(|_| !self.broken.load(Ordering::Acquire))
     }
 
-    /// Held while the value is changed, so that nobody reads it if that panics.
+    /// Returns a guard to hold while changing the value. After a panic it makes `read_soon` and `read_blocking` fail.
     pub(super) fn keep_whole(&self) -> PoisonOnPanic<'_> {
         PoisonOnPanic(&self.broken)
     }
 
-    /// A turn to read on another thread, if there is one now.
+    /// Returns a read guard for use on another thread, if the lock is available right now and not poisoned.
     pub(super) fn read_blocking(&self) -> Option<OwnedReadGuard<T>> {
         self.lock.try_read_arc().filter(|_| !self.broken.load(Ordering::Acquire))
     }
 
-    /// Waits for a turn to write.
+    /// Locks for writing, however long that takes.
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, T> {
-        // Behind a writer that waits no new reader gets a turn.
+        // A waiting writer blocks new readers, so a long wait counts as a long hold.
         self.lock.try_write_for(SHORT_LOCK_TIMEOUT).unwrap_or_else(|| self.take_long(|| self.lock.write()))
     }
 
-    /// Does what takes long, while its caller holds the lock or is the next to write.
+    /// Runs long `work` without stalling the runtime, and makes `read_soon` fail fast meanwhile. The caller holds the
+    /// lock or is the next writer.
     pub(super) fn take_long<R>(&self, work: impl FnOnce() -> R) -> R {
         self.long.store(true, Ordering::Relaxed);
         let done = blocking::in_place(work);

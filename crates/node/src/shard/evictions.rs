@@ -1,8 +1,8 @@
-//! Makes room for a shard that this node leads: what `maxmemory` and its policy ask of the next entry.
+//! Decides which keys the next log entry evicts to satisfy `maxmemory` and its policy, on a shard's leader.
 //!
-//! The leader decides by what is applied here when it makes the entry: it names the keys that go first of all, or says
-//! that memory is full, and every replica does as the entry says. What is proposed and not yet applied is not seen: data
-//! may exceed the limit by as much as is on its way.
+//! The leader decides from its applied state when it builds the entry. The entry starts by naming the keys to evict,
+//! or by marking memory as full, and every replica follows it. Entries that are proposed but not yet applied are not
+//! counted, so the data may exceed the limit by the amount in flight.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,19 @@ use meridian_topology::{DatabaseId, Format};
 
 use super::ShardState;
 
-/// An entry evicts so many keys at most, and two more for each of its commands.
+/// An entry evicts at most this many keys, plus two for each of its commands.
 const VICTIMS_PER_ENTRY: usize = 1000;
 const VICTIMS_PER_COMMAND: usize = 2;
 
-/// And keys of so many bytes together, or a single one.
+/// The maximum total size of the key names that one entry evicts; a single key may be larger.
 const VICTIM_BYTES: usize = ENTRY_BYTES / 2;
 
-/// A shard that has nothing to evict waits for others on its node to make room, until the limit is exceeded by this
-/// part of it.
+/// A shard with nothing to evict relies on the node's other shards to free memory, until the limit is exceeded by one
+/// part in this many.
 const OVERSHOOT_DIVISOR: usize = 8;
 
-/// What the leader remembers between choices: for the node's limit, and for every database that has exceeded its own.
+/// The leader's eviction state between entries: one evictor for the node's limit, and one per database that has
+/// exceeded its own.
 #[derive(Debug)]
 pub(super) struct Evictors {
     node: Evictor,
@@ -39,12 +40,12 @@ impl Evictors {
         Evictors { node: Evictor::new(seed), own: BTreeMap::new() }
     }
 
-    /// Whether all that was chosen is gone.
+    /// Whether no eviction is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.node.is_idle() && self.own.values().all(Evictor::is_idle)
     }
 
-    /// Says that these are gone, or will not go.
+    /// Records that the eviction of `victims` has been applied or has failed.
     pub(super) fn settled(&mut self, victims: Vec<Victim>) {
         for (database, evictor) in &mut self.own {
             evictor.settled(victims.iter().filter(|victim| victim.database == *database).cloned().collect());
@@ -53,18 +54,18 @@ impl Evictors {
     }
 }
 
-/// What an entry has to do before its commands.
+/// The evictions and out-of-memory marks that precede an entry's commands.
 #[derive(Debug, Default)]
 pub(super) struct Evictions {
     pub(super) victims: Vec<Victim>,
-    /// Databases whose memory is full; the first stands for that of the node.
+    /// The databases that are out of memory. The default database stands for the node's limit.
     full: Vec<DatabaseId>,
-    /// Those of them that hold twice their limit.
+    /// Those in `full` that hold at least twice their limit.
     far_over: Vec<DatabaseId>,
 }
 
 impl Evictions {
-    /// What an entry of so many commands should do.
+    /// Chooses the evictions for an entry of `commands` commands.
     pub(super) fn of(state: &ShardState, evictors: &mut Evictors, commands: usize) -> Evictions {
         let count_max = VICTIMS_PER_ENTRY + VICTIMS_PER_COMMAND * commands;
         let mut evictions = Evictions::default();
@@ -79,7 +80,7 @@ impl Evictions {
         evictions
     }
 
-    /// Sees to what `maxmemory` allows on the node.
+    /// Enforces the node's `maxmemory`.
     fn of_node(&mut self, state: &ShardState, evictor: &mut Evictor, count_max: usize) {
         let Some(limit) = state.memory_limit() else { return };
         let memory = state.memory();
@@ -97,7 +98,7 @@ impl Evictions {
         }
     }
 
-    /// Sees to what databases may take by their own limits.
+    /// Enforces the databases' own memory limits.
     fn of_databases(
         &mut self,
         state: &ShardState,
@@ -124,12 +125,12 @@ impl Evictions {
         });
     }
 
-    /// What the keys that go take in an entry.
+    /// The bytes that the evicted keys' names take in an entry.
     pub(super) fn key_bytes(&self) -> usize {
         self.victims.iter().map(|victim| victim.key.len() + 4).sum()
     }
 
-    /// Puts it at the beginning of an entry; how many sections that takes.
+    /// Writes the evictions and marks at the start of an entry. Returns the number of sections added.
     pub(super) fn begin(&self, builder: &mut Builder) -> usize {
         let mut by_database: BTreeMap<DatabaseId, BTreeMap<u8, Vec<&[u8]>>> = BTreeMap::new();
         for victim in &self.victims {
@@ -166,7 +167,7 @@ pub(super) fn throttle(builder: &mut Builder, databases: &[DatabaseId]) -> usize
     databases.len()
 }
 
-/// How many of the victims have keys of no more than `limit` bytes together; one at least, if there are any.
+/// How many of the leading victims' keys fit into `limit` bytes; at least one, if there are any.
 fn fitting(victims: &[Victim], limit: usize) -> usize {
     let mut bytes = 0_usize;
     let fit = victims.iter().take_while(|victim| {
@@ -176,7 +177,7 @@ fn fitting(victims: &[Victim], limit: usize) -> usize {
     fit.count().max(1).min(victims.len())
 }
 
-/// What a replica of `own` bytes frees of `excess` when the node holds `total`.
+/// The proportional share of `excess` that a replica of `own` bytes must free, on a node that holds `total` bytes.
 fn share(excess: usize, own: usize, total: usize) -> usize {
     let share = (excess as u128 * own as u128).div_ceil(total.max(1) as u128);
     usize::try_from(share).unwrap_or(usize::MAX)
@@ -189,7 +190,7 @@ fn record(commands: &mut Vec<u8>, command: EngineCommand, db_index: u8, keys: &[
 
 fn section(builder: &mut Builder, database: DatabaseId, count: usize, commands: &[u8]) {
     let count = u32::try_from(count).expect("one record for each of 16 numbered databases at most");
-    // Without a session: an entry is applied once.
+    // No session is needed: these commands are never resent.
     builder.section(SectionHead { database, count, ..SectionHead::default() }, commands);
 }
 
@@ -218,7 +219,7 @@ mod tests {
             Leader { state, evictor: Evictors::new(1), index: 0 }
         }
 
-        /// Applies an entry of one command as the leader makes it, also on a follower; the reply.
+        /// Builds an entry of one command as a leader would, applies it here and on `follower`, and returns the reply.
         fn call(&mut self, follower: &ShardState, command: EngineCommand, args: &[&[u8]]) -> String {
             let evictions = Evictions::of(&self.state, &mut self.evictor, 1);
             let mut builder = Builder::new(Header { time_ms: clock::wall_ms(), seed: self.index });
@@ -296,7 +297,7 @@ mod tests {
         leader.call(&follower, EngineCommand::Setex, &[b"gone", b"1000", b"value"]);
         leader.setting(&follower, "maxmemory-policy", "volatile-lru");
         leader.setting(&follower, "maxmemory", "1000");
-        // The only key that may go does, which is not enough.
+        // The only evictable key is evicted, which is not enough.
         assert_eq!(leader.call(&follower, EngineCommand::Set, &[b"key", b"value"]), "+OK\r\n");
         assert_eq!(leader.call(&follower, EngineCommand::Set, &[b"key", b"value"]), OOM);
         assert_eq!(
@@ -336,7 +337,7 @@ mod tests {
         }
         let limit = memory.bytes() - 1;
         leader.setting(&follower, "maxmemory", &limit.to_string());
-        // It has nothing, the other has: what little it takes is no reason to refuse anything.
+        // This shard has nothing to evict but the other one has, so a small excess refuses no command.
         assert_eq!(leader.call(&follower, EngineCommand::Set, &[b"key", b"value"]), "+OK\r\n");
         leader.setting(&follower, "maxmemory", "1000");
         leader.call(&follower, EngineCommand::Del, &[b"key"]);

@@ -1,4 +1,5 @@
-//! Copies what a database holds in a shard, as of a moment at which nothing was written in its other shards either.
+//! Exports a database's keys from one shard, as of an instant at which writes were paused in all of the database's
+//! shards.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -7,10 +8,11 @@ use meridian_topology::{DatabaseId, Slot};
 
 use super::{Shard, proposer::WriteHoldGuard};
 
-/// How long writes wait at most, until the copies of all shards have begun. That takes a write and the way to the shards.
+/// The longest that writes are paused while the exports of all shards start. Starting takes one log entry plus the
+/// round trip to the shards.
 const WRITE_HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why no copy was made.
+/// Why an export failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExportError {
     #[error("this node does not lead the shard")]
@@ -25,22 +27,22 @@ pub(crate) enum ExportError {
     Unreadable,
 }
 
-/// A copy that was begun. While it lasts, its shard keeps what is overwritten.
+/// An export in progress. While it lasts, the shard retains the old values of overwritten keys.
 #[derive(Debug)]
 pub(crate) struct Export {
     shard: Arc<Shard>,
     copying: ExportHandle,
-    /// The part whose items are being taken.
+    /// The chunk that is being encoded.
     part: Option<ExportChunk>,
     slots: BTreeSet<Slot>,
-    /// That in which this node leads. A leader that was succeeded may take over another state, in which there is no such copy.
+    /// The term in which this node leads. A deposed leader may restore a snapshot, which discards the export's state.
     term: u64,
-    /// Writes wait.
+    /// Pauses writes until it is released.
     held: Option<WriteHoldGuard>,
 }
 
 impl Export {
-    /// Holds writes back, and begins. These are the slots that the shard has by the version of the database's slots.
+    /// Pauses writes and starts the export. `slots` are the shard's slots as of `slot_version`.
     pub(crate) async fn begin(
         shard: Arc<Shard>,
         database: DatabaseId,
@@ -59,41 +61,41 @@ impl Export {
         Ok(Export { shard, copying, part: None, slots, term, held: Some(held) })
     }
 
-    /// The texts of the database's libraries of functions.
+    /// Takes the source code of the database's function libraries.
     pub(crate) fn take_libraries(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.copying.libraries)
     }
 
-    /// The least version of Redis' snapshot files that can hold the keys.
+    /// The lowest RDB version that can hold the keys.
     pub(crate) fn rdb_version(&self) -> u16 {
         self.copying.rdb_version
     }
 
-    /// Lets writes go on, when the copies of all shards have begun.
+    /// Resumes writes. Call it once the exports of all shards have started.
     ///
     /// # Errors
-    /// If something may have been written since this one has.
+    /// If a write may have happened since this export started.
     pub(crate) fn release(&mut self) -> Result<(), ExportError> {
         let was_held = self.held.take().is_some_and(|held| held.release());
-        // Who has its lease still was succeeded by nobody.
+        // While this node holds its lease, no other leader can have accepted writes.
         let leads = self.shard.group.can_read();
         if was_held && leads { Ok(()) } else { Err(ExportError::TooLate) }
     }
 
-    /// Whether all that was read is of this copy, its end included.
+    /// Verifies that everything read so far, including the end of the data, belongs to this export.
     ///
     /// # Errors
-    /// If this node does not lead any more, or does again.
+    /// If this node has lost the leadership since the start, even if it has regained it.
     pub(crate) fn check(&self) -> Result<(), ExportError> {
         let now = *self.shard.leadership.borrow();
         let leads = now.leader == Some(self.shard.node) && now.term == self.term;
         if leads { Ok(()) } else { Err(ExportError::Lost) }
     }
 
-    /// The next bytes of a snapshot file of Redis, and how many keys begin in them. `None` after the last.
+    /// The next bytes in RDB format, and the number of keys that start in them. `None` at the end.
     ///
     /// # Errors
-    /// If the replica has taken over another state, or this build does not read what it has written.
+    /// If the replica has restored a snapshot, or this build cannot read its own encoding.
     pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, ExportError> {
         next_items(&self.shard, &self.copying, &mut self.part, &self.slots)
     }
@@ -105,7 +107,7 @@ impl Drop for Export {
     }
 }
 
-/// Keys of this replica as they were at one moment, whether or not it leads or serves them.
+/// A point-in-time export of this replica's keys, whether or not it leads or serves their slots.
 #[derive(Debug)]
 pub(crate) struct ReplicaExport {
     shard: Arc<Shard>,
@@ -124,7 +126,7 @@ impl ReplicaExport {
         Ok(ReplicaExport { shard, copying, part: None, slots })
     }
 
-    /// The least version of Redis' snapshot files that can hold the keys.
+    /// The lowest RDB version that can hold the keys.
     pub(crate) fn rdb_version(&self) -> u16 {
         self.copying.rdb_version
     }

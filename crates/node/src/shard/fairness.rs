@@ -1,11 +1,13 @@
-//! Gives other databases their turn after one has kept the replica for long.
+//! Keeps one database's heavy work from starving the other databases of a replica.
 //!
-//! The engine bounds one command, and one database's share of an entry or read batch. This module bounds how soon the next
-//! may follow. It goes by the clock, so it is no replicated state: the leader's decisions enter the log as a header field.
+//! The engine bounds a single command, and one database's share of an entry or read batch. This module bounds how soon
+//! more heavy work may follow, by imposing a cooldown (a *rest*). It depends on the clock, so it is not replicated
+//! state: the leader's decisions enter the log as a header field.
 //!
-//! A long read keeps entries from being applied, and an entry that is in the log cannot be deferred any more. If it held a heavy
-//! write of the same database, the neighbours would wait for both. So a read gets its whole budget only under a *claim*: entries
-//! that are proposed during the claim throttle the database, and the earlier ones have to be applied first.
+//! A long read keeps entries from being applied, and an entry that is in the log can no longer be deferred. If that
+//! entry held a heavy write of the same database, the other databases would wait for both. So a read gets its full
+//! budget only under a *claim*: entries proposed during the claim throttle the database, and earlier entries must be
+//! applied first.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,14 +24,14 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Work that takes longer is followed by a rest of its database.
+/// After work that takes longer than this, its database must rest.
 const LONG_WORK_THRESHOLD: Duration = Duration::from_millis(50);
-/// The rest lasts this fraction of the work.
+/// A rest lasts the duration of the work divided by this.
 const REST_DIVISOR: u32 = 4;
-/// A claim ends after this time unless its read is sent again.
+/// A claim expires after this long unless its read is retried.
 const CLAIM_TTL: Duration = Duration::from_millis(500);
 
-/// The rests of databases after long entries and long reads.
+/// Tracks the databases' cooldowns after long entries and long reads, and the claims of long reads.
 #[derive(Debug, Default)]
 pub(super) struct Fairness {
     /// The last entry whose effect on memory is known.
@@ -38,13 +40,13 @@ pub(super) struct Fairness {
     overruns: Mutex<VecDeque<(u64, Instant)>>,
     readers: Mutex<BTreeMap<DatabaseId, LongReaders>>,
     claims: Mutex<ReadClaims>,
-    /// The number of entries with commands of clients that were applied or have failed.
+    /// The number of entries with client commands that were applied or have failed.
     completed: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct ReadClaims {
-    /// The number of entries with commands of clients that were proposed.
+    /// The number of entries with client commands that were proposed.
     proposed: u64,
     by_database: BTreeMap<DatabaseId, ReadClaim>,
 }
@@ -54,7 +56,7 @@ struct ReadClaim {
     /// The claim is granted once this many entries have completed.
     fence: u64,
     until: Instant,
-    /// Reads that run under it.
+    /// The number of reads running under the claim.
     running: usize,
 }
 
@@ -74,7 +76,7 @@ impl Drop for ClaimGuard<'_> {
         }
         if let Some(claim) = self.fairness.claims.lock().by_database.get_mut(&self.database) {
             claim.running -= 1;
-            // A short read may have used the claim of another one.
+            // Only a long read ends the claim: a short one may have used another read's claim.
             if took > LONG_WORK_THRESHOLD {
                 claim.until = now;
             }
@@ -90,7 +92,7 @@ struct LongReaders {
 }
 
 impl Fairness {
-    /// An entry is applied. `overrun` is the time that it took, if a database has overrun its budget in it.
+    /// Records an applied entry. `overrun` is its duration, if a database overran its budget in it.
     pub(super) fn applied(&self, index: u64, overrun: Option<Duration>) {
         if let Some(took) = overrun.filter(|took| *took > LONG_WORK_THRESHOLD) {
             let (now, mut overruns) = (Instant::now(), self.overruns.lock());
@@ -100,7 +102,7 @@ impl Fairness {
         self.applied.store(index, Ordering::Release);
     }
 
-    /// The index up to which the next entry forgives overruns.
+    /// The log index up to which the next entry forgives overruns, because their rests have ended.
     pub(super) fn admitted(&self) -> u64 {
         let applied = self.applied.load(Ordering::Acquire);
         let mut overruns = self.overruns.lock();
@@ -108,7 +110,7 @@ impl Fairness {
         overruns.front().map_or(applied, |(index, _)| index - 1)
     }
 
-    /// Waits a moment for the permit to run a long read. `None`: the database rests, or runs enough of them.
+    /// Waits briefly for a permit to run a long read. `None` if the database is resting or at its concurrency limit.
     pub(super) async fn permit(&self, database: DatabaseId) -> Option<OwnedSemaphorePermit> {
         let permits = self.with_readers(database, |readers| Arc::clone(&readers.permits));
         if self.rests(database) {
@@ -118,7 +120,8 @@ impl Fairness {
         (!self.rests(database)).then_some(permit)
     }
 
-    /// Whether long reads of the database have to wait: after one of its own, and after any long entry, behind which writes wait.
+    /// Whether the database's long reads must wait: after a long read of its own, and after any long entry, behind
+    /// which writes have queued up.
     pub(super) fn rests(&self, database: DatabaseId) -> bool {
         let now = Instant::now();
         let follows_entry = self.overruns.lock().iter().any(|(_, until)| *until > now);
@@ -133,12 +136,13 @@ impl Fairness {
         claims.by_database.keys().copied().collect()
     }
 
-    /// An entry of [`Fairness::begin_entry`] was applied, or has failed.
+    /// Records that an entry counted by [`Fairness::begin_entry`] was applied or has failed.
     pub(super) fn end_entry(&self) {
         self.completed.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Runs a read that may take long; a second time if it outgrows its trial. [`ReadError::Long`]: it has to be deferred.
+    /// Runs a possibly long read with a trial budget, and again with the full budget if it exceeds that. Fails with
+    /// [`ReadError::Long`] if the read must be deferred.
     pub(super) fn read<R>(
         &self,
         database: DatabaseId,

@@ -1,7 +1,7 @@
-//! The second door of a replica: reads that need not be the newest, whether or not this node leads.
+//! Serves follower reads: reads that tolerate staleness, on any replica, leader or not.
 //!
-//! Nothing here asks for a lease. What a read may show is said by the reader: how far the log must be applied, and how long
-//! ago the state may have been the newest. A replica that cannot tell refuses, and the leader answers.
+//! No lease is needed. The reader states its bounds: the log index that must be applied, and the maximum staleness. A
+//! replica that cannot guarantee them refuses, and the read goes to the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,45 +9,46 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::wire::deferred;
 use meridian_engine::{Moment, ReadError};
-use meridian_router::local::{FollowerReadReply, ReadPoint, ReadBound};
+use meridian_router::local::{FollowerReadReply, ReadBound, ReadPoint};
 use meridian_topology::DatabaseId;
 
 use super::{Shard, state::ReadAttempt};
 use crate::shard::notifications;
 
-/// How long a read waits for an entry that the reader has seen elsewhere. It is on its way, most often, and the leader may be
-/// farther away than that.
+/// How long a read waits for an entry that the reader has already seen elsewhere. The entry is usually in flight, and
+/// the round trip to the leader may take longer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// A replica that has not heard of a leader for so long expects no entry that would reclaim a key.
+/// A replica without leader contact for this long no longer expects an entry that deletes an expired key.
 const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Shard {
-    /// How old this replica's state is at most, if it follows and clients read it.
+    /// An upper bound on this replica's staleness, if it is a follower that serves reads.
     pub fn age_of_reads(&self) -> Option<Duration> {
         self.group().age_of_reads(self.state.index())
     }
 
-    /// How old the state is that is applied up to an index, if it is new enough.
+    /// The staleness of the applied state, if it is within the reader's bound.
     fn fresh(&self, wanted: ReadBound) -> Option<Duration> {
-        // In this order: what is read later contains no less.
+        // Determine the staleness before reading: the state read afterwards can only be newer.
         let age = self.group().age(self.state.index())?;
         let is_fresh = wanted.max_age.is_none_or(|most| age <= most);
         // A process that has just started does not know which keys have expired.
         (is_fresh && self.state.clock().is_known()).then_some(age)
     }
 
-    /// As of when a read looks. Only a leader can write down that a key has expired: without one, a reader that takes any age is
-    /// shown the key as gone.
+    /// The point in time at which a read sees the keys. Only a leader can log that a key has expired. Without a
+    /// leader, a reader that accepts any staleness sees such a key as gone.
     fn moment(&self, wanted: ReadBound, age: Duration) -> Moment {
         let now_ms = self.state.clock().now_ms();
         let takes_any = wanted.max_age.is_none() && wanted.index == 0;
         if takes_any && age > LEADER_CONTACT_TIMEOUT { Moment::Ahead(now_ms) } else { Moment::Now(now_ms) }
     }
 
-    /// Whether the replica knows that its shard has the database. Once it does, that only ends with a refusal of the read.
+    /// Whether this replica has applied the migration that brought the database's slots here. If they move away again
+    /// later, the read itself is refused.
     fn serves_since(&self, database: DatabaseId, wanted: ReadBound) -> bool {
-        // The first version is that of databases which have never moved: nothing has to be looked up.
+        // Version 1 means that the database was never migrated, so no lookup is needed.
         wanted.slot_version <= 1
             || self.state.with_engine(|engine| engine.serves_since(database, wanted.slot_version))
     }
@@ -73,7 +74,8 @@ impl Shard {
                 FollowerReadReply::Done(ReadPoint { index: self.state.index(), age })
             }
             ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => FollowerReadReply::Later,
-            // A key falls due, which only the leader can write down. Or these are no reads, which it says.
+            // Leave it to the leader: only it can log that a key has expired, and it also reports commands that are
+            // not reads.
             ReadAttempt::Answered(Err(_)) | ReadAttempt::Busy | ReadAttempt::Learns => {
                 replies.truncate(start);
                 FollowerReadReply::Behind
@@ -99,7 +101,7 @@ impl Shard {
         .boxed()
     }
 
-    /// Reads what takes long on a thread of its own.
+    /// Runs a long follower read on a thread of its own.
     async fn answer_blocking(
         &self,
         database: DatabaseId,
@@ -109,14 +111,14 @@ impl Shard {
         let permit = self.state.fairness().permit(database).await?;
         let age = self.fresh(wanted).filter(|_| self.serves_since(database, wanted))?;
         let turn = self.state.read_aside()?;
-        // Nothing is applied while the turn lasts.
+        // No entry is applied while the read guard is held.
         let (index, moment) = (self.state.index(), self.moment(wanted, age));
         let state = Arc::clone(&self.state);
         let read = tokio::task::spawn_blocking(move || {
             let (mut replies, _permit) = (Vec::new(), permit);
             let read = |mode| turn.read(database, wanted.slot_version, moment, mode, &commands, &mut replies);
             let looked = state.fairness().read(database, true, read).ok()?;
-            // Only the link to the leader sends a batch in slices.
+            // Refuse a partly deferred batch: only the link to the leader can resend it in slices.
             deferred::find(&replies).is_none().then_some((replies, looked))
         });
         let (replies, looked) = read.await.ok()??;

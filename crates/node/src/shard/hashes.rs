@@ -1,20 +1,20 @@
-//! The rolling hashes of the last entries of a replica.
+//! Keeps the rolling hashes of a replica's most recent log entries.
 
 use std::collections::VecDeque;
 
-/// So many are kept: 512 KB.
+/// The number of hashes kept, which take 512 KB.
 pub(crate) const HASHES_KEPT: u32 = 65_536;
 
-/// The hashes of entries that follow each other.
+/// The hashes of consecutive log entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RollingHashes {
-    /// The index of the last.
+    /// The log index of the last hash.
     pub(crate) index: u64,
     pub(crate) values: VecDeque<u64>,
 }
 
 impl RollingHashes {
-    /// Adds the hash of an entry. Earlier ones are forgotten unless it is the next.
+    /// Appends the hash of an entry. Discards the earlier hashes if `index` does not directly follow them.
     pub(super) fn push(&mut self, index: u64, hash: u64) {
         if index != self.index + 1 {
             self.values.clear();
@@ -31,7 +31,7 @@ impl RollingHashes {
         self.values.get(self.values.len().checked_sub(behind + 1)?).copied()
     }
 
-    /// The last `count` of those up to an index.
+    /// The last `count` hashes up to the index `up_to`.
     pub(super) fn last(&self, count: u32, up_to: u64) -> RollingHashes {
         let index = self.index.min(up_to);
         let end = self.values.len().saturating_sub(usize::try_from(self.index - index).unwrap_or(usize::MAX));
@@ -41,7 +41,8 @@ impl RollingHashes {
         }
     }
 
-    /// The entry at which two replicas began to differ, given that they do at `index`. `None` if that is too long ago.
+    /// The first entry at which two replicas diverged, given that they differ at `index`. `None` if it lies before the
+    /// hashes kept.
     pub(crate) fn first_difference(&self, other: &RollingHashes, index: u64) -> Option<u64> {
         let pairs = (1..=index).rev().map_while(|index| Some((index, self.get(index)? == other.get(index)?)));
         pairs.into_iter().find(|(_, is_equal)| *is_equal).map(|(index, _)| index + 1)

@@ -1,4 +1,4 @@
-//! Values whose memory is given back on a thread of its own, because that takes long.
+//! Frees large values on a background thread, like Redis's lazy freeing.
 
 use std::sync::{
     Arc,
@@ -8,7 +8,7 @@ use std::sync::{
 use meridian_engine::LazyFree;
 use meridian_rt::blocking;
 
-/// Counts them since the replica started.
+/// Counts the values freed in the background since the replica started.
 #[derive(Debug, Default)]
 pub(super) struct LazyFreeCounters {
     begun: AtomicU64,
@@ -25,18 +25,18 @@ impl Drop for LazyFreeBatch {
 }
 
 impl LazyFreeCounters {
-    /// Frees `garbage` where nobody waits for it.
+    /// Frees `garbage` in the background.
     pub(super) fn free(self: &Arc<LazyFreeCounters>, garbage: LazyFree) {
         if garbage.is_empty() {
             return;
         }
         let values = garbage.values() as u64;
         self.begun.fetch_add(values, Ordering::Relaxed);
-        // The first is dropped first.
+        // Tuple fields drop in order, so the values are counted only after they are freed.
         blocking::discard((garbage, LazyFreeBatch(Arc::clone(self), values)));
     }
 
-    /// How many are freed, and how many are not yet.
+    /// The number of values freed, and the number still pending.
     pub(super) fn counts(&self) -> (u64, u64) {
         let done = self.done.load(Ordering::Relaxed);
         (done, self.begun.load(Ordering::Relaxed).saturating_sub(done))

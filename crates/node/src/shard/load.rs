@@ -1,5 +1,5 @@
-//! How much the shards have to do that this node leads, for the leader of the meta group: one that is overloaded gives a database
-//! away.
+//! Measures the load and write latencies of this node's shards. The meta leader uses the load to migrate a database
+//! away from an overloaded shard.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,22 +10,22 @@ use meridian_topology::ShardId;
 
 use super::{Shards, proposer::WriteTimes};
 
-/// Over a shorter time nothing can be said.
+/// The shortest interval over which load is measured.
 const LOAD_WINDOW_MIN: Duration = Duration::from_millis(500);
 
-/// For how long each shard had applied entries, and when that was read.
+/// Each shard's cumulative time spent applying entries, and when that was sampled.
 #[derive(Debug)]
 pub(crate) struct LoadSample {
     at: Instant,
     busy: BTreeMap<ShardId, Duration>,
 }
 
-/// A part of a write's way, how often it took how long, and all of that together.
-pub type WritePart = (&'static str, Latency, Duration);
+/// One stage of a write: its name, its latency histogram and its total time.
+pub type WriteStage = (&'static str, Latency, Duration);
 
 impl Shards {
-    /// How long the parts of writes have taken that were proposed on this node.
-    pub(crate) fn write_parts(&self) -> Vec<WritePart> {
+    /// The latencies of the stages of writes proposed on this node.
+    pub(crate) fn write_parts(&self) -> Vec<WriteStage> {
         let shards = self.all();
         let sum = |name: &'static str, part: fn(&WriteTimes) -> &Times| {
             let (mut all, mut took) = (Latency::default(), Duration::ZERO);
@@ -42,14 +42,14 @@ impl Shards {
         ]
     }
 
-    /// What data may take on this node, in bytes: `maxmemory`, or the memory of the machine.
+    /// The memory available for data on this node, in bytes: `maxmemory`, or else the machine's memory.
     pub(crate) fn memory_limit(&self) -> u64 {
         let limit = self.all().iter().find_map(|shard| shard.state.memory_limit());
         limit.map_or_else(machine::memory_bytes, |limit| limit as u64)
     }
 
-    /// How busy the shards were that this node leads, since the last time that something was said of it. Nothing if that was
-    /// just now.
+    /// The load of the shards that this node leads since the sample `before`, which it replaces. Empty if there is no
+    /// such sample, or it is too recent.
     pub(crate) fn loads(&self, before: &mut Option<LoadSample>) -> Vec<ShardLoad> {
         let now = Instant::now();
         if before.as_ref().is_some_and(|before| now < before.at + LOAD_WINDOW_MIN) {

@@ -1,4 +1,4 @@
-//! Reads at the leader that take long: each runs on a thread of its own.
+//! Runs long reads on the leader, each on a thread of its own.
 
 use std::sync::{
     Arc,
@@ -24,7 +24,7 @@ pub(super) fn all_deferred(count: u32) -> Outcome {
     Outcome::Done(Bytes::from(replies))
 }
 
-/// A read that has its turn.
+/// A long read that holds the engine's read lock.
 pub(super) struct LongRead {
     batch: Batch,
     turn: OwnedReadGuard<ReplicatedState>,
@@ -33,14 +33,14 @@ pub(super) struct LongRead {
     group: Group,
     hub: Arc<Hub>,
     needs_tick: Arc<AtomicBool>,
-    /// There if the answer has to wait for an entry.
+    /// Set if the reply must wait for the next log entry.
     proposer: Option<Arc<Proposer>>,
 }
 
 impl LongRead {
     pub(super) fn new(shard: &Shard, batch: Batch, turn: OwnedReadGuard<ReplicatedState>) -> LongRead {
-        // Commands that are queued behind it may be executed before it is done: it must not have to begin again for a key
-        // that falls due. So it sees none that is, and is answered when the log has come to that time.
+        // Later commands may execute before this read is done, so it cannot restart when it finds an expired key.
+        // Instead it treats such keys as gone, and its reply waits until the log's time has caught up.
         let now_ms = shard.state.clock().fix_ms();
         LongRead {
             proposer: turn.may_be_due(now_ms).then(|| Arc::clone(&shard.proposer)),
@@ -54,7 +54,7 @@ impl LongRead {
         }
     }
 
-    /// Runs it once its database may, or defers it.
+    /// Runs the read once its database gets a permit, or defers it.
     pub(super) async fn run(self) {
         let permit = self.state.fairness().permit(self.batch.database).await;
         if permit.is_none() && self.batch.lane != 0 {
@@ -85,7 +85,7 @@ impl LongRead {
             state.scripts().unless_given_up(|| state.fairness().read(batch.database, batch.lane != 0, read));
         drop(turn);
         let outcome = match read {
-            // The client that has ended it does not want another leader to begin it anew.
+            // A killed script is answered even without the lease, so that it is not retried on another leader.
             Some(Ok(looked)) if group.can_read() || looked.killed && batch.count == 1 => {
                 notifications::publish(&hub, &looked.effects);
                 let done = Outcome::Done(replies.into());

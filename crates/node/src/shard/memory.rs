@@ -1,8 +1,8 @@
-//! What the data on a node takes, over all of its replicas.
+//! Accounts for the memory used by the data of all replicas on a node.
 //!
-//! `maxmemory` is a limit of a node: what its replicas hold together, led here or not, is compared with it. Each replica
-//! tells its own part after every entry; those who lead make room when the sum is over the limit, each in proportion to
-//! its part, so that together they free what is too much.
+//! `maxmemory` is a per-node limit on the total of its replicas, leaders and followers alike. Each replica updates its
+//! share after every entry. When the total exceeds the limit, the leaders evict in proportion to their shares, so that
+//! together they free the excess.
 
 use std::sync::{
     Arc,
@@ -40,23 +40,23 @@ impl NodeMemory {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// The most that it has been.
+    /// The peak of `bytes`.
     pub fn peak(&self) -> usize {
         self.peak.load(Ordering::Relaxed)
     }
 
-    /// Keys, or those of them that have an expiry.
+    /// The number of keys; with `expiring`, only of those that have an expiry.
     pub(super) fn keys(&self, expiring: bool) -> usize {
         if expiring { &self.expiring } else { &self.keys }.load(Ordering::Relaxed)
     }
 
-    /// Follows whether the limit is exceeded.
+    /// Subscribes to notifications that the limit is exceeded.
     pub(super) fn pressure(&self) -> watch::Receiver<()> {
         self.pressure.subscribe()
     }
 }
 
-/// The part of one replica. Dropped, it is taken off.
+/// One replica's share of the node's totals. Dropping it subtracts the share.
 #[derive(Debug)]
 pub(super) struct ReplicaMemory {
     node: Arc<NodeMemory>,
@@ -79,12 +79,12 @@ impl ReplicaMemory {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Keys, or those of them that have an expiry.
+    /// The number of keys; with `expiring`, only of those that have an expiry.
     pub(super) fn keys(&self, expiring: bool) -> usize {
         if expiring { &self.expiring } else { &self.keys }.load(Ordering::Relaxed)
     }
 
-    /// Says what the replica holds now, and wakes those who make room if the node holds more than `limit`.
+    /// Updates the replica's share, and wakes the proposers to evict if the node holds more than `limit`.
     pub(super) fn set(&self, bytes: usize, keys: usize, expiring: usize, limit: Option<usize>) {
         let sum = replace(&self.node.bytes, &self.bytes, bytes);
         self.node.peak.fetch_max(sum, Ordering::Relaxed);
@@ -96,7 +96,7 @@ impl ReplicaMemory {
     }
 }
 
-/// Puts a part in place of what it was before, and returns the sum. The difference wraps where it is below 0.
+/// Sets `part` to `new`, adjusts `sum` accordingly, and returns the new sum. A decrease relies on wrapping arithmetic.
 fn replace(sum: &AtomicUsize, part: &AtomicUsize, new: usize) -> usize {
     let old = part.swap(new, Ordering::Relaxed);
     let difference = new.wrapping_sub(old);

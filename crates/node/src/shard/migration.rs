@@ -1,45 +1,47 @@
-//! Orders of a move in this shard's log, and what there is to copy.
+//! Writes the steps of a slot migration (*orders*) to a shard's log, and reads the data to be copied.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    ImportState, MigrationChunk, MoveAnswer, MoveOrder, MigrationStep, NoSuchMove, SectionResult, entry::SectionHead,
+    ImportState, MigrationChunk, MigrationStep, MoveAnswer, MoveOrder, NoSuchMove, SectionResult,
+    entry::SectionHead,
 };
 use meridian_raft::ProposeError;
 use meridian_router::limits::PART_BYTES;
-use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotRange, SlotOwner};
+use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotOwner, SlotRange};
 
 use super::Shard;
 
-/// Pause between two steps in which keys are freed.
+/// Delay between two steps of freeing migrated keys.
 const CLEANUP_STEP_DELAY: Duration = Duration::from_millis(5);
 
-/// What became of an order that was done.
+/// The result of an order that was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MigrationOutcome {
-    /// Nothing is to be said about it.
+    /// The order has no result.
     Nothing,
     /// The slots are closed; these are the last changes.
     Rest(Bytes),
-    /// It is not done: so many bytes of changes are left, or so many keys.
+    /// Not finished: this many bytes of changes, or this many keys, are left.
     Left(u64),
 }
 
 /// Why an order was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MigrationError {
-    /// It may have been, or may be yet. Given again it does no harm.
-    #[error("this node does not lead the shard, or not safely")]
+    /// The outcome is unknown: the order may have been applied, or may be yet. Orders are idempotent, so a retry is
+    /// safe.
+    #[error("this node does not lead the shard, or cannot confirm that it does")]
     Unsure,
-    /// It has no place in the shard's log.
+    /// The order is invalid, or conflicts with the shard's state.
     #[error("{0}")]
     Wrong(String),
 }
 
 impl Shard {
-    /// Has every replica carry out a step of a move.
+    /// Proposes a migration step, and waits until it is applied.
     pub(crate) async fn order(
         &self,
         database: DatabaseId,
@@ -72,27 +74,27 @@ impl Shard {
         }
     }
 
-    /// Whether this replica has something of a database, be it only on its way here.
+    /// Whether this replica holds any data of `database`, including data that is still being migrated here.
     pub fn holds(&self, database: DatabaseId) -> bool {
         self.state.with_engine(|engine| engine.holds(database))
     }
 
-    /// Whether this replica has something of a database and serves one of its slots, as far as its state says.
+    /// Whether, according to its applied state, this replica holds data of `database` and serves `slot`.
     pub fn serves(&self, database: DatabaseId, slot: Slot) -> bool {
         self.state.with_engine(|engine| engine.holds(database) && engine.serves(database, slot))
     }
 
-    /// How far a move of slots of the database is, as far as this replica knows.
+    /// The current step of a migration of the database's slots, according to this replica's applied state.
     pub fn move_step(&self, database: DatabaseId) -> Option<MigrationStep> {
         self.state.with_engine(|engine| engine.move_step(database))
     }
 
-    /// What has become of a move to this shard.
+    /// The state of a migration into this shard.
     pub(crate) fn arrival(&self, database: DatabaseId, version: u64) -> ImportState {
         self.state.with_engine(|engine| engine.arrival(database, version))
     }
 
-    /// Reads on in a database that this shard lends.
+    /// Reads the chunk after `position` from a database that is being migrated away from this shard.
     pub(crate) fn lent(
         &self,
         database: DatabaseId,
@@ -112,7 +114,8 @@ impl Shard {
         self.state.try_with_engine(|engine| engine.strays().filter(is_away).collect()).unwrap_or_default()
     }
 
-    /// Hands on for good, and frees, what other shards serve by now, as the map says. Whether nothing is left to do.
+    /// Permanently drops and frees the slots that the map shows as served by other shards. Returns whether nothing is
+    /// left to do.
     pub(crate) async fn drop_moved(&self, map: &ClusterMap) -> bool {
         let closed: Vec<(DatabaseId, SlotOwner, bool)> = self.state.with_engine(|engine| {
             let closed = engine.closed().filter(|(id, to, runs)| self.has_moved(map, *id, *to, runs));
@@ -133,7 +136,7 @@ impl Shard {
         done && self.free_moved().await
     }
 
-    /// Frees the keys of slots that it has no more, in small steps. Whether none is left.
+    /// Frees the keys of slots that this shard no longer owns, in small steps. Returns whether none are left.
     pub(crate) async fn free_moved(&self) -> bool {
         let freeing: Vec<DatabaseId> = self.state.with_engine(|engine| engine.freeing().collect());
         for database in freeing {
@@ -141,14 +144,14 @@ impl Shard {
                 Ok(outcome) => outcome,
                 Err(_) => return false,
             } {
-                // Others have their turn in between.
+                // Let client commands run between the steps.
                 tokio::time::sleep(CLEANUP_STEP_DELAY).await;
             }
         }
         true
     }
 
-    /// Whether the map says that slots which were closed here are served elsewhere, or gone altogether.
+    /// Whether the map shows that slots which were closed here are served elsewhere, or that their database is gone.
     fn has_moved(&self, map: &ClusterMap, id: DatabaseId, to: SlotOwner, runs: &[SlotRange]) -> bool {
         match map.databases.get(&id) {
             Some(database) => {
@@ -156,12 +159,12 @@ impl Shard {
                 let is_here = |run: &SlotRange| here.iter().any(|here| here.overlaps(run));
                 database.version >= to.version && !runs.iter().any(is_here)
             }
-            // Numbers are given out in their order: a map that has a later one is not from before this one was made.
+            // Ids are assigned in order, so a map with a higher id does not predate this database: it was dropped.
             None => map.databases.last_key_value().is_some_and(|(last, _)| *last > id),
         }
     }
 
-    /// Whether the map gives it slots of a database.
+    /// Whether the map assigns this shard any slots of the database.
     fn has_slots(&self, map: &ClusterMap, id: DatabaseId) -> bool {
         map.databases.get(&id).is_some_and(|database| database.slots.shards().contains(&self.id))
     }

@@ -1,15 +1,15 @@
-//! Keyspace notifications, and what scripts publish: both leave the engine as effects and become messages on channels.
+//! Publishes keyspace notifications and scripts' messages, both of which the engine returns as effects.
 //!
-//! The replica that has proposed an entry publishes the entry's messages, in their order, so each is published once. They
-//! are published before the replies are handed out, as in Redis; an entry whose leader has gone before it was applied has
-//! none: messages are delivered at most once.
+//! Only the replica that proposed an entry publishes its messages, in order, so none is published twice. As in Redis,
+//! they are published before the replies are sent. If the leader fails before it applies an entry, its messages are
+//! lost: delivery is at most once.
 
 use bytes::Bytes;
 
 use meridian_engine::{Effect, KeyAt, events};
-use meridian_router::pubsub::{Hub, Message, ChannelSpace};
+use meridian_router::pubsub::{ChannelSpace, Hub, Message};
 
-/// Publishes the messages of scripts among the effects, and the events.
+/// Publishes the keyspace events and script messages among `effects`.
 pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
     for effect in effects {
         match effect {

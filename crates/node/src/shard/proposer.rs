@@ -1,10 +1,11 @@
-//! Packs what has gathered in a shard's queue into log entries.
+//! Packs the batches in a shard's queue into log entries, and proposes them.
 //!
-//! Batching follows the load: with nothing in flight a command is proposed at once; otherwise the queue gathers until it
-//! is worth an entry or an entry completes (Nagle's rule). Where entries take long, the next one leaves sooner ([`pacing`]).
+//! Batching adapts to the load. With no entry in flight, a command is proposed at once. Otherwise the queue
+//! accumulates until it is worth an entry or an entry completes (Nagle's algorithm). If commit latency is high, the
+//! next entry is proposed without waiting for that ([`pacing`]).
 //!
-//! When an entry completes, the queue may wait a moment for those who were answered ([`linger`]). The command of a client that is
-//! alone is proposed by the task that brings it.
+//! When an entry completes, the queue may wait briefly for the next commands of the clients that it answered
+//! ([`linger`]). A lone client's command is proposed directly by the task that submits it.
 
 mod linger;
 mod pacing;
@@ -28,7 +29,7 @@ use meridian_engine::{
 use meridian_raft::{Group, ProposeError, Reply};
 use meridian_router::{
     limits::{ENTRY_BYTES, ENTRY_ROOM, PART_BYTES},
-    local::{Batch, Outcome, OutcomeSink, BatchTicket},
+    local::{Batch, BatchTicket, Outcome, OutcomeSink},
     pubsub::Hub,
 };
 use meridian_rt::{
@@ -51,25 +52,26 @@ use super::{
 };
 use crate::shard::notifications;
 
-/// With an entry in flight, so many commands or bytes are worth the next one. With 32 commands, pipelines of clients that go to
-/// the leaders themselves take a seventh more processor time; with 256, those through one process take a sixteenth more.
+/// While an entry is in flight, this many commands or bytes justify another one. With 32 commands, pipelining clients
+/// that connect directly to the leaders cost a seventh more CPU time; with 256, those that go through one process cost
+/// a sixteenth more.
 const COMMANDS_WORTH_AN_ENTRY: usize = 128;
 const BYTES_WORTH_AN_ENTRY: usize = 64 << 10;
-/// An entry is closed when it holds so many bytes; one larger batch still makes one entry.
+/// The target size of an entry. A single larger batch still forms one entry.
 const ENTRY_TARGET_BYTES: usize = 1 << 20;
-/// Keys that are to go for want of memory share an entry with commands if they have no more bytes than this.
+/// Evictions share an entry with commands if their keys total at most this many bytes.
 const VICTIMS_BESIDE_COMMANDS: usize = ENTRY_ROOM / 2;
 
-// An entry that the log does not take would stop every replica that comes to lead.
+// An entry that the log refuses would stop each replica in turn as it becomes leader.
 const _: () = assert!(ENTRY_BYTES <= meridian_storage::ENTRY_BYTES_MAX, "the log takes every entry");
 const _: () = assert!(PART_BYTES + ENTRY_ROOM <= ENTRY_BYTES, "the largest part makes an entry");
-/// The queue refuses more than this.
+/// Backpressure: the queue refuses batches while it holds more bytes than this.
 const QUEUE_BYTES_MAX: usize = 128 << 20;
-/// What falls due is reclaimed together, so many milliseconds after the first of it: where keys expire all the time, an entry
-/// for every few of them would take more than all else. Nobody sees a key after its time. 10 and 40 ms make no clear
-/// difference to memory or latency.
+/// Expired keys are reclaimed in batches, this many milliseconds after the first one expires. With keys expiring
+/// constantly, an entry for every few of them would cost more than all other work. Clients never see an expired key
+/// either way. 10 and 40 ms make no clear difference to memory or latency.
 const EXPIRY_BATCH_DELAY_MS: u64 = 20;
-/// A replica that does not lead, or not safely, looks so often whether it has come to lead and must tick.
+/// How often a replica that cannot propose checks whether it has become leader and must propose a tick.
 const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -82,32 +84,32 @@ pub(super) struct Proposer {
 #[derive(Debug)]
 struct ProposalQueue {
     waiting: Mutex<QueuedBatches>,
-    /// Whoever proposes has it, so that the log gets everything in the order in which it was taken.
+    /// Held while draining and proposing, so that batches enter the log in queue order.
     turn: Mutex<()>,
     in_flight: AtomicUsize,
-    /// A tick is proposed and not yet applied.
+    /// Whether a tick (an empty entry that advances the shard's time) is in flight.
     ticking: AtomicBool,
-    /// When the last tick came to nothing. The key is due all the same, and nobody is to be asked again at once.
+    /// When the last tick failed. Delays the retry, which would otherwise be immediate because the key is still due.
     tick_refused: Mutex<Option<clock::Instant>>,
-    /// There is something to propose, or an entry has completed.
+    /// Signalled when there is something to propose, or an entry has completed.
     wakeup: Notify,
-    /// Chooses what goes when there is no room.
+    /// Chooses the keys to evict.
     evictor: Mutex<Evictors>,
     /// Where keyspace events are published.
     hub: Arc<Hub>,
-    /// That of the entries it makes.
+    /// The format of the proposed entries.
     format: WrittenFormat,
     times: WriteTimes,
 }
 
-/// What the parts of writes have taken that were proposed here.
+/// The latencies of the stages of writes proposed on this replica.
 #[derive(Debug, Default)]
 pub(super) struct WriteTimes {
-    /// Until their entry was proposed, from the first of its commands on.
+    /// From the arrival of an entry's first command to its proposal.
     pub(super) queue: Times,
-    /// Until the entry was on the disks of a majority.
+    /// From the proposal until a quorum has the entry on disk.
     pub(super) majority: Times,
-    /// Until it was applied then.
+    /// The time taken to apply the entry.
     pub(super) apply: Times,
 }
 
@@ -116,32 +118,33 @@ struct QueuedBatches {
     batches: VecDeque<Batch>,
     commands: usize,
     bytes: usize,
-    /// Since when the first of them waits.
+    /// When the oldest batch started waiting.
     since: Option<clock::Instant>,
     /// The sampled writes among the batches, each with its open `queue` span.
     traced: Vec<(SampledWrite, tracing::Span)>,
-    /// How many of them read with scripts.
+    /// How many of the batches are reads with scripts.
     scripts: usize,
-    /// The first of them had to wait for an entry of its own, and for nothing else.
+    /// Whether the first batch was held back only because it could not share the previous entry. It then need not wait
+    /// any longer.
     held_back: bool,
-    /// Who is waited for after an entry has completed.
+    /// Decides whether to wait for more commands after an entry completes.
     linger: Linger,
-    /// How far apart entries are while others are in flight, and when the last one left.
+    /// The spacing of entries while others are in flight, and when the last one was proposed.
     pacer: EntryPacer,
     left_at: Option<clock::Instant>,
-    /// Nothing is proposed meanwhile.
+    /// While this is active, no batch is proposed.
     hold: Option<WriteHold>,
-    /// How often that was wanted.
+    /// The number of holds so far, used to identify them.
     holds: u64,
     closed: bool,
 }
 
-/// See [`Proposer::hold`].
+/// A pause of writes, started by [`Proposer::hold`].
 #[derive(Debug)]
 struct WriteHold {
     number: u64,
     until: clock::Instant,
-    /// Told once everything is applied that was proposed before; false if that failed.
+    /// Receives `true` once all earlier proposals are applied, or `false` on failure.
     begun: Option<oneshot::Sender<bool>>,
 }
 
@@ -159,7 +162,7 @@ impl QueuedBatches {
         self.commands >= COMMANDS_WORTH_AN_ENTRY || self.bytes >= BYTES_WORTH_AN_ENTRY
     }
 
-    /// When the next entry may leave, however little is in it, while others are in flight.
+    /// When the next entry may be proposed, however small, while others are in flight.
     fn paced_until(&self) -> Option<clock::Instant> {
         Some(self.left_at? + self.pacer.distance()?)
     }
@@ -194,7 +197,8 @@ impl Proposer {
         Proposer { queue, state, group }
     }
 
-    /// Queues a batch; gives it back if the queue is full, or the node does not write its commands yet.
+    /// Queues a batch. Returns it if the queue is full or closed, or its commands need a format that this node does
+    /// not write yet.
     pub(super) fn push(&self, batch: Batch) -> Result<(), Batch> {
         self.queue.add(batch)?;
         if !self.propose_alone() {
@@ -203,13 +207,15 @@ impl Proposer {
         Ok(())
     }
 
-    /// Proposes what waits without the queue's task, if nothing is in flight. Whether nothing is left to do.
+    /// Fast path: proposes the queued batches on the caller's task, if no entry is in flight. Returns whether nothing
+    /// is left for the queue's task.
     fn propose_alone(&self) -> bool {
         let queue = &self.queue;
         if queue.in_flight.load(Ordering::Acquire) > 0 || !self.state.clock().is_known() {
             return false;
         }
-        // The caller holds the lock of its link, and must not wait for the engine to choose keys to evict.
+        // The caller holds its link's lock and must not wait for the engine, so evictions are left to the queue's
+        // task.
         let admitted = self.state.fairness().admitted();
         if self.state.is_over_limit() || self.state.is_node_over_limit() {
             return false;
@@ -220,9 +226,9 @@ impl Proposer {
         !queue.waiting.lock().is_waited_for()
     }
 
-    /// Holds back what waits and what comes, for so long at most. `None` if somebody does already.
+    /// Pauses queued and new batches for up to `at_most`. `None` if a hold is already active or the queue is closed.
     ///
-    /// The receiver is told when everything is applied here that was proposed before; false if that failed.
+    /// The receiver gets `true` once all earlier proposals are applied on this replica, or `false` on failure.
     pub(super) fn hold(
         self: &Arc<Self>,
         at_most: Duration,
@@ -240,12 +246,12 @@ impl Proposer {
         Some((WriteHoldGuard { proposer: Arc::clone(self), number }, is_held))
     }
 
-    /// What the parts of writes have taken.
+    /// The latencies of the stages of writes.
     pub(super) fn times(&self) -> &WriteTimes {
         &self.queue.times
     }
 
-    /// Hands out an outcome once an entry is applied whose time is not before now.
+    /// Delivers `outcome` once an entry with the current time or a later one is applied.
     pub(super) fn answer_after_next(&self, ticket: BatchTicket, outcome: Outcome) {
         let held = Arc::new(DeferredOutcome(Mutex::new(Some((ticket, outcome)))));
         let nothing = Batch {
@@ -265,7 +271,7 @@ impl Proposer {
     }
 }
 
-/// Commands that are held back, until this is dropped or their time is over.
+/// Keeps writes paused until it is dropped or the hold times out.
 #[derive(Debug)]
 pub(super) struct WriteHoldGuard {
     proposer: Arc<Proposer>,
@@ -273,7 +279,7 @@ pub(super) struct WriteHoldGuard {
 }
 
 impl WriteHoldGuard {
-    /// Lets them go on. Whether all were held back until now.
+    /// Resumes writes. Returns whether the hold was still active, so that no batch got through.
     pub(super) fn release(&self) -> bool {
         let queue = &self.proposer.queue;
         let mut waiting = queue.waiting.lock();
@@ -313,8 +319,8 @@ impl Drop for Proposer {
             waiting.closed = true;
             mem::take(&mut waiting.batches)
         };
-        // A link may drop the last handle of the shard while it holds the lock that its answers take. Without a runtime,
-        // nobody is left to tell.
+        // Complete the tickets on another task: a link may drop the last handle to the shard while it holds the lock
+        // that completions take. Without a runtime, no caller is left to notify.
         if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !batches.is_empty()) {
             runtime.spawn(async move {
                 for batch in batches {
@@ -332,13 +338,13 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
         let Some(queue) = queue.upgrade() else { return };
         let wake = tokio::select! {
             biased;
-            () = queue.wakeup.notified() => WakeReason::Stirred,
+            () = queue.wakeup.notified() => WakeReason::QueueChanged,
             () = state.due_moved() => WakeReason::DueMoved,
-            // The sender lives in the state.
-            Ok(()) = pressure.changed() => WakeReason::Pressed,
-            () = sleep_until(queue.gathered_at()) => WakeReason::Stirred,
+            // The state keeps the sender alive.
+            Ok(()) = pressure.changed() => WakeReason::MemoryPressure,
+            () = sleep_until(queue.gathered_at()) => WakeReason::QueueChanged,
             () = sleep_until(tick_due(&queue, &state, &group)) => WakeReason::Due,
-            // Then other things are due.
+            // Learning the cluster time changes when keys are due.
             () = state.clock().node().known(), if !state.clock().is_known() => WakeReason::DueMoved,
         };
         if !state.clock().is_known() {
@@ -346,47 +352,47 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
         }
         let _turn = queue.turn.lock();
         match wake {
-            WakeReason::Stirred => {
+            WakeReason::QueueChanged => {
                 while let Some(drained) = queue.drain() {
                     propose(&queue, &state, &group, drained);
                 }
                 if let Some(begun) = queue.begin_hold() {
-                    propose_mark(&queue, &state, &group, begun);
+                    propose_barrier(&queue, &state, &group, begun);
                 }
                 if queue.waiting.lock().closed {
                     return;
                 }
             }
-            WakeReason::DueMoved | WakeReason::Pressed => {}
+            WakeReason::DueMoved | WakeReason::MemoryPressure => {}
             WakeReason::Due => {
-                tracing::trace!(%shard, "proposing a tick: something falls due");
+                tracing::trace!(%shard, "proposing a tick: an expiry is due");
                 propose_tick(&queue, &state, &group);
             }
         }
-        relieve(&queue, &state, &group);
+        evict_if_needed(&queue, &state, &group);
     }
 }
 
-/// Waits until the shard's time is known, as long as this node leads: nothing may be done to keys that may have expired while
-/// all replicas were down.
+/// Waits until the shard's time is known, or this node does not lead. Until then no command may touch keys, which may
+/// have expired while all replicas were down.
 async fn learn_time(node: NodeId, state: &ShardState, group: &Group) {
     let mut leadership = group.leadership();
     tokio::select! {
         () = state.clock().node().known_in_time() => {}
-        // Ends too when the replica is closed.
+        // Also ends when the replica is closed.
         _ = leadership.wait_for(|now| now.leader != Some(node)) => {}
     }
 }
 
 enum WakeReason {
-    Stirred,
+    QueueChanged,
     DueMoved,
-    Pressed,
+    MemoryPressure,
     Due,
 }
 
-/// When a tick has to be proposed so that what falls due is reclaimed, and who waits for time to pass is served; never while
-/// another is under way.
+/// When to propose a tick, to reclaim expired keys and to serve blocked clients that wait for time to pass. `None` if
+/// nothing is due or a tick is in flight.
 fn tick_due(queue: &ProposalQueue, state: &ShardState, group: &Group) -> Option<clock::Instant> {
     if queue.ticking.load(Ordering::Acquire) {
         return None;
@@ -419,22 +425,22 @@ fn propose_tick(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
     );
 }
 
-/// Proposes an entry that does nothing, and tells when it is applied.
-fn propose_mark(queue: &ProposalQueue, state: &ShardState, group: &Group, applied: oneshot::Sender<bool>) {
+/// Proposes an empty entry as a barrier, and reports through `applied` whether it was applied.
+fn propose_barrier(queue: &ProposalQueue, state: &ShardState, group: &Group, applied: oneshot::Sender<bool>) {
     let entry = own_entry(queue.format.get(), state).finish();
     let hub = Arc::clone(&queue.hub);
     group.propose(
         entry,
         Box::new(move |result| {
             let is_applied = result.map(|reply| announce(&hub, reply)).is_ok();
-            // Whoever waited may have given up.
+            // The receiver may have been dropped.
             let _ = applied.send(is_applied);
         }),
     );
 }
 
-/// Makes room without waiting for a command, unless that is under way.
-fn relieve(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
+/// Proposes evictions without waiting for a client command, unless some are in flight.
+fn evict_if_needed(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
     if !state.is_limited() || !group.can_propose() || !queue.evictor.lock().is_idle() {
         return;
     }
@@ -444,7 +450,7 @@ fn relieve(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
     }
 }
 
-/// Proposes an entry that only makes room.
+/// Proposes an entry that contains only evictions.
 fn propose_evictions(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group, evictions: Evictions) {
     let mut builder = own_entry(queue.format.get(), state);
     evictions.begin(&mut builder);
@@ -467,7 +473,8 @@ async fn sleep_until(due: Option<clock::Instant>) {
     }
 }
 
-/// Begins an entry without commands of clients. It forgives no overrun: its maker has not looked at the memory limits.
+/// Starts an entry without client commands. It forgives no overrun, because its caller has not checked the memory
+/// limits.
 pub(super) fn own_entry(format: Format, state: &ShardState) -> entry::Builder {
     let mut builder = entry::Builder::with_format(format, header(state));
     builder.admit(0);
@@ -479,7 +486,8 @@ fn header(state: &ShardState) -> Header {
 }
 
 impl ProposalQueue {
-    /// Takes in a batch; gives it back if the queue is full, or the node does not write its commands yet.
+    /// Queues a batch. Returns it if the queue is full or closed, or its commands need a format that this node does
+    /// not write yet.
     fn add(&self, batch: Batch) -> Result<(), Batch> {
         let mut waiting = self.waiting.lock();
         if waiting.bytes > QUEUE_BYTES_MAX || waiting.closed || self.is_too_early(&batch) {
@@ -495,13 +503,14 @@ impl ProposalQueue {
         Ok(())
     }
 
-    /// Whether a batch has commands of a format that this node is about to write: its proxy has heard of it a moment earlier.
+    /// Whether a batch needs a format that this node does not write yet, because its proxy learned of the upgrade
+    /// slightly earlier.
     fn is_too_early(&self, batch: &Batch) -> bool {
         let written = self.format.get();
         written < Format::NEWEST && Format(wire::format(&batch.commands).into()) > written
     }
 
-    /// Takes what makes the next entry, if it is time for one.
+    /// Takes the batches for the next entry, if it is time to propose one.
     fn drain(&self) -> Option<Vec<Batch>> {
         let in_flight = self.in_flight.load(Ordering::Acquire);
         if in_flight >= ENTRIES_IN_FLIGHT_MAX {
@@ -549,7 +558,7 @@ impl ProposalQueue {
                 break;
             }
         }
-        // What is left waits for another entry from now on.
+        // Restart the queue time for the remaining batches.
         waiting.since = (!waiting.batches.is_empty()).then(clock::Instant::now);
         Some(taken)
     }
@@ -565,12 +574,12 @@ impl ProposalQueue {
         writes
     }
 
-    /// Who is to be told that nothing is proposed any more, if nobody was yet.
+    /// Takes the sender of a hold whose barrier entry has not been proposed yet.
     fn begin_hold(&self) -> Option<oneshot::Sender<bool>> {
         self.waiting.lock().hold.as_mut()?.begun.take()
     }
 
-    /// When what waits is proposed even if nothing is added.
+    /// When the queued batches are proposed even if no more arrive.
     fn gathered_at(&self) -> Option<clock::Instant> {
         let waiting = self.waiting.lock();
         if let Some(hold) = waiting.hold.as_ref().filter(|_| waiting.is_held()) {
@@ -583,7 +592,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Keys that were to go are gone, or will not go: there may be more to do.
+    /// Records that the eviction of `victims` was applied or has failed, and wakes the queue's task to check for more.
     fn settled(&self, victims: Vec<Victim>) {
         if !victims.is_empty() {
             self.evictor.lock().settled(victims);
@@ -591,7 +600,7 @@ impl ProposalQueue {
         }
     }
 
-    /// An entry is applied, or has failed. `is_limited`: there may be more to evict now.
+    /// Records that an entry was applied or has failed. `is_limited` means that there may now be more to evict.
     fn completed(&self, commands: usize, took: Duration, is_applied: bool, is_limited: bool) {
         let now = clock::Instant::now();
         let mut waiting = self.waiting.lock();
@@ -600,7 +609,7 @@ impl ProposalQueue {
         }
         let expected = commands + waiting.commands;
         waiting.linger.begin(expected, took, now);
-        // Under the lock: whoever adds something either is seen here, or sees that nothing is in flight.
+        // Under the lock, so that a concurrent `push` either is seen here or sees the lower in-flight count.
         self.in_flight.fetch_sub(1, Ordering::AcqRel);
         let is_waited_for = waiting.is_waited_for();
         drop(waiting);
@@ -612,7 +621,8 @@ impl ProposalQueue {
 
 fn propose(queue: &Arc<ProposalQueue>, state: &Arc<ShardState>, group: &Group, batches: Vec<Batch>) {
     let commands = batches.iter().map(|batch| batch.count as usize).sum();
-    // Before the memory is looked at: an overrun is forgiven only by an entry that knows its result.
+    // Read before checking memory: an entry may forgive an overrun only if its evictions account for that overrun's
+    // effect.
     let admitted = state.fairness().admitted();
     let mut evictions = Evictions::of(state, &mut queue.evictor.lock(), commands);
     if evictions.key_bytes() > VICTIMS_BESIDE_COMMANDS {
@@ -662,7 +672,7 @@ fn propose_with(
         builder.finish(),
         Box::new(move |result| {
             let took = proposed_at.elapsed();
-            // The next entry may leave before the replies of this one are handed out.
+            // Release the next entry first, so that it need not wait until this one's replies are delivered.
             state.fairness().end_entry();
             queue.settled(evictions.victims);
             queue.completed(commands, took, result.is_ok(), state.is_limited());
@@ -684,15 +694,15 @@ fn propose_with(
     );
 }
 
-/// Publishes the events of an entry, and answers what it did.
+/// Publishes the notifications of an applied entry, and returns its result.
 fn announce(hub: &Hub, reply: Reply) -> AppliedEntry {
     let applied = reply.downcast::<AppliedEntry>().expect("a shard's state machine replies with what it did");
     notifications::publish(hub, &applied.effects);
     *applied
 }
 
-/// Tells every batch what became of its section; those of the leader itself stand before them. How long the entry took to be
-/// applied, if it was.
+/// Completes each batch's ticket with the outcome of its section, skipping the leader's `own_sections` at the start.
+/// Returns how long the entry took to apply, if it was applied.
 fn answer(
     hub: &Hub,
     tickets: Vec<BatchTicket>,

@@ -1,13 +1,15 @@
-//! Scripts that only read: those that need a place in the log, and the end of those that nobody waits for.
+//! Runs read-only scripts that need a position in the log, and kills running scripts when the leader loses its lease.
 //!
-//! A script that follows a write of its client has to see that write and no later one, so it needs a place between them.
-//! Only its place goes through the log: the entry says which scripts become known, and the leader runs the script once it has
-//! applied the entry, before it applies the next. No other replica runs it, nor does anybody who replays the log.
+//! A script that follows a write of its client must see that write and no later one, so it needs a position between
+//! them. Only a placeholder goes through the log: the entry registers any new scripts, and the leader runs the script
+//! after applying that entry and before applying the next. It runs on no other replica, and not in a replay of the
+//! log.
 //!
-//! The script does not run in the middle of its entry. What the entry's own scripts do depends on which ran before them (see
-//! `Batch` of `meridian_script`), and must be the same on replicas that do not run this one. So it sees all of its entry, and
-//! an entry ends where a client goes on whose script is in it ([`ScriptLanes`]). Commands of other clients may share the entry:
-//! they and the script are under way together, and nobody can tell which comes first.
+//! The script does not run in the middle of its entry. The behaviour of the entry's own scripts depends on which
+//! scripts ran before them (see `Batch` of `meridian_script`), and must be the same on replicas that do not run this
+//! one. So the script sees the whole entry, and an entry ends before the next command of a client whose script it
+//! contains ([`ScriptLanes`]). Other clients' commands may share the entry: they are concurrent with the script, so
+//! either order is valid.
 
 use std::{
     collections::BTreeMap,
@@ -39,26 +41,26 @@ use super::{
     tracking::{FAILED_LEASE_POLLS_MAX, LEASE_POLL_INTERVAL},
 };
 
-/// Time and reply bytes of one database's reads behind one entry. Its further reads are deferred.
+/// The time and reply bytes that one database's reads may use after one entry. Its further reads are deferred.
 const ENTRY_READ_TIME_MAX: Duration = Duration::from_millis(50);
 const ENTRY_REPLY_BYTES_MAX: usize = 8 << 20;
 
-/// The scripts that this replica runs outside the log, and those that it will.
+/// The read-only scripts that this replica runs outside the log, or is scheduled to run.
 #[derive(Debug)]
 pub(super) struct ReadOnlyScripts {
     running: Arc<RunningScripts>,
-    /// Told whenever something begins that may take long.
+    /// Signalled whenever a possibly long read starts.
     begun: watch::Sender<()>,
-    /// What is to be read when an entry is applied, by the seed of the entry.
+    /// The reads to execute when an entry is applied, keyed by the entry's random seed.
     placed: Mutex<BTreeMap<u64, Vec<ScriptRead>>>,
-    /// How many entries these are: mostly none.
+    /// The size of `placed`, usually 0, so that applying an entry needs no lock to check it.
     entries: AtomicUsize,
 }
 
-/// Reads with scripts among them that have their place in an entry.
+/// A batch of reads with scripts that has a placeholder in an entry.
 #[derive(Debug)]
 pub(super) struct ScriptRead {
-    /// The section of the entry that stands for them.
+    /// The position of the placeholder section in the entry.
     section: usize,
     database: DatabaseId,
     count: u32,
@@ -72,12 +74,13 @@ impl ReadOnlyScripts {
         ReadOnlyScripts { running, begun, placed: Mutex::default(), entries: AtomicUsize::new(0) }
     }
 
-    /// Those that run. They can be ended while others wait for the replica's state.
+    /// The running scripts. They can be killed without taking the engine lock.
     pub(super) fn running(&self) -> &Arc<RunningScripts> {
         &self.running
     }
 
-    /// Reads what may take long. `None` if all that ran was given up meanwhile: what was read does not count.
+    /// Runs a possibly long read. Returns `None` if the running scripts were aborted meanwhile, which invalidates the
+    /// result.
     pub(super) fn unless_given_up<R>(&self, read: impl FnOnce() -> R) -> Option<R> {
         let before = self.running.given_up();
         self.begun.send_replace(());
@@ -85,13 +88,13 @@ impl ReadOnlyScripts {
         (self.running.given_up() == before).then_some(read)
     }
 
-    /// Has the reads executed when the entry with that seed is applied.
+    /// Schedules `reads` to run when the entry with `seed` is applied.
     pub(super) fn place(&self, seed: u64, reads: Vec<ScriptRead>) {
         self.placed.lock().insert(seed, reads);
         self.entries.fetch_add(1, Ordering::Release);
     }
 
-    /// The reads of an entry that is not applied here, or was before, are not executed.
+    /// Cancels any reads still scheduled for an entry whose proposal has completed or failed.
     pub(super) fn forget(&self, seed: u64) {
         if self.placed.lock().remove(&seed).is_some() {
             self.entries.fetch_sub(1, Ordering::Release);
@@ -108,7 +111,7 @@ impl ReadOnlyScripts {
         Some(reads)
     }
 
-    /// Executes the reads of an entry on the state that it has left, and notes their replies with what the entry did.
+    /// Executes an entry's reads on the state after that entry, and adds their replies to `applied`.
     pub(super) fn read(
         &self,
         state: &ReplicatedState,
@@ -118,7 +121,7 @@ impl ReadOnlyScripts {
     ) {
         let mut spent: BTreeMap<DatabaseId, (Duration, usize)> = BTreeMap::new();
         for ScriptRead { section, database, count, commands, may_defer } in reads {
-            // Whatever else became of the section is true of the reads as well.
+            // Any other outcome of the placeholder section is also the outcome of the reads.
             let Some(SectionResult::Done(learned)) = applied.sections.get(section) else { continue };
             let (took, replied) = spent.entry(database).or_default();
             let has_had_its_share = *took > ENTRY_READ_TIME_MAX || *replied > ENTRY_REPLY_BYTES_MAX;
@@ -129,7 +132,7 @@ impl ReadOnlyScripts {
                 continue;
             }
             let (mut replies, begun) = (Vec::new(), Instant::now());
-            // The log has let them in.
+            // The slot version was already checked when the placeholder was applied.
             let read = |mode| state.read(database, 0, Moment::LastEntry, mode, &commands, &mut replies);
             let read = AssertUnwindSafe(|| fairness.read(database, may_defer, read));
             let read = self.unless_given_up(|| catch_unwind(read));
@@ -142,9 +145,10 @@ impl ReadOnlyScripts {
                 }
                 Some(Ok(Err(ReadError::Long))) => all_deferred(count),
                 Some(Ok(Err(_))) => Outcome::Malformed,
-                // It has changed nothing, so it need not end the replica, and after it those of the next leaders.
+                // The script changed nothing, so its panic need not stop this replica, and then each next leader on a
+                // retry.
                 Some(Err(_)) => {
-                    tracing::error!("a script that only reads has met a bug, see the message above");
+                    tracing::error!("a read-only script has hit a bug, see the panic message above");
                     Outcome::Malformed
                 }
                 None => Outcome::NotLeader(None),
@@ -154,13 +158,13 @@ impl ReadOnlyScripts {
     }
 }
 
-/// Whether a batch only reads, with scripts or transactions.
+/// Whether a batch is read-only and contains scripts or transactions.
 pub(super) fn is_script_read(batch: &Batch) -> bool {
     batch.session == 0 && runs_on_leader_alone(&batch.commands)
 }
 
-/// Leaves of the batches that only the leader executes what stands in the log for them; returns the batches' commands.
-/// `own_sections` stand before them in their entry.
+/// Replaces the commands of batches that only the leader executes by their placeholders, and returns the original
+/// commands. `own_sections` is the number of sections that precede the batches in the entry.
 pub(super) fn take_out(batches: &mut [Batch], own_sections: usize) -> Vec<ScriptRead> {
     let mut reads = Vec::new();
     for (batch, section) in batches.iter_mut().zip(own_sections..).filter(|(batch, _)| is_script_read(batch))
@@ -174,7 +178,7 @@ pub(super) fn take_out(batches: &mut [Batch], own_sections: usize) -> Vec<Script
     reads
 }
 
-/// The connections whose scripts are in an entry that is being filled.
+/// The connections (lanes) with a read-only script in the entry being built.
 #[derive(Debug, Default)]
 pub(super) struct ScriptLanes(Vec<u32>);
 
@@ -183,17 +187,17 @@ impl ScriptLanes {
         self.0.push(batch.lane);
     }
 
-    /// Whether a batch has to go into a later entry, because a script that was sent before it must not see what it does. Of
-    /// what has no lane nobody knows whose it is.
+    /// Whether a batch must go into a later entry, because a script sent before it must not see its effects. A batch
+    /// without a lane (0) may belong to any connection.
     pub(super) fn hold_back(&self, next: &Batch) -> bool {
         let may_be_same = |lane: &u32| *lane == 0 || next.lane == 0 || *lane == next.lane;
-        // Scripts do not see each other.
+        // Read-only scripts have no effects on each other.
         self.0.iter().any(may_be_same) && !is_script_read(next)
     }
 }
 
-/// Ends what runs outside the log of a replica that does not lead, or has not been sure to for a while: its replies do not
-/// count, nobody else can end it, and what the new leader sends waits behind it.
+/// Kills the read-only scripts of a replica that has been without a leader's lease for a while. Their replies would be
+/// discarded, nothing else can kill them, and they block the entries from the new leader.
 pub(super) async fn end_without_lease(shard: Weak<Shard>) {
     let Some(mut begun) = shard.upgrade().map(|shard| shard.state.scripts().begun.subscribe()) else {
         return;
@@ -209,7 +213,7 @@ pub(super) async fn end_without_lease(shard: Weak<Shard>) {
             }
             doubts = if shard.group.can_read() { 0 } else { doubts + 1 };
             if doubts >= FAILED_LEASE_POLLS_MAX {
-                tracing::info!(shard = %shard.id, "scripts are ended: this node no longer leads, or is cut off");
+                tracing::info!(shard = %shard.id, "killing read-only scripts: this node no longer leads, or is partitioned");
                 running.give_up();
             }
         }
@@ -221,7 +225,7 @@ mod tests {
     use meridian_command::{EngineCommand, Protocol, wire};
     use meridian_engine::entry::{Builder, Header, SectionHead};
     use meridian_raft::StateMachine;
-    use meridian_router::local::{OutcomeSink, BatchTicket};
+    use meridian_router::local::{BatchTicket, OutcomeSink};
     use meridian_topology::ShardId;
 
     use super::*;
@@ -259,7 +263,7 @@ mod tests {
         batch(0, lane, EngineCommand::EvalRo, &[b"0-16383", text, b"0"])
     }
 
-    /// An entry of batches with that seed, and what is to be read behind it.
+    /// Builds an entry with `seed` from `batches`. Also returns the reads to execute after it.
     fn entry(seed: u64, mut batches: Vec<Batch>) -> (Bytes, Vec<ScriptRead>) {
         let reads = take_out(&mut batches, 0);
         let mut builder = Builder::new(Header { time_ms: 1, seed });
@@ -293,7 +297,7 @@ mod tests {
             assert_eq!(apply(replica, 2, &second), []);
         }
         assert_eq!(leader.digest(), follower.digest());
-        // It ran once, where it was to.
+        // The script ran once, and only on the leader.
         let calls =
             |state: &ShardState| state.stats().script_calls.values().map(|count| count.calls).sum::<u64>();
         assert_eq!((calls(&leader), calls(&follower)), (1, 0));

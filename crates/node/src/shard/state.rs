@@ -1,4 +1,4 @@
-//! The applied state of a replica: the engine behind a lock, as Raft's state machine.
+//! Implements a replica's Raft state machine: the engine behind a lock.
 
 use std::{
     collections::BTreeSet,
@@ -13,11 +13,12 @@ use std::{
 use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
-    Allowance, ExportChunk, ExportLost, ExportHandle, Effect, ExpectedCost, Engine, Evictor, LateReply, ReadOutcome, MemoryLimit,
-    Moment, Observer, ReadError, ReadMode, Restorer, SectionResult, Stats, Victim, entry,
+    Allowance, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost, LateReply,
+    MemoryLimit, Moment, Observer, ReadError, ReadMode, ReadOutcome, Restorer, SectionResult, Stats, Victim,
+    entry,
 };
 use meridian_raft::{Reply, SnapshotSource, StateMachine};
-use meridian_router::local::{Outcome, BatchTicket};
+use meridian_router::local::{BatchTicket, Outcome};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, Slot};
 use tokio::sync::Notify;
@@ -36,12 +37,12 @@ use super::{
 };
 use crate::health::clock::NodeClock;
 
-/// How many bytes of a snapshot are made under one hold of the lock.
+/// How many bytes of a snapshot are produced per acquisition of the lock.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
 /// An entry that takes longer is logged.
 const SLOW_ENTRY_THRESHOLD: Duration = Duration::from_secs(1);
-/// Nothing falls due.
+/// The value of `next_due_ms` when nothing is due to expire.
 const NEVER_DUE: u64 = u64::MAX;
 
 /// The state machine of one replica.
@@ -51,46 +52,46 @@ pub struct ShardState {
     shard: ShardId,
     hash_seed: u128,
     engine: EngineLock<ReplicatedState>,
-    /// Of the last entry that is applied: set before anybody is answered.
+    /// The index of the last applied entry. Set before any of its replies is sent.
     index: AtomicU64,
-    /// Another entry is applied.
+    /// Signalled when `index` advances.
     moved: Notify,
     next_due_ms: AtomicU64,
     due_moved: Notify,
     clock: ShardClock,
     memory: ReplicaMemory,
-    /// What data may take on the node; 0 is no limit.
+    /// The node's `maxmemory` in bytes; 0 means no limit.
     memory_limit: AtomicUsize,
-    /// Databases hold more than they may.
+    /// Whether any database exceeds its own memory limit.
     over_limit: AtomicBool,
-    /// The keys that the node's eviction policy may take: see [`Evictable`].
+    /// The keys that the node's eviction policy may evict, as an [`Evictable`].
     evictable: AtomicU8,
     fairness: Fairness,
     questions: LateReplyRequests,
     trackers: Trackers,
     scripts: ReadOnlyScripts,
-    /// How long entries have been applied, in nanoseconds.
+    /// The total time spent applying entries, in nanoseconds.
     busy_nanos: AtomicU64,
     freeing: Arc<LazyFreeCounters>,
     consistency: ReplicaConsistency,
 }
 
-/// The keys that an eviction policy may take.
+/// The keys that an eviction policy may evict.
 enum Evictable {
     None,
     Volatile,
     All,
 }
 
-/// What came of an attempt to read.
+/// The result of trying to read without blocking.
 pub(super) enum ReadAttempt {
-    /// What came of it.
+    /// The read was executed, with this result.
     Answered(Result<ReadOutcome, ReadError>),
-    /// An entry is being applied that takes long.
+    /// The engine is locked by a long entry.
     Busy,
-    /// It takes long itself.
+    /// The read itself would take long.
     Long,
-    /// A script becomes known by it, which happens in the log.
+    /// The read registers a new script, which must go through the log.
     Learns,
 }
 
@@ -101,7 +102,7 @@ pub(super) struct ReplicatedState {
 }
 
 impl ReplicatedState {
-    /// Answers reads that were planned with a version of the database's slots.
+    /// Executes reads that were routed with `slot_version`. Fails with `Elsewhere` if their slots have moved since.
     pub(super) fn read(
         &self,
         database: DatabaseId,
@@ -124,7 +125,7 @@ impl ReplicatedState {
 }
 
 impl ShardState {
-    /// An empty replica. All replicas of a cluster have the same seed.
+    /// Creates an empty replica. All replicas of a cluster have the same `hash_seed`.
     pub fn new(
         shard: ShardId,
         hash_seed: u128,
@@ -160,7 +161,7 @@ impl ShardState {
         state
     }
 
-    /// Answers reads, if that does not take long.
+    /// Executes reads on the calling thread, unless they would take long or have to wait.
     pub(super) fn read(
         &self,
         database: DatabaseId,
@@ -171,7 +172,8 @@ impl ShardState {
     ) -> ReadAttempt {
         let Some(state) = self.engine.read_soon() else { return ReadAttempt::Busy };
         if state.engine.effort(database, commands) > ExpectedCost::Short && blocking::has_threads() {
-            // Found out by the read itself, it would be too late: writes of the client may have followed it by then.
+            // Check for a new script up front: once the long read has started, the client's later writes may already
+            // have followed it.
             return if state.engine.has_new_script(database, commands) {
                 ReadAttempt::Learns
             } else {
@@ -188,13 +190,13 @@ impl ShardState {
         self.engine.write().engine.observe(Some(observer));
     }
 
-    /// A turn to read the state as it is now, on another thread.
+    /// A read guard on the current state for use on another thread, if the lock is available right now.
     pub(super) fn read_aside(&self) -> Option<OwnedReadGuard<ReplicatedState>> {
         self.engine.read_blocking()
     }
 
-    /// Hands the ticket the reply to a command whose client waits, once there is one; the outcome if there is one now.
-    /// `None` if somebody keeps the state for longer than a moment.
+    /// Registers `ticket` for the reply to a blocking command, or returns the outcome as `Err` if there is one
+    /// already. `None` if the engine lock is not available quickly.
     pub(super) fn await_reply_soon(
         &self,
         origin: CommandOrigin,
@@ -203,7 +205,7 @@ impl ShardState {
         Some(self.questions.put(&self.engine.read_soon()?.engine, origin, ticket))
     }
 
-    /// The same, however long it takes.
+    /// Like `await_reply_soon`, but waits for the engine lock.
     pub(super) fn await_reply(&self, origin: CommandOrigin, ticket: &BatchTicket) -> Result<(), Outcome> {
         self.questions.put(&self.engine.read().engine, origin, ticket)
     }
@@ -221,7 +223,7 @@ impl ShardState {
         self.index.load(Ordering::Acquire)
     }
 
-    /// The log is applied up to here.
+    /// Publishes `index` as the last applied index.
     fn arrive(&self, index: u64) {
         self.index.store(index, Ordering::Release);
         self.moved.notify_waiters();
@@ -238,27 +240,27 @@ impl ShardState {
         }
     }
 
-    /// Who asks for late replies.
+    /// The proxies' open requests for the replies to blocking commands.
     pub(super) fn questions(&self) -> &LateReplyRequests {
         &self.questions
     }
 
-    /// Looks at who waits and who asks, while nothing is applied.
+    /// Runs `look` on the open requests and the engine, while no entry can be applied.
     pub(super) fn with_waiters<R>(&self, look: impl FnOnce(&LateReplyRequests, &Engine) -> R) -> R {
         look(&self.questions, &self.engine.read().engine)
     }
 
-    /// Tells no tracker any more.
+    /// Ends the subscriptions of all trackers.
     pub(super) fn end_tracking(&self) {
         self.trackers.take().iter().for_each(|tracker| tracker.ended());
     }
 
-    /// Who is told what entries do to keys.
+    /// The subscribers to key changes, for client-side caching.
     pub(super) fn trackers(&self) -> &Trackers {
         &self.trackers
     }
 
-    /// The scripts that it runs outside the log.
+    /// The read-only scripts that this replica runs outside the log.
     pub(super) fn scripts(&self) -> &ReadOnlyScripts {
         &self.scripts
     }
@@ -306,17 +308,17 @@ impl ShardState {
         &self.clock
     }
 
-    /// What this replica takes, and all of the node.
+    /// The memory used by this replica, with access to the node's totals.
     pub(super) fn memory(&self) -> &ReplicaMemory {
         &self.memory
     }
 
-    /// What data may take on the node, if there is a limit.
+    /// The node's `maxmemory` in bytes, if set.
     pub(super) fn memory_limit(&self) -> Option<usize> {
         Some(self.memory_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
-    /// Whether the node holds too much, and nothing here may go. Takes no lock.
+    /// Whether the node exceeds `maxmemory` and this replica has no evictable keys. Takes no lock.
     pub(super) fn is_memory_full(&self) -> bool {
         let evictable = self.evictable.load(Ordering::Relaxed);
         self.is_node_over_limit()
@@ -329,7 +331,7 @@ impl ShardState {
         self.memory_limit().is_some_and(|limit| self.memory.node().bytes() > limit)
     }
 
-    /// The rests of databases that have kept the replica for long.
+    /// The cooldowns of databases after heavy work.
     pub(super) fn fairness(&self) -> &Fairness {
         &self.fairness
     }
@@ -354,7 +356,7 @@ impl ShardState {
         (victims, state.engine.memory_limit().policy)
     }
 
-    /// Whether databases hold more than they may.
+    /// Whether any database exceeds its own memory limit.
     pub(super) fn is_over_limit(&self) -> bool {
         self.over_limit.load(Ordering::Relaxed)
     }
@@ -364,12 +366,12 @@ impl ShardState {
         self.memory_limit().is_some() || self.is_over_limit()
     }
 
-    /// Looks at the state, which takes no time, while nothing is applied.
+    /// Runs `look` under the engine's read lock. It must be quick, since no entry is applied meanwhile.
     pub(super) fn with_engine<R>(&self, look: impl FnOnce(&Engine) -> R) -> R {
         look(&self.engine.read().engine)
     }
 
-    /// The same, unless a long command holds the engine.
+    /// Like `with_engine`, but returns `None` if a long command holds the engine.
     pub(super) fn try_with_engine<R>(&self, look: impl FnOnce(&Engine) -> R) -> Option<R> {
         Some(look(&self.engine.read_soon()?.engine))
     }
@@ -379,7 +381,7 @@ impl ShardState {
         self.freeing.counts()
     }
 
-    /// How long entries have been applied since the replica was opened.
+    /// The total time spent applying entries since the replica was opened.
     pub(super) fn busy(&self) -> Duration {
         Duration::from_nanos(self.busy_nanos.load(Ordering::Relaxed))
     }
@@ -398,12 +400,12 @@ impl ShardState {
         self.memory.set(engine.data_bytes(), keys, expiring, limit);
     }
 
-    /// When there is something to reclaim, in milliseconds since 1970.
+    /// When the next key expires or other timed work is due, in milliseconds since 1970.
     pub(super) fn next_due_ms(&self) -> Option<u64> {
         Some(self.next_due_ms.load(Ordering::Acquire)).filter(|at| *at != NEVER_DUE)
     }
 
-    /// Returns when there is something to reclaim earlier than there was.
+    /// Waits until `next_due_ms` moves to an earlier time.
     pub(super) async fn due_moved(&self) {
         self.due_moved.notified().await;
     }
@@ -426,15 +428,19 @@ impl StateMachine for ShardState {
             let _whole = self.engine.keep_whole();
             state.applied = index;
             let engine = &mut state.engine;
-            // Whoever is added from here on sees what this entry did when it reads.
+            // A tracker added after this point needs no invalidations for this entry: its reads already see the
+            // effects.
             engine.collect_effects(self.trackers.any());
             let applied = match engine.effort_of_entry(payload) {
                 ExpectedCost::Short => engine.apply(index, payload),
-                ExpectedCost::Script | ExpectedCost::Long => self.engine.take_long(|| engine.apply(index, payload)),
+                ExpectedCost::Script | ExpectedCost::Long => {
+                    self.engine.take_long(|| engine.apply(index, payload))
+                }
             };
             let applied = match applied {
                 Ok(applied) => applied,
-                // Every replica would have to skip it alike, and none can know that: stop before replicas differ.
+                // Skipping is safe only if every replica skips it, which none can know. Stop before the replicas
+                // diverge.
                 Err(error) => panic!("shard {}: entry {index} cannot be applied: {error}", self.shard),
             };
             self.consistency.applied(index, engine);
@@ -450,7 +456,7 @@ impl StateMachine for ShardState {
             let outcome = AppliedEntry { sections, read: Vec::new(), effects, took: Duration::ZERO };
             (outcome, applied.late, applied.garbage, state.engine.next_due_ms())
         };
-        // Before anybody is answered.
+        // Invalidations must go out before any reply.
         self.trackers.invalidate(&outcome.effects);
         self.freeing.free(garbage);
         self.hand_out(late);
@@ -470,7 +476,8 @@ impl StateMachine for ShardState {
         Box::new(outcome)
     }
 
-    /// Who blocks until time has passed is served by a tick, and waits that moment more.
+    /// A tick is not urgent. Blocked clients that wait for time to pass are served by it, and just wait slightly
+    /// longer.
     fn may_wait(&self, payload: &Bytes) -> bool {
         entry::is_tick(payload)
     }
@@ -508,15 +515,16 @@ impl StateMachine for ShardState {
             self.consistency.restored(&restored.engine);
             self.fairness.applied(index, None);
             let replaced = mem::replace(&mut *state, restored);
-            // Before anybody reads it.
+            // Publish the index before the lock is released and the new state can be read.
             self.arrive(index);
             replaced
         };
-        // Which keys differ nobody knows.
+        // It is unknown which keys the snapshot changed, so trackers must invalidate everything.
         self.end_tracking();
         // Freeing a large state takes a while and needs no lock.
         drop(replaced);
-        // Replies that the snapshot holds were not handed out.
+        // The snapshot may hold replies to blocked clients that were never delivered here, so proxies must request
+        // them again.
         self.questions.refuse_all();
         self.questions.note(&self.engine.read().engine);
         self.note_due(next_due);
@@ -524,7 +532,7 @@ impl StateMachine for ShardState {
     }
 }
 
-/// Walks the state as of the moment the snapshot began; the engine keeps it apart from later writes.
+/// Reads the state as of the start of the snapshot; the engine isolates it from later writes.
 struct EngineSnapshotSource {
     state: Arc<ShardState>,
 }
@@ -541,14 +549,14 @@ impl Drop for EngineSnapshotSource {
     }
 }
 
-/// What an entry did.
+/// The result of applying an entry.
 pub(super) struct AppliedEntry {
     /// The outcome of every section, in order.
     pub(super) sections: Vec<SectionResult>,
-    /// What became of reads that only this replica has executed, by the sections that stand for them.
+    /// The outcomes of reads that only this replica executed, each with the position of its placeholder section.
     pub(super) read: Vec<(usize, Outcome)>,
     pub(super) effects: Vec<Effect>,
-    /// How long that took.
+    /// How long applying took.
     pub(super) took: Duration,
 }
 

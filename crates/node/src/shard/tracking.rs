@@ -1,8 +1,9 @@
-//! Who hears which keys change: processes whose clients cache them.
+//! Notifies trackers of key changes. A tracker is a process whose clients use client-side caching.
 //!
-//! A tracker hears of every entry that this replica applies, whoever has proposed it. It is added while this node leads,
-//! and told that it hears no more as soon as this node does not, or has not been able to for a while: it then asks the
-//! new leader, and takes everything for changed. While there is no tracker the engine gathers nothing.
+//! A tracker is notified of every entry that this replica applies, regardless of which node proposed it. It can be
+//! added only while this node leads. Its subscription ends as soon as this node loses the leadership, or has been
+//! unable to confirm it for a while. The tracker then subscribes at the new leader and treats all keys as changed.
+//! Without trackers the engine collects no changes.
 
 use std::{
     sync::{Arc, Weak},
@@ -18,9 +19,10 @@ use tokio::sync::watch;
 
 use super::Shard;
 
-/// How often a leader that would do something in vain otherwise looks whether it still leads.
+/// How often a leader with trackers or running scripts checks that it still leads.
 pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// After so many looks in vain it is taken for cut off: others may have changed keys since.
+/// After this many consecutive failed checks the node assumes that it is partitioned, and that another leader may have
+/// changed keys.
 pub(super) const FAILED_LEASE_POLLS_MAX: u32 = 4;
 
 /// The trackers of a replica.
@@ -54,14 +56,15 @@ impl Trackers {
         *self.any.borrow()
     }
 
-    /// Takes all out. They have to be told, without the lock of the engine: they have locks of their own.
+    /// Removes and returns all trackers. The caller must notify them outside the engine lock, because they take locks
+    /// of their own.
     pub(super) fn take(&self) -> Vec<Arc<dyn Tracker>> {
         let mut all = self.all.lock();
         self.any.send_replace(false);
         std::mem::take(&mut *all)
     }
 
-    /// Tells all of them what an entry did.
+    /// Sends an entry's key changes to all trackers.
     pub(super) fn invalidate(&self, effects: &[Effect]) {
         if effects.is_empty() || !self.any() {
             return;
@@ -77,7 +80,7 @@ impl Trackers {
     }
 }
 
-/// What the commands of an entry did to keys, without those that did nothing.
+/// Groups an entry's key reads and changes by command, omitting commands that touched no keys.
 fn touched(effects: &[Effect]) -> Vec<TouchedKeys> {
     let mut all = Vec::new();
     let mut one = TouchedKeys::default();
@@ -106,10 +109,11 @@ fn touched(effects: &[Effect]) -> Vec<TouchedKeys> {
     all
 }
 
-/// Keys of different databases are told apart: without a command between them those of several may have expired.
+/// Starts a new group when the database changes: keys of several databases may expire with no command between them.
 fn note_database(all: &mut Vec<TouchedKeys>, one: &mut TouchedKeys, database: DatabaseId) {
     if one.database != database {
-        let next = TouchedKeys { session: one.session, sequence: one.sequence, database, ..TouchedKeys::default() };
+        let next =
+            TouchedKeys { session: one.session, sequence: one.sequence, database, ..TouchedKeys::default() };
         push(all, std::mem::replace(one, next));
     }
 }
@@ -122,7 +126,7 @@ fn push(all: &mut Vec<TouchedKeys>, mut one: TouchedKeys) {
     }
 }
 
-/// Ends the telling when the shard's replica no longer leads.
+/// Ends all subscriptions whenever the replica stops leading.
 pub(super) async fn while_leading(shard: Weak<Shard>) {
     let (mut leadership, mut any, node) = {
         let Some(shard) = shard.upgrade() else { return };
@@ -173,7 +177,13 @@ mod tests {
         let bytes = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
         let expected = [
             TouchedKeys { changed: bytes("old"), ..TouchedKeys::default() },
-            TouchedKeys { session: 7, sequence: 2, changed: bytes("a"), read: bytes("b"), ..TouchedKeys::default() },
+            TouchedKeys {
+                session: 7,
+                sequence: 2,
+                changed: bytes("a"),
+                read: bytes("b"),
+                ..TouchedKeys::default()
+            },
             TouchedKeys { session: 9, sequence: 5, flushed: true, ..TouchedKeys::default() },
         ];
         assert_eq!(touched(&effects), expected);

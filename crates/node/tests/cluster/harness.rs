@@ -11,7 +11,7 @@ use meridian_rt::{
 use meridian_topology::{ClusterMap, NodeId, Region, ReplicaRole, ShardId, Zone};
 use tempfile::TempDir;
 
-/// How long anything may take on a busy machine.
+/// The timeout of every wait, long enough for a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits for a condition.
@@ -28,7 +28,7 @@ pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 pub(crate) struct Nodes {
     directories: Vec<TempDir>,
     nodes: Vec<Option<Node>>,
-    /// Where each node is, or was last.
+    /// Each node's current or last address.
     pub(crate) addresses: Vec<String>,
 }
 
@@ -37,7 +37,7 @@ impl Nodes {
         Nodes { directories: Vec::new(), nodes: Vec::new(), addresses: Vec::new() }
     }
 
-    /// A new cluster of so many nodes.
+    /// Forms a new cluster of `count` nodes.
     pub(crate) async fn form(&mut self, count: usize, shards: u32) {
         self.add(&[]).await;
         self.node(0).init(shards, 3).await.unwrap();
@@ -46,7 +46,7 @@ impl Nodes {
         }
     }
 
-    /// One more node, which joins through the given ones.
+    /// Adds a node, which joins through the given ones.
     pub(crate) async fn add(&mut self, through: &[usize]) {
         let index = self.nodes.len();
         self.directories.push(tempfile::tempdir().unwrap());
@@ -56,7 +56,7 @@ impl Nodes {
         self.start(index, &join).await;
     }
 
-    /// So many nodes that belong to no cluster. All have the same list of nodes to join, which names all of them.
+    /// Starts `count` nodes that belong to no cluster, each with a `join` list that names all of them.
     pub(crate) async fn add_with_one_list(&mut self, count: usize) {
         let mut prepared = Vec::new();
         for index in 0..count {
@@ -135,7 +135,7 @@ impl Nodes {
         panic!("node {id} does not run");
     }
 
-    /// Waits until every shard has a leader, and says who.
+    /// Waits until every shard has a leader, and returns the leaders.
     pub(crate) async fn leaders(&self) -> BTreeMap<ShardId, NodeId> {
         let mut leaders = BTreeMap::new();
         until("every shard has a leader", async || {
@@ -152,7 +152,7 @@ impl Nodes {
         leaders
     }
 
-    /// Waits until every shard has so many voters, nothing else, and a leader.
+    /// Waits until every shard has a leader, exactly `voters` voters and no learners.
     pub(crate) async fn settled(&self, voters: usize) {
         self.leaders().await;
         until("every shard has its voters", async || {

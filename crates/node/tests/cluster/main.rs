@@ -1,4 +1,4 @@
-//! Nodes in one process: how a cluster forms, restarts and finds itself again.
+//! Tests with several nodes in one process: cluster formation, restarts and rediscovery after address changes.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -6,7 +6,7 @@ mod harness;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use meridian_node::{MapWatcher, InitError, Node, StartError};
+use meridian_node::{InitError, MapWatcher, Node, StartError};
 use meridian_rt::{disk::RealDisk, net::Dialer};
 use meridian_topology::{NodeId, ShardId};
 
@@ -37,7 +37,7 @@ async fn a_cluster_that_restarts_at_other_addresses_finds_itself() {
     nodes.settled(3).await;
     let before = nodes.map(0);
     nodes.stop().await;
-    // In another order, each told only where the next one is now.
+    // Restart in another order, each node knowing only the new address of the one started before it.
     nodes.start_moved(&[2, 0, 1]).await;
     nodes.settled(3).await;
     until("the map has the new addresses", async || {
@@ -63,7 +63,7 @@ async fn shards_are_known_while_meta_is_out_of_reach() {
     nodes.settled(3).await;
     let before = nodes.map(2);
     nodes.stop().await;
-    // One of three: no majority of anything.
+    // One node of three: no group has a quorum.
     nodes.start_moved(&[2]).await;
     let map = nodes.map(2);
     assert_eq!(map.databases, before.databases);
@@ -89,7 +89,7 @@ async fn leaders_are_handed_over_before_a_node_stops() {
     nodes.stop().await;
 }
 
-/// openraft ends a replica by a panic where it finds a bug of its own.
+/// openraft stops a replica with a panic when it detects a bug of its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_whose_core_panics_is_opened_again_and_no_other_is_touched() {
     let mut nodes = Nodes::new();

@@ -77,8 +77,9 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
 #[cfg(test)]
 mod tests {
     use meridian_topology::{
-        AdminRole, Administrator, Administrators, AllowList, Database, Limits, SlotMigration, NodeInfo, NodeState,
-        Placement, ReadLevel, Region, ReplicaRole, ShardInfo, SlotMap, Survive, Token, User, Zone, all_slots,
+        AdminRole, Administrator, Administrators, AllowList, Database, Limits, NodeInfo, NodeState,
+        Placement, ReadLevel, Region, ReplicaRole, ShardInfo, SlotMap, SlotMigration, Survive, Token, User,
+        Zone, all_slots,
     };
 
     use super::*;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_topology::{
-    AllowList, Database, DatabaseId, Limits, SlotMigration, Placement, ReadLevel, ShardId, Slot, SlotMap, SlotRange,
-    User, UserChange,
+    AllowList, Database, DatabaseId, Limits, Placement, ReadLevel, ShardId, Slot, SlotMap, SlotMigration,
+    SlotRange, User, UserChange,
 };
 
 use super::{Error, placement::unless_default};
@@ -87,12 +87,12 @@ pub fn range_of(run: meta::SlotRun) -> Option<SlotRange> {
 }
 
 impl From<&SlotMigration> for meta::Move {
-    fn from(under_way: &SlotMigration) -> Self {
+    fn from(in_flight: &SlotMigration) -> Self {
         meta::Move {
-            version: under_way.version,
-            runs: runs_of(&under_way.runs, under_way.from),
-            to: under_way.to.0,
-            given_up: under_way.given_up,
+            version: in_flight.version,
+            runs: runs_of(&in_flight.runs, in_flight.from),
+            to: in_flight.to.0,
+            given_up: in_flight.given_up,
         }
     }
 }
@@ -100,15 +100,15 @@ impl From<&SlotMigration> for meta::Move {
 impl TryFrom<meta::Move> for SlotMigration {
     type Error = Error;
 
-    fn try_from(under_way: meta::Move) -> Result<Self, Error> {
-        let from = under_way.runs.first().ok_or(Error::at("Move.runs"))?.shard;
-        let runs: Option<Vec<SlotRange>> = under_way.runs.into_iter().map(range_of).collect();
+    fn try_from(in_flight: meta::Move) -> Result<Self, Error> {
+        let from = in_flight.runs.first().ok_or(Error::at("Move.runs"))?.shard;
+        let runs: Option<Vec<SlotRange>> = in_flight.runs.into_iter().map(range_of).collect();
         Ok(SlotMigration {
-            version: under_way.version,
+            version: in_flight.version,
             from: ShardId(from),
-            to: ShardId(under_way.to),
+            to: ShardId(in_flight.to),
             runs: runs.ok_or(Error::at("Move.runs"))?,
-            given_up: under_way.given_up,
+            given_up: in_flight.given_up,
         })
     }
 }

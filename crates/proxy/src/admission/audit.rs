@@ -1,8 +1,9 @@
-//! What the audit log has of commands: who has sent which, and about whom or what. Values are left out, as they may be secrets.
+//! Builds the audit log records of commands: who sent which command, and which users or settings it names. Values are
+//! left out because they may be secrets.
 //!
-//! A command of an administrator is executed once its record is on disk, and refused if the disk does not take that. One that
-//! works with data, where that is written down too, only waits if too many records do. FLUSHALL and FLUSHDB are how a full
-//! disk gets room: they are executed all the same, and written down when there is some.
+//! An administrative command runs only once its record is on disk, and is refused if the record cannot be written. A
+//! data command, if audited at all, waits only while too many records are queued. FLUSHALL and FLUSHDB are the way to
+//! free a full disk, so they run even if the write fails, and are recorded once there is space.
 
 use meridian_audit::{Event, Scope};
 use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError, settings};
@@ -14,17 +15,17 @@ use crate::{
     session::Session,
 };
 
-/// Names in one record, and bytes of each.
+/// Maximum number of names in one record, and maximum length of each in bytes.
 const NAMES_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 128;
 
-/// Records that a command needs before it goes on.
+/// Audit records that the log must accept before a command proceeds.
 #[derive(Debug)]
 pub(crate) struct AuditRecord {
     pub(crate) events: Vec<Event>,
-    /// They are to be on disk, not only taken.
+    /// The records must be synced to disk, not merely queued.
     pub(crate) synced: bool,
-    /// All that they say deletes data: that is not refused because the disk is full.
+    /// All recorded commands only delete data, so a full disk is no reason to refuse them.
     pub(crate) frees: bool,
 }
 
@@ -33,7 +34,8 @@ fn frees(command: Command) -> bool {
     matches!(command, Command::Engine(EngineCommand::Flushall | EngineCommand::Flushdb))
 }
 
-/// What must be written down before a call is executed. `None` if nothing has to, or it is taken already.
+/// Returns the records that a call must wait for before it runs. `None` if the call is not audited or its record is
+/// already queued.
 pub(crate) fn before_call(
     session: &mut Session,
     db: &DatabaseState,
@@ -51,7 +53,7 @@ pub(crate) fn before_call(
     take(db, vec![event(session, db, call.command, words, true)], synced, frees(call.command))
 }
 
-/// The same for a call that its user may not make.
+/// Returns the record that the refusal of a call denied by ACL rules must wait for, if any.
 pub(crate) fn before_refusal(
     session: &Session,
     db: &DatabaseState,
@@ -67,7 +69,7 @@ pub(crate) fn before_refusal(
     take(db, vec![event(session, db, command, words, false)], synced, false)
 }
 
-/// The commands of a transaction are executed when it ends.
+/// Audits the queued commands of a transaction. This happens at `EXEC` because that is when they run.
 fn before_exec(session: &mut Session, db: &DatabaseState, scope: Scope) -> Option<AuditRecord> {
     let is_kept = |command: Command| command.spec().is_administration() || covers(scope, command);
     if !session.transaction()?.queued().iter().any(|queued| is_kept(queued.command)) {
@@ -105,10 +107,11 @@ fn take(db: &DatabaseState, events: Vec<Event>, synced: bool, frees: bool) -> Op
     db.process.audit.note(events).err().map(|events| AuditRecord { events, synced, frees })
 }
 
-/// Returns once the log has the records.
+/// Waits until the audit log has accepted the records.
 ///
 /// # Errors
-/// If it cannot have them, and the command is not refused anyway.
+/// Fails if the records cannot be written before the command deadline, unless the command is being refused anyway. A
+/// write error is also tolerated for commands that only delete data.
 pub(crate) async fn write(db: &DatabaseState, record: AuditRecord) -> Result<(), ReplyError> {
     let AuditRecord { events, synced, frees } = record;
     let is_refused = events.iter().all(|event| !event.allowed);
@@ -126,25 +129,26 @@ pub(crate) async fn write(db: &DatabaseState, record: AuditRecord) -> Result<(),
             return Ok(());
         }
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "the audit log is not written in time".to_owned(),
+        Err(_) => "timed out writing the audit log".to_owned(),
     };
     if is_refused { Ok(()) } else { Err(ReplyError::unaudited(&reason)) }
 }
 
-/// Somebody has tried to become a user, and is not let in. What is no name of a user may be a password.
+/// Builds the record of a failed login. An unknown user name is left out because it may be a password.
 pub(crate) fn failed_login(client: &Client, db: &DatabaseState, user: &[u8], called: &[u8]) -> Event {
     let home = db.process.databases.of_user(user);
     let (user, database) = home.map(|home| (text(user), home.name.clone())).unwrap_or_default();
     Event { user, database, command: text(&called.to_ascii_uppercase()), ..of(db, client) }.denied()
 }
 
-/// Writes down how a command has ended: always for administration, and for commands with data if they have failed.
+/// Records the outcome of a command: always for administrative commands, and for audited data commands only if they
+/// failed.
 #[inline]
 pub(crate) fn outcome(db: &DatabaseState, client: &Client, command: Command, reply: &[u8]) {
     let Some(scope) = db.process.audit.scope() else { return };
     let error = reply.strip_prefix(b"-");
     if command.spec().is_administration() || error.is_some() && covers(scope, command) {
-        // The rest of an error may quote a value.
+        // Only the error code is kept: the rest of the message may quote a value.
         let code = error.and_then(|line| line.split(u8::is_ascii_whitespace).next()).map(text);
         db.process
             .audit
@@ -160,7 +164,7 @@ fn event(session: &Session, db: &DatabaseState, command: Command, words: &[&[u8]
     if allowed { event } else { event.denied() }
 }
 
-/// A record of a client, without a command yet.
+/// Builds a record that identifies a client. The caller fills in the command.
 pub(crate) fn of(db: &DatabaseState, client: &Client) -> Event {
     Event {
         user: text(&client.account().name),
@@ -172,13 +176,13 @@ pub(crate) fn of(db: &DatabaseState, client: &Client) -> Event {
     }
 }
 
-/// The users and settings that a command is about.
+/// Returns the names of the users or settings that a command refers to.
 fn names(db: &DatabaseState, command: Command, args: &[&[u8]]) -> Vec<String> {
     use ProxyCommand as C;
     let Command::Proxy(command) = command else { return Vec::new() };
     let setting = |name: &&[u8]| match db.process.config.has(name) || settings::find(name).is_some() {
         true => text(name),
-        // Who has changed the order may have put a value here.
+        // If the client swapped name and value, this word may be a secret.
         false => "(unknown)".to_owned(),
     };
     match command {

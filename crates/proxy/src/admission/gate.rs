@@ -1,6 +1,7 @@
-//! What every call must pass before it is executed, in one fixed order.
+//! The first admission step: resolves a call and checks that the connection may run it.
 //!
-//! First the call is resolved: the command exists and has the right number of arguments. Then come the [`CHECKS`].
+//! Resolving verifies that the command exists and has the right number of arguments. The [`CHECKS`] follow in a fixed
+//! order.
 
 use meridian_command::{
     Access, Args, Command, Flags, ProxyCommand, ReplyError, Route, acl::Denial, lookup, resolve,
@@ -8,30 +9,30 @@ use meridian_command::{
 
 use crate::{clients::ClientFlags, session::Session};
 
-/// A call that was let through.
+/// A call that has passed the gate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AdmittedCall<'a> {
     pub(crate) command: Command,
     /// The arguments after the name (and subcommand).
     pub(crate) args: Args<'a>,
-    /// All its words.
+    /// The whole call, including the command name.
     words: &'a [&'a [u8]],
 }
 
-/// Why a call was not let through.
+/// The reason why a call was refused.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) error: ReplyError,
-    /// The command meant, if there is one: its `rejected_calls` are counted.
+    /// The intended command, if known. Its `rejected_calls` counter is incremented.
     pub(crate) command: Option<Command>,
-    /// What its user may not do.
+    /// The ACL denial, if the user lacks a permission.
     pub(crate) denial: Option<Denial>,
-    /// A limit of its database is used up.
+    /// The call exceeded a quota of its database.
     pub(crate) is_for_limit: bool,
 }
 
 impl Refusal {
-    /// One that has nothing to do with rights or limits.
+    /// Creates a refusal that is caused neither by ACL rules nor by a quota.
     pub(crate) fn of(error: ReplyError, command: Option<Command>) -> Refusal {
         Refusal { error, command, denial: None, is_for_limit: false }
     }
@@ -51,7 +52,7 @@ impl From<ReplyError> for GateError {
 
 type GateCheck = fn(&Session, &AdmittedCall<'_>) -> Result<(), GateError>;
 
-/// Runs in this order; the first that refuses decides.
+/// The checks run in this order, and the first failure is reported.
 const CHECKS: &[(&str, GateCheck)] = &[
     ("authenticated", authenticated),
     ("permitted", permitted),
@@ -60,7 +61,7 @@ const CHECKS: &[(&str, GateCheck)] = &[
     ("monitoring", monitoring),
 ];
 
-/// Lets a call through, or says why not. `words` is the whole call, name first.
+/// Admits a call or returns the reason for refusing it. `words` is the whole call, name first.
 pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<AdmittedCall<'a>, Refusal> {
     let (command, name) = resolve(words).map_err(|error| Refusal::of(error, meant(words)))?;
     let call = AdmittedCall { command, args: Args::new(words.get(name..).unwrap_or_default()), words };
@@ -71,8 +72,8 @@ pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<Admi
     Ok(call)
 }
 
-/// Whether a browser was led to speak HTTP to this port: such a connection is closed without an answer, before the
-/// body of the request could be taken for commands.
+/// Detects HTTP on a Redis port, which a browser can be tricked into sending. Such a connection is closed without a
+/// reply, before the request body can be parsed as commands.
 pub(crate) fn is_http(words: &[&[u8]]) -> bool {
     words
         .first()
@@ -87,7 +88,7 @@ fn authenticated(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateE
     }
 }
 
-/// The user may do this with these keys and channels.
+/// Checks that the user's ACL rules allow the command, its keys and its channels.
 fn permitted(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     let account = session.account();
     if account.is_unrestricted() {
@@ -107,7 +108,7 @@ fn permitted(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError
     }
 }
 
-/// Commands that keep their arguments, or match each of them against a whole table, have few and short ones.
+/// Limits the total argument size of commands that store their arguments or match each of them against a whole table.
 fn bounded(_: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     use ProxyCommand as C;
     let limit = match call.command {
@@ -125,7 +126,7 @@ fn bounded(_: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
         ) => 256 << 10,
         _ => return Ok(()),
     };
-    // Every word counts for its place, too.
+    // Each word counts 8 extra bytes, which also bounds the number of words.
     if call.args.iter().map(|word| word.len() + 8).sum::<usize>() > limit {
         let name = call.command.spec().name.to_ascii_lowercase();
         let text = format!("ERR max argument size of '{name}' exceeded. Limit: {limit} bytes");
@@ -134,7 +135,7 @@ fn bounded(_: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     Ok(())
 }
 
-/// A connection that subscribes and speaks RESP2 may do little else.
+/// Restricts a subscribed RESP2 connection to the subscription commands, `PING`, `QUIT` and `RESET`.
 fn subscribed(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     use ProxyCommand as C;
     let permitted = matches!(
@@ -157,7 +158,7 @@ fn subscribed(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateErro
     Err(ReplyError::only_subscribes(call.command.spec()).into())
 }
 
-/// A connection that watches all others may not use the data itself, as if it were a replica.
+/// Denies keyspace access to a connection in `MONITOR` mode, which Redis treats like a replica.
 fn monitoring(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     let spec = call.command.spec();
     let uses_data = spec.access != Access::Neither
@@ -169,7 +170,7 @@ fn monitoring(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateErro
     Ok(())
 }
 
-/// The command that a call with the wrong number of arguments meant.
+/// Returns the command that a call names, even if the number of arguments is wrong.
 pub(crate) fn meant(words: &[&[u8]]) -> Option<Command> {
     let name = words.first()?;
     let sub = words.get(1).and_then(|sub| lookup(&[name, &b"|"[..], sub].concat()));

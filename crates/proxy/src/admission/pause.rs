@@ -1,4 +1,4 @@
-//! CLIENT PAUSE: commands of this process' clients wait.
+//! The state of `CLIENT PAUSE`, which suspends the commands of this process's clients.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,7 +7,7 @@ use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The pause in force, if one is.
+/// The active pause, if any.
 #[derive(Debug, Default)]
 pub(crate) struct ClientPause {
     on: AtomicBool,
@@ -18,12 +18,12 @@ pub(crate) struct ClientPause {
 #[derive(Clone, Copy, Debug)]
 struct PauseWindow {
     until: Instant,
-    /// Reads wait too.
+    /// Reads are paused as well as writes.
     all: bool,
 }
 
 impl ClientPause {
-    /// Begins a pause. One under way is only ever made longer and stricter.
+    /// Starts a pause. An active pause can only become longer or stricter.
     pub(crate) fn begin(&self, until: Instant, all: bool) {
         let mut window = self.window.lock();
         let before = window.filter(|window| window.until > Instant::now());
@@ -40,7 +40,7 @@ impl ClientPause {
         self.ended.notify_waiters();
     }
 
-    /// Whether there may be a pause: cheap.
+    /// Cheap check for a pause. It may still return `true` after the pause has expired.
     pub(crate) fn is_on(&self) -> bool {
         self.on.load(Ordering::Acquire)
     }
@@ -56,11 +56,11 @@ impl ClientPause {
 
     /// Whether a command has to wait.
     pub(crate) fn holds(&self, command: Command) -> bool {
-        // These go through the log, but change no key.
+        // These commands go through the Raft log but change no key.
         let learns =
             matches!(command, Command::Engine(EngineCommand::ScriptLoad | EngineCommand::ScriptFlush));
         let spec = command.spec();
-        // Redis would tell its replicas of PUBLISH and PFCOUNT too.
+        // `MAY_REPLICATE` covers PUBLISH and PFCOUNT, which Redis would propagate to its replicas.
         let writes = spec.is_write() && !learns || spec.flags.contains(Flags::MAY_REPLICATE);
         self.window().is_some_and(|window| window.all || writes)
     }
@@ -70,7 +70,7 @@ impl ClientPause {
         self.window().is_some_and(|window| window.all)
     }
 
-    /// Returns when a command of that kind need no longer wait.
+    /// Waits until the pause no longer applies to `command`.
     pub(crate) async fn over(&self, command: Command) {
         loop {
             let ended = self.ended.notified();

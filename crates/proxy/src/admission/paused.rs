@@ -1,7 +1,8 @@
-//! What a pause holds, and what it lets through after all.
+//! Decides which calls `CLIENT PAUSE` suspends and which are exempt.
 //!
-//! A pause of writes holds what may write. A script may, unless it says that it does not: EVAL carries its text; which
-//! script EVALSHA means and which function FCALL, the shards are asked. What nobody knows is held, as in Redis.
+//! A write pause suspends every call that may write. That includes scripts and functions without the `no-writes` flag.
+//! EVAL carries the script's text; for EVALSHA and FCALL the flags are fetched from the shards. Unknown scripts and
+//! functions are suspended, as in Redis.
 
 use bytes::Bytes;
 use meridian_command::{
@@ -20,13 +21,13 @@ use crate::{
 /// A call that has to wait for the end of a pause.
 #[derive(Debug)]
 pub(crate) struct PausedCall {
-    /// What is held: the command of the call, or one that EXEC would execute.
+    /// The paused command: the call itself, or one that EXEC would execute.
     pub(crate) command: Command,
-    /// The call passes if none of these writes; never if there are none.
+    /// The call is exempt if all of these are read-only. If the list is empty, it is never exempt.
     unless: Vec<Callee>,
 }
 
-/// What a call runs, where the call does not show whether that writes.
+/// A script or function whose flags are not visible in the call that runs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Callee {
     /// A script, by its SHA-1.
@@ -35,7 +36,7 @@ enum Callee {
     Function(Vec<u8>),
 }
 
-/// What is known of a call that a pause of writes holds by its kind.
+/// Whether a call really writes, given that its command is subject to a write pause.
 #[derive(Debug, PartialEq, Eq)]
 enum CallAccess {
     Writes,
@@ -44,11 +45,11 @@ enum CallAccess {
 }
 
 impl CallAccess {
-    /// `args` are those after the name.
+    /// `args` are the arguments after the command name.
     fn of(command: Command, args: &[&[u8]]) -> CallAccess {
         let Some(first) = args.first() else { return CallAccess::Writes };
         match command {
-            Command::Engine(EngineCommand::Eval) if says_it_reads(first) => CallAccess::Reads,
+            Command::Engine(EngineCommand::Eval) if declares_no_writes(first) => CallAccess::Reads,
             Command::Engine(EngineCommand::Evalsha) => CallAccess::Depends(Callee::Script(first.to_vec())),
             Command::Engine(EngineCommand::Fcall) => CallAccess::Depends(Callee::Function(first.to_vec())),
             _ => CallAccess::Writes,
@@ -56,8 +57,8 @@ impl CallAccess {
     }
 }
 
-/// Whether a script says that it does not write.
-pub(crate) fn says_it_reads(script: &[u8]) -> bool {
+/// Whether a script declares the `no-writes` flag in its shebang line.
+pub(crate) fn declares_no_writes(script: &[u8]) -> bool {
     script_head(script).is_ok_and(|head| reads(head.flags))
 }
 
@@ -66,7 +67,7 @@ fn reads(flags: ScriptFlags) -> bool {
 }
 
 impl PausedCall {
-    /// Whether and for what a call has to wait.
+    /// Returns `None` if the pause does not apply to the call.
     pub(crate) fn of(
         session: &mut Session,
         pause: &ClientPause,
@@ -119,31 +120,31 @@ impl PausedCall {
     }
 }
 
-/// What a script that any shard knows says of itself.
+/// Returns the flags of a script, from the first shard that has it.
 async fn flags_of_script(db: &DatabaseState, sha: &[u8]) -> Option<ScriptFlags> {
     let table = db.process.router.table();
     for link in table.owners(db.id) {
-        match script_sync::text_at(&db.process.router, table.link(link), db.id, sha).await {
+        match script_sync::fetch_script(&db.process.router, table.link(link), db.id, sha).await {
             Ok(Some((_, text))) => return script_head(&text).ok().map(|head| head.flags),
             Ok(None) => {}
-            Err(error) => tracing::debug!(error = %error.text(), "a shard did not tell a script"),
+            Err(error) => tracing::debug!(error = %error.text(), "failed to fetch a script from a shard"),
         }
     }
     None
 }
 
-/// What a function says of itself. All shards know the same functions.
+/// Returns the flags of a function. One shard is enough to ask, since all have the same functions.
 async fn flags_of_function(db: &DatabaseState, name: &[u8]) -> Option<ScriptFlags> {
     match libraries(db).await {
         Ok(libraries) => found(&libraries, name),
         Err(error) => {
-            tracing::debug!(error = %error.text(), "no shard told its functions");
+            tracing::debug!(error = %error.text(), "failed to fetch the function list from a shard");
             None
         }
     }
 }
 
-/// The reply to FUNCTION LIST.
+/// Fetches the reply to FUNCTION LIST from one shard.
 async fn libraries(db: &DatabaseState) -> Result<Value, ReplyError> {
     let table = db.process.router.table();
     let link = table.owners(db.id).next().ok_or(ReplyError::NO_MAP)?;
@@ -172,7 +173,7 @@ fn elements(value: &Value) -> &[Value] {
     }
 }
 
-/// A value of a map as RESP2 has it: names and values in turn.
+/// Looks up a field in a RESP2 map, which is an array of alternating names and values.
 fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
     let pairs = elements(map).as_chunks::<2>().0;
     pairs.iter().find(|[key, _]| key.as_str() == Some(name)).map(|[_, value]| value)

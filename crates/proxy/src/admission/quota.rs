@@ -1,7 +1,8 @@
-//! What the users of a database may use up together: commands per second and per day, bytes of a command, connections.
+//! Enforces the quotas of a database: commands per second and per day, request size, and number of connections.
 //!
-//! The limits are those of the cluster. Every process has a share of the rate ([`meridian_router::RateShares`]); of the other limits
-//! it has what the others do not use, which it learns about once a second.
+//! The limits apply to the whole cluster. Each process gets a share of the rate limit ([`meridian_router::Rates`]).
+//! For the daily and connection limits it may use the remainder that the other processes leave, which it learns about
+//! once a second.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
@@ -9,23 +10,25 @@ use std::{
 };
 
 use meridian_command::{Command, ProxyCommand, ReplyError};
-use meridian_router::{DatabaseLoad, RateLimited, LimitShare};
+use meridian_router::{DatabaseLoad, LimitShare, RateLimited};
 use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::Limits;
 use parking_lot::Mutex;
 
 use crate::transaction::Transaction;
 
-/// How a command counts for the limits.
+/// The way in which a command is charged to the quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuotaRole {
-    /// It can be refused by itself.
+    /// An ordinary command, which can be refused on its own.
     Alone,
-    /// It changes how the next commands are executed. If it were refused, those of a pipeline would run in the wrong way.
+    /// A command that changes how later commands run. Rate limits never refuse it, because the rest of a pipeline
+    /// would then run in the wrong mode.
     Setup,
-    /// It goes on with a transaction that was let in. That may take a second burst, which later commands wait for.
+    /// A command that continues an admitted transaction. It may use a second burst, which later commands have to wait
+    /// out.
     Queued,
-    /// It ends such a transaction, and counts for MULTI too.
+    /// The EXEC of an admitted transaction. It is charged for MULTI too.
     Exec,
 }
 
@@ -58,12 +61,12 @@ impl QuotaRole {
     }
 }
 
-/// The limit of commands that is nearest to being used up, as this process sees it.
+/// The command quota that is closest to exhaustion, as seen by this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuotaAllowance {
     /// Commands per second, or per day.
     pub limit: u64,
-    /// Commands that would be let through now.
+    /// Commands that would be admitted now.
     pub remaining: u64,
     /// Seconds until the whole limit is available again.
     pub reset_seconds: u64,
@@ -72,16 +75,16 @@ pub struct QuotaAllowance {
 /// A token bucket.
 #[derive(Debug, Default)]
 struct TokenBucket {
-    /// Commands per second, and at once, of the whole database; no rate is no limit.
+    /// Commands per second and burst size for the whole database. A rate of 0 means unlimited.
     limit: u64,
     limit_burst: u64,
-    /// The same for this process.
+    /// This process's share of the rate and of the burst size.
     rate: f64,
     burst: f64,
-    /// Commands that were let through and are not paid off, as of `at`.
+    /// Tokens consumed and not yet refilled, as of `at`.
     debt: f64,
     at: Duration,
-    /// Commands that were let through or refused since the last report.
+    /// Demand since the last report: commands admitted or refused.
     asked: u64,
 }
 
@@ -94,22 +97,23 @@ impl TokenBucket {
     fn share(&mut self, share: LimitShare) {
         let burst = (self.limit_burst as f64 * share.burst).max(1.0);
         if burst < self.burst {
-            // The burst that it has used in good faith is not taken from the next seconds.
+            // When the burst shrinks, tokens consumed under the old burst must not be charged to the following
+            // seconds.
             self.debt = self.debt.min(burst.max(self.debt - self.burst + burst));
         }
         (self.rate, self.burst) = (self.limit as f64 * share.rate, burst);
     }
 }
 
-/// Lets so many commands through that limits allow.
+/// Enforces the quotas of one database in this process.
 #[derive(Debug)]
 pub(crate) struct QuotaLimiter {
-    /// There is a limit: nothing else is looked at otherwise.
+    /// Set if any command limit is configured. Otherwise the checks are skipped.
     is_on: AtomicBool,
     began: Instant,
     bucket: Mutex<TokenBucket>,
     per_day: AtomicU64,
-    /// What all processes have used today, as was last heard.
+    /// Commands used today by all processes, as last reported.
     used_today: AtomicU64,
     left_today: AtomicI64,
     request_bytes: AtomicU64,
@@ -135,7 +139,8 @@ impl Default for QuotaLimiter {
 }
 
 impl QuotaLimiter {
-    /// Puts limits into force. `load` is what all processes use, as far as is known; `connections` are those of this one.
+    /// Applies limits. `load` is the last known usage of all processes; `connections` counts the connections of this
+    /// process.
     pub(crate) fn set(&self, limits: &Limits, load: Option<&DatabaseLoad>, connections: u64) {
         let set = |what: &AtomicU64, value| what.store(value, Ordering::Relaxed);
         let limit = limits.commands_per_second;
@@ -157,8 +162,9 @@ impl QuotaLimiter {
         self.is_on.store(is_on, Ordering::Release);
     }
 
-    /// What was heard of the day lacks what this process has let through since. So it gives nothing back, unless a new day has
-    /// begun, in which less is used.
+    /// Updates the daily quota. The reported usage lacks the commands that this process has admitted since, so a
+    /// report can only lower the remaining quota. It is reset if the limit changes, or if usage drops, which means
+    /// that a new day has begun.
     fn set_day(&self, limit: u64, used: u64) {
         let left = i64::try_from(limit.saturating_sub(used)).unwrap_or(i64::MAX);
         let is_other_limit = self.per_day.swap(limit, Ordering::Relaxed) != limit;
@@ -169,15 +175,15 @@ impl QuotaLimiter {
         }
     }
 
-    /// Whether there is any limit for commands. Costs no more than reading a number.
+    /// Whether any command limit is configured. Costs one atomic load.
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Lets one more connection in, where there are `here` in this process; or says why not.
+    /// Checks whether another connection is allowed, given `here` open connections in this process.
     ///
     /// # Errors
-    /// If there are as many as there may be.
+    /// Fails if the database's connection limit is reached.
     pub(crate) fn connect(&self, here: usize) -> Result<(), ReplyError> {
         let limit = self.connections.load(Ordering::Relaxed);
         let all = here as u64 + self.connections_elsewhere.load(Ordering::Relaxed);
@@ -187,10 +193,10 @@ impl QuotaLimiter {
         Ok(())
     }
 
-    /// Lets a command through that has these words, or says why not.
+    /// Charges a command to the quotas. `words` is the whole call.
     ///
     /// # Errors
-    /// If a limit is used up.
+    /// Fails if the request is too large, or the rate limit or the daily limit is exceeded.
     pub(crate) fn admit(&self, words: &[&[u8]], role: QuotaRole) -> Result<(), ReplyError> {
         let limit = self.request_bytes.load(Ordering::Relaxed);
         let bytes: usize = words.iter().map(|word| word.len()).sum();
@@ -198,7 +204,7 @@ impl QuotaLimiter {
             let text = format!("ERR max request size exceeded. Limit: {limit} bytes, Actual: {bytes} bytes");
             return Err(ReplyError::from_text(text));
         }
-        self.take_turn(self.began.elapsed(), role)?;
+        self.take_tokens(self.began.elapsed(), role)?;
         let limit = self.per_day.load(Ordering::Relaxed);
         if limit > 0
             && self.left_today.fetch_sub(1, Ordering::Relaxed) <= 0
@@ -210,7 +216,7 @@ impl QuotaLimiter {
         Ok(())
     }
 
-    fn take_turn(&self, now: Duration, role: QuotaRole) -> Result<(), ReplyError> {
+    fn take_tokens(&self, now: Duration, role: QuotaRole) -> Result<(), ReplyError> {
         let mut bucket = self.bucket.lock();
         let (cost, most) = match role {
             _ if bucket.limit == 0 => return Ok(()),
@@ -232,7 +238,7 @@ impl QuotaLimiter {
         Ok(())
     }
 
-    /// See [`QuotaAllowance`]. `None` without a limit of commands.
+    /// Returns the current [`QuotaAllowance`], or `None` if there is neither a rate limit nor a daily limit.
     pub(crate) fn allowance(&self) -> Option<QuotaAllowance> {
         const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
         if !self.is_on() {
@@ -281,7 +287,7 @@ mod tests {
 
     fn admitted(limiter: &QuotaLimiter, now_ms: u64, tries: usize) -> usize {
         (0..tries)
-            .filter(|_| limiter.take_turn(Duration::from_millis(now_ms), QuotaRole::Alone).is_ok())
+            .filter(|_| limiter.take_tokens(Duration::from_millis(now_ms), QuotaRole::Alone).is_ok())
             .count()
     }
 
@@ -311,7 +317,7 @@ mod tests {
         for role in
             [QuotaRole::Setup, QuotaRole::Queued, QuotaRole::Queued, QuotaRole::Queued, QuotaRole::Exec]
         {
-            assert_eq!(limiter.take_turn(Duration::from_secs(1), role), Ok(()), "{role:?}");
+            assert_eq!(limiter.take_tokens(Duration::from_secs(1), role), Ok(()), "{role:?}");
         }
         assert_eq!([1500, 1600].map(|now_ms| admitted(&limiter, now_ms, 10)), [0, 1]);
     }

@@ -1,10 +1,12 @@
-//! Clients that know the cluster ask the leader of a slot themselves. Whatever else they ask here is answered by `MOVED`.
+//! Redirects cluster-aware clients with `MOVED` when another node leads the slot of their keys.
 //!
-//! A command is for one slot, as in a Redis Cluster: that its keys live on one shard may change. What has no keys concerns the
-//! shards that this process has to these clients, so that whoever asks every master counts each key once.
+//! As in Redis Cluster, all keys of a command must hash to one slot: different slots that share a shard today may be
+//! separated later. A keyless command covers only the shards that this process is advertised as serving, so a client
+//! that queries every master counts each key once.
 //!
-//! While a shard has no leader, or its slots are handed over, nobody is sent anywhere: the command waits for the next leader,
-//! as on other listeners. Nor if clients cannot reach the leader by a listener of the same name: this process forwards then.
+//! No redirect is sent while a shard has no leader or its slots are migrating: the command waits for the next leader,
+//! as on other listeners. If the leader has no listener of the same name for clients to reach, this process forwards
+//! the command.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -28,17 +30,17 @@ use crate::{
     transaction::queues,
 };
 
-/// What a Redis says that is part of no cluster.
+/// The error of a Redis server that runs without cluster mode.
 const DISABLED: ReplyError = ReplyError::new("ERR This instance has cluster support disabled");
 const NO_MOVE: ReplyError = ReplyError::new("ERR MOVE is not allowed in cluster mode");
 const NO_SWAPDB: ReplyError = ReplyError::new("ERR SWAPDB is not allowed in cluster mode");
 const NO_COPY: ReplyError = ReplyError::new("ERR Copying to another database is not allowed in cluster mode");
 
-/// Whether the listener of the client takes a call that was let through. Answers the slot of its keys, for clients that know the
-/// cluster.
+/// Checks whether the client's listener accepts a call that has passed the gate. On a cluster listener, returns the
+/// slot of the call's keys.
 ///
 /// # Errors
-/// `MOVED`, `CROSSSLOT`, and what a Redis answers that has no such command with or without a cluster.
+/// `MOVED`, `CROSSSLOT`, or the Redis error for a command that is unavailable with, or without, cluster mode.
 pub(crate) fn check(
     session: &mut Session,
     db: &DatabaseState,
@@ -50,7 +52,7 @@ pub(crate) fn check(
     if !session.listener().is_cluster() {
         let is_disabled = spec.group == Group::Cluster
             && spec.parent() == Some("CLUSTER")
-            && db.process.config.load().told_topology == AdvertisedTopology::None;
+            && db.process.config.load().advertised_topology == AdvertisedTopology::None;
         return if is_disabled { Err(DISABLED) } else { Ok(None) };
     }
     let slot = match call.command {
@@ -58,12 +60,12 @@ pub(crate) fn check(
             Some(transaction) => transaction.slot()?,
             None => None,
         },
-        // It is heard of messages by any process.
+        // Any process can deliver shard channel messages, so unsubscribing needs no redirect.
         Command::Proxy(ProxyCommand::Sunsubscribe) => None,
         _ => slot_of_call(spec, words)?,
     };
     if let Some(slot) = slot {
-        send_to_leader(session, db, table, call.command, slot)?;
+        redirect_to_leader(session, db, table, call.command, slot)?;
     }
     refuse_db_index(call.command, words)?;
     if let Some(transaction) = session.transaction()
@@ -79,11 +81,11 @@ fn slot_of_call(spec: &CommandSpec, words: &[&[u8]]) -> Result<Option<Slot>, Rep
     if let Some(position) = spec.single_key() {
         return Ok(words.get(position).map(|key| slot_of(key)));
     }
-    // Keys that cannot be counted are for the handler to refuse, in its own words.
+    // If the key positions cannot be determined, the command's handler reports its own error.
     let positions = spec.key_positions(words).unwrap_or_default();
     let mut found = None;
     for key in positions.into_iter().map(|position| words[position]) {
-        // A script that needs fewer keys than it has names for gets empty ones: they say nothing about where it belongs.
+        // Clients pass empty keys for key arguments that a script does not need. Those must not affect routing.
         if key.is_empty() && spec.route == Route::Script {
             continue;
         }
@@ -102,8 +104,8 @@ fn slot_of_call(spec: &CommandSpec, words: &[&[u8]]) -> Result<Option<Slot>, Rep
     Ok(found)
 }
 
-/// Sends the client to the leader of a slot, unless this process takes the command.
-fn send_to_leader(
+/// Fails with `MOVED` to the slot's leader, unless this process should handle the command.
+fn redirect_to_leader(
     session: &Session,
     db: &DatabaseState,
     table: &Table,
@@ -117,7 +119,7 @@ fn send_to_leader(
         Command::Engine(command) => {
             client.flags().contains(ClientFlags::READONLY) && is_follower_readable(command)
         }
-        // Messages of shard channels.
+        // Shard channels can be used through any replica.
         Command::Proxy(ProxyCommand::Ssubscribe | ProxyCommand::Spublish) => true,
         Command::Proxy(_) => false,
     };
@@ -125,7 +127,8 @@ fn send_to_leader(
         return Ok(());
     }
     let map = db.process.router.map();
-    // One node after the other hears that a slot has moved. Until this one has, the others may send its clients here.
+    // Nodes learn of a slot migration at different times. Until this node has, others may redirect clients here, so it
+    // must not send them back.
     let moving = map.databases.get(&db.id).and_then(|database| database.moving.as_ref());
     if moving.is_some_and(|moving| have_slot(&moving.runs, slot)) {
         return Ok(());
@@ -137,13 +140,13 @@ fn send_to_leader(
     }
 }
 
-/// An address as `MOVED` names it: IPv6 without brackets.
+/// Formats an address for `MOVED`: IPv6 without brackets.
 fn shown(address: &str, reached: IpAddr) -> String {
     let (host, port) = host_and_port(address);
     format!("{}:{port}", resolved(host, reached))
 }
 
-/// A cluster has only the numbered database 0.
+/// Refuses commands that need a database index other than 0, the only one in cluster mode.
 fn refuse_db_index(command: Command, words: &[&[u8]]) -> Result<(), ReplyError> {
     let Command::Engine(command) = command else { return Ok(()) };
     match command {
@@ -159,11 +162,11 @@ fn refuse_db_index(command: Command, words: &[&[u8]]) -> Result<(), ReplyError> 
     }
 }
 
-/// For a call without keys: the shards that this process has to clients that know the cluster. `None` if the call has keys, or
-/// the client sees all shards.
+/// For a keyless call on a cluster listener, returns a routing table restricted to the shards that this process is
+/// advertised as serving. `None` if the call has keys or the client sees all shards.
 ///
 /// # Errors
-/// If it writes, and this process leads none of them.
+/// Fails with `READONLY` if the call writes and this process is advertised as a replica.
 pub(crate) fn own_part(
     session: &Session,
     db: &DatabaseState,
@@ -187,10 +190,11 @@ pub(crate) fn own_part(
     Ok(Some(Arc::new(table.only(db.id, &shards))))
 }
 
-/// Whether a call about the keys of one slot finds none here, as the slot is another node's to clients that know the cluster.
-pub(crate) fn finds_none(session: &Session, db: &DatabaseState, table: &Table, args: &[&[u8]]) -> bool {
+/// Whether a call about the keys of one slot must report no keys, because the slot is advertised to cluster clients as
+/// another node's.
+pub(crate) fn is_foreign_slot(session: &Session, db: &DatabaseState, table: &Table, args: &[&[u8]]) -> bool {
     let Some(nodes) = ClusterNodes::of_cluster(db, session) else { return false };
-    // What is wrong with the words its handler says.
+    // Invalid arguments are left for the command's handler to report.
     let numbers: Option<Vec<i64>> =
         args.iter().map(|word| parse_i64(word).filter(|number| *number >= 0)).collect();
     let slot = numbers.and_then(|numbers| Slot::new(u16::try_from(*numbers.first()?).ok()?));

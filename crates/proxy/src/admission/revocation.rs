@@ -1,4 +1,4 @@
-//! Holds the commands of tokens back while this process may have missed a revocation.
+//! Delays the commands of users other than `default` while this process may have missed a revocation of credentials.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use meridian_topology::{DEFAULT_USER, ReadLevel};
 
 use crate::{session::Session, state::database::DatabaseState};
 
-/// Pause between two looks at the lease.
+/// Interval between two checks of the lease.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Whether the users of this process are known to be those of the cluster.
+/// Whether this process's user list is confirmed to be as recent as the cluster's.
 pub(crate) fn is_confirmed(db: &DatabaseState) -> bool {
     db.process.router.confirmed_epoch().is_some_and(|epoch| db.users.has_reached(epoch.0))
 }
 
-/// Whether a command has to wait for that. Reads that may be old anyway do not.
+/// Whether a command must wait for the user list to be confirmed. Reads that may be stale anyway do not.
 pub(crate) fn must_wait(session: &Session, command: Command, reads: ReadLevel) -> bool {
     let may_be_old = matches!(reads, ReadLevel::Eventual | ReadLevel::Session);
     let reaches_others = match command {
@@ -27,10 +27,10 @@ pub(crate) fn must_wait(session: &Session, command: Command, reads: ReadLevel) -
     reaches_others && session.account().name[..] != *DEFAULT_USER
 }
 
-/// Waits until the users are confirmed.
+/// Waits until the user list is confirmed to be up to date.
 ///
 /// # Errors
-/// If they are not by `deadline`.
+/// Fails if it is not confirmed by `deadline`.
 pub(crate) async fn wait(db: &DatabaseState, deadline: Instant) -> Result<(), ReplyError> {
     while !is_confirmed(db) {
         if Instant::now() >= deadline {

@@ -45,7 +45,7 @@ impl Fixture {
         self.session.log_in(Login::Proven(proof.expect("the password is right")));
     }
 
-    /// The decision about a call: an error, the name of a wait, or `admitted`.
+    /// Asserts the decision about a call: an error, the name of a wait, or `admitted`.
     #[track_caller]
     fn assert_decides(&mut self, call: &str, expected: &str) {
         let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
@@ -95,7 +95,12 @@ async fn a_command_that_has_waited_is_charged_once() {
     fixture.log_in();
     fixture.db.limiter.set(&Limits { commands_per_day: 1, ..Limits::default() }, None, 0);
     fixture.assert_decides("PING", "admitted");
-    for stage in [AdmissionStage::Charged, AdmissionStage::PauseExempt, AdmissionStage::Audited, AdmissionStage::Settled] {
+    for stage in [
+        AdmissionStage::Charged,
+        AdmissionStage::PauseExempt,
+        AdmissionStage::Audited,
+        AdmissionStage::Settled,
+    ] {
         fixture.admission.resume(stage);
         fixture.assert_decides("PING", "admitted");
     }

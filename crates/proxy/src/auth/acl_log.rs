@@ -1,7 +1,7 @@
-//! What was refused to users, for `ACL LOG`: authentications, commands, keys, channels.
+//! The `ACL LOG`: records failed logins and denied commands, keys and channels.
 //!
-//! Equal ones that follow within a minute are one entry, as in Redis, so that a client that tries passwords does not push
-//! everything else out.
+//! As in Redis, identical denials within a minute of each other share one entry, so that a client that guesses
+//! passwords does not push out all other entries.
 
 use std::{
     collections::VecDeque,
@@ -14,19 +14,19 @@ use parking_lot::Mutex;
 
 use crate::{Settings, clients::Client};
 
-/// How long an entry takes in equal refusals.
+/// An identical denial is merged into an entry that was updated within this time.
 const GROUPING_WINDOW_MS: u64 = 60_000;
-/// So many of the newest entries are looked at for an equal one.
+/// Number of most recent entries that are searched for an identical denial.
 const GROUPING_DEPTH: usize = 10;
-/// Of a name given by a client.
+/// Maximum stored length of a name supplied by a client.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// What was refused.
+/// The reason for an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AclLogReason {
-    /// To become a user.
+    /// A failed login.
     Auth,
-    /// Something that the user may not do.
+    /// A command, key or channel that the user's rules deny.
     Denied(Refused),
 }
 
@@ -39,7 +39,7 @@ impl AclLogReason {
     }
 }
 
-/// Where it was asked for.
+/// The context in which the denied command was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AclLogContext {
     TopLevel,
@@ -57,7 +57,7 @@ impl AclLogContext {
     }
 }
 
-/// What is the same in equal refusals.
+/// The fields that must match for two denials to share an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AclLogKey {
     pub(crate) reason: AclLogReason,
@@ -74,11 +74,11 @@ pub(crate) struct AclLogEntry {
     pub(crate) subject: AclLogKey,
     pub(crate) created_ms: u64,
     pub(crate) updated_ms: u64,
-    /// As in `CLIENT LIST`.
+    /// The client's description, in the format of `CLIENT LIST`.
     pub(crate) client: Vec<u8>,
 }
 
-/// The log, and how often each reason was met.
+/// The log entries, and a counter for each reason.
 #[derive(Debug, Default)]
 pub(crate) struct AclLog {
     log: Mutex<AclLogEntries>,
@@ -96,7 +96,7 @@ struct AclLogEntries {
 }
 
 impl AclLog {
-    /// Notes that something was refused to a client, so many times.
+    /// Records `count` identical denials for a client.
     pub(crate) fn add(&self, settings: &Settings, client: &Client, subject: AclLogKey, count: u64) {
         let counter = match subject.reason {
             AclLogReason::Auth => &self.auth,
@@ -107,7 +107,7 @@ impl AclLog {
         counter.fetch_add(count, Ordering::Relaxed);
         let mut line = Vec::new();
         client.describe(Instant::now(), &mut line);
-        let kept = usize::try_from(settings.refusals_length).unwrap_or(usize::MAX);
+        let kept = usize::try_from(settings.acl_log_length).unwrap_or(usize::MAX);
         self.note(kept, wall_micros() / 1000, subject, count, line);
     }
 
@@ -139,7 +139,7 @@ impl AclLog {
         self.log.lock().entries.iter().take(count).cloned().collect()
     }
 
-    /// Forgets all.
+    /// Removes all entries. The counters are kept.
     pub(crate) fn clear(&self) {
         self.log.lock().entries.clear();
     }

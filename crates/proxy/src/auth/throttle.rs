@@ -1,10 +1,11 @@
-//! Slows down whoever guesses passwords.
+//! Throttles logins to slow down password guessing.
 //!
-//! An attempt to log in is answered late if the same address has tried other passwords in vain, and the later, the more often
-//! it did or others did for the same user. Whoever comes from an address without failures is not slowed: nobody can keep a
-//! user out by failing for it. A right password is answered as late as a wrong one, or closing a connection that does not
-//! answer at once would save the time. Who repeats what was wrong, as a program with an outdated password does, does not
-//! guess; and what was right at an address is right at once there the next time.
+//! The reply to a login is delayed if the same address has recently tried wrong passwords. The delay grows with the
+//! failures of that address or of that user, whichever are more. An address without failures is never delayed, so an
+//! attacker cannot lock a user out. A correct password is delayed as long as a wrong one; otherwise an attacker could
+//! skip the delay by closing any connection that does not reply at once. Repeating the same wrong password, as a
+//! program with outdated credentials does, counts as one failure. Credentials that have succeeded from an address are
+//! not delayed there again.
 
 use std::{
     collections::HashMap,
@@ -19,25 +20,26 @@ use parking_lot::Mutex;
 
 use crate::{DatabaseState, admission::audit::failed_login, clients::Client};
 
-/// So many failures are for free: people mistype.
+/// Failures allowed without a delay, since people mistype.
 const FREE_FAILURES: u32 = 3;
-/// The first delay. It doubles with every failure, up to the last.
+/// The initial delay. It doubles with every failure, up to `DELAY_MAX`.
 const FIRST_DELAY: Duration = Duration::from_millis(50);
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// After so long one failure is forgotten.
+/// The failure count drops by one per interval.
 const FAILURE_DECAY_INTERVAL: Duration = Duration::from_secs(10);
-/// No more failures are counted: after five minutes all are forgotten.
+/// Cap on the failure count, so that it decays to zero within five minutes.
 const FAILURES_MAX: u32 = 30;
-/// Passwords that are remembered of an address or a user: wrong ones, and right ones.
+/// Number of wrong and of correct credential hashes remembered per address or user.
 const WRONG_KEPT: usize = 4;
 const RIGHT_KEPT: usize = 64;
-/// Addresses and users that are remembered, each at least. At most it is twice as many.
+/// Number of addresses, and of users, that are remembered at least. The maximum is twice this number.
 const TRACKED_MIN: usize = 8192;
 
-/// Who has failed to log in.
+/// Tracks failed logins by address and by user.
 #[derive(Debug, Default)]
 pub(crate) struct LoginThrottle {
-    /// Makes numbers of names, addresses and passwords that mean nothing to others.
+    /// Randomly keyed hasher, so that the stored hashes of names, addresses and passwords are meaningless outside this
+    /// process.
     hasher: RandomState,
     failures: Mutex<LoginFailures>,
 }
@@ -48,25 +50,26 @@ struct LoginFailures {
     users: RecentAttempts,
 }
 
-/// What was tried by one address, or for one user.
+/// The login attempts of one address, or for one user.
 #[derive(Debug)]
 struct LoginAttempts {
     failures: u32,
-    /// Since when none of them was forgotten.
+    /// Start of the current decay interval.
     since: Instant,
     wrong: Vec<u64>,
     right: Vec<u64>,
 }
 
-/// The newest: when there are enough new ones, those that were not asked for since the last time are forgotten.
+/// A two-generation cache. When `new` is full it replaces `old`, which evicts the entries not accessed since the
+/// previous rotation.
 #[derive(Debug, Default)]
 struct RecentAttempts {
     new: HashMap<u64, LoginAttempts>,
     old: HashMap<u64, LoginAttempts>,
 }
 
-/// What the reply to an attempt to log in waits for: the time that it is held back, and its record in the audit log if it has
-/// failed. `None` if it goes out at once. `called` is the command.
+/// Returns the future that the reply to a login attempt must wait for: the audit record if the login failed, then the
+/// throttling delay. `None` if the reply can be sent at once. `called` is the command name.
 pub(crate) fn hold_back(
     db: &DatabaseState,
     client: &Client,
@@ -84,7 +87,8 @@ pub(crate) fn hold_back(
     let (audit, deadline) = (db.process.audit.clone(), db.process.router.deadline());
     Some(Box::pin(async move {
         if !events.is_empty() {
-            // It is refused whether the disk takes the record or not; then it is written later.
+            // The login is refused whether or not the record reaches the disk now. If it does not, it is written
+            // later.
             let _ = tokio::time::timeout_at(deadline, audit.record(events)).await;
         }
         tokio::time::sleep(delay).await;
@@ -92,7 +96,7 @@ pub(crate) fn hold_back(
 }
 
 impl LoginThrottle {
-    /// Takes an attempt, and answers how long its reply is to be held back.
+    /// Records an attempt and returns how long to delay its reply.
     pub(crate) fn note(
         &self,
         address: IpAddr,
@@ -125,7 +129,7 @@ impl LoginThrottle {
     }
 }
 
-/// Whoever has one address of IPv6 has all of its network.
+/// Reduces an IPv6 address to its /64 prefix, since one client usually controls that whole network.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
@@ -133,13 +137,13 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// How long replies are held back after so many failures.
+/// The reply delay after this many failures.
 fn delay(failures: u32) -> Duration {
     let doublings = failures.checked_sub(FREE_FAILURES);
     doublings.map_or(Duration::ZERO, |doublings| (FIRST_DELAY * (1 << doublings.min(8))).min(DELAY_MAX))
 }
 
-/// Adds what is not there yet, in the place of the oldest if there are too many.
+/// Adds `attempt` if it is new, evicting the oldest when there are already `most`.
 fn keep(attempts: &mut Vec<u64>, attempt: u64, most: usize) {
     if attempts.contains(&attempt) {
         return;
@@ -155,7 +159,7 @@ impl LoginAttempts {
         LoginAttempts { failures: 0, since: now, wrong: Vec::new(), right: Vec::new() }
     }
 
-    /// Forgets what was long ago.
+    /// Decays the failure count by the time that has passed.
     fn forget(&mut self, now: Instant) {
         let past = now.saturating_duration_since(self.since);
         let forgotten = u32::try_from(past.as_secs() / FAILURE_DECAY_INTERVAL.as_secs()).unwrap_or(u32::MAX);
@@ -211,7 +215,7 @@ mod tests {
     const BAD: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
     const GOOD: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
 
-    /// Has an address guess so many times, and answers the delays in milliseconds.
+    /// Makes `count` wrong guesses from an address and returns the delays in milliseconds.
     fn guess(
         login_throttle: &LoginThrottle,
         address: IpAddr,
@@ -230,7 +234,11 @@ mod tests {
     fn guesses_are_slowed_more_and_more_and_forgotten_with_time() {
         let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
         assert_eq!(guess(&login_throttle, BAD, "a", 10, now), [0, 0, 0, 50, 100, 200, 400, 800, 1000, 1000]);
-        assert_eq!(login_throttle.note(BAD, b"a", b"right", true, now), DELAY_MAX, "nobody can tell by the time");
+        assert_eq!(
+            login_throttle.note(BAD, b"a", b"right", true, now),
+            DELAY_MAX,
+            "nobody can tell by the time"
+        );
         assert_eq!(login_throttle.note(BAD, b"a", b"right", true, now), Duration::ZERO, "it is known by now");
         assert_eq!(login_throttle.note(BAD, b"a", b"right", false, now), Duration::ZERO);
         assert_eq!(login_throttle.note(BAD, b"a", b"right", false, now), DELAY_MAX, "it was changed");
@@ -243,7 +251,8 @@ mod tests {
         let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
         guess(&login_throttle, BAD, "a", 20, now);
         assert_eq!(login_throttle.note(GOOD, b"a", b"right", true, now), Duration::ZERO);
-        // But guesses from many addresses are as slow as from one, from the second on.
+        // From an address's second guess on, the user's failures count too, so spreading guesses over addresses does
+        // not help.
         assert_eq!(guess(&login_throttle, GOOD, "a", 2, now), [0, 1000]);
         assert_eq!(guess(&login_throttle, GOOD, "b", 1, now), [0]);
     }

@@ -1,8 +1,8 @@
-//! The users as this process knows them.
+//! This process's cache of the users of a database.
 //!
-//! They come with the cluster map and are changed by the meta group ([`change`]); what follows for connections here is
-//! seen to by [`follow`]. A session holds its account and asks before every command whether there are newer ones, which
-//! costs one look at a number.
+//! Users are part of the cluster map and are changed through the meta group ([`change`]); [`follow`] applies the
+//! changes to local connections. A session holds its account and checks for a newer version before every command,
+//! which costs one atomic load.
 
 pub(crate) mod change;
 pub(crate) mod follow;
@@ -30,24 +30,24 @@ use tokio::sync::watch;
 pub(crate) use meridian_topology::DEFAULT_USER;
 pub(crate) use proof::{Login, LoginError, LoginProof};
 
-/// The last use of a token is told so often, in milliseconds.
+/// Minimum interval between two reports of a token's last use, in milliseconds.
 const USE_REPORT_INTERVAL_MS: u64 = 60_000;
 
 /// A user and its rules.
 #[derive(Debug)]
 pub(crate) struct Account {
     pub(crate) name: Vec<u8>,
-    /// The epochs in which it was made and last changed; 0 for `default` as it is at first.
+    /// The epochs in which the user was created and last changed; 0 for the initial `default` user.
     made: u64,
     revision: u64,
     pub(crate) rules: User,
-    /// How new what it reads has to be, if its rules say so.
+    /// The user's read consistency level, if its rules set one.
     pub(crate) reads: Option<ReadLevel>,
     unrestricted: bool,
     has_expired: bool,
-    /// A client has sent something as this user since that was last told, and when that was.
+    /// Whether a client has sent a command as this user since the last report, and the time of that report.
     is_used: AtomicBool,
-    use_told_ms: AtomicU64,
+    use_reported_ms: AtomicU64,
     grant: OnceLock<Vec<u8>>,
 }
 
@@ -58,34 +58,46 @@ impl Account {
 
     fn of(name: &[u8], made: u64, revision: u64, rules: User) -> Account {
         let unrestricted = rules.is_unrestricted();
-        // A later version may know others.
+        // An unknown level is ignored: it may come from a newer version.
         let reads = rules.reads().and_then(|level| level.parse().ok());
         let (name, grant) = (name.to_vec(), OnceLock::new());
-        let (has_expired, is_used, use_told_ms) = Default::default();
-        Account { name, made, revision, rules, reads, unrestricted, has_expired, is_used, use_told_ms, grant }
+        let (has_expired, is_used, use_reported_ms) = Default::default();
+        Account {
+            name,
+            made,
+            revision,
+            rules,
+            reads,
+            unrestricted,
+            has_expired,
+            is_used,
+            use_reported_ms,
+            grant,
+        }
     }
 
-    /// A client has sent something as this user.
+    /// Records that a client has sent a command as this user.
     pub(crate) fn note_use(&self) {
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Whether it may do everything.
+    /// Whether the user's rules allow everything.
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.unrestricted
     }
 
-    /// Whether this is a later state of the same user; `default` is always the same.
+    /// Whether this is an unexpired later revision of `earlier`, as opposed to a user recreated under the same name.
+    /// `default` always keeps its identity.
     pub(crate) fn is_still(&self, earlier: &Account) -> bool {
         !self.has_expired
             && self.name == earlier.name
             && (self.made == earlier.made || self.name == DEFAULT_USER)
     }
 
-    /// What the shard that runs a script gets as its slots: those, and what the script may do where that is not
-    /// everything. Where somebody monitors, the shard is asked to tell what the script calls.
+    /// Builds the slots argument that the shard receives. For a script, the user's ACL rules are appended unless the
+    /// user is unrestricted, and if `MONITOR` is active a leading `!` asks the shard to report the script's calls.
     pub(crate) fn granted<'s>(&self, route: Route, slots: &'s str, monitored: bool) -> Cow<'s, [u8]> {
         if route != Route::Script || self.unrestricted && !monitored {
             return slots.as_bytes().into();
@@ -99,12 +111,12 @@ impl Account {
     }
 }
 
-/// All users, at one moment.
+/// An immutable snapshot of all users of a database.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
     version: u64,
     by_name: BTreeMap<Vec<u8>, Arc<Account>>,
-    /// Those of this process, see [`Users::add_own`].
+    /// Users that exist only in this process, see [`Users::add_own`].
     own: BTreeMap<Vec<u8>, Arc<Account>>,
     allowed: AllowList,
 }
@@ -114,32 +126,32 @@ impl Accounts {
         self.by_name.get(name).or_else(|| self.own.get(name))
     }
 
-    /// All of the cluster, by name.
+    /// Iterates over the cluster's users in name order, without process-local ones.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Account>> {
         self.by_name.values()
     }
 
-    /// The user that a connection is at first.
+    /// The account that a new connection starts with.
     ///
     /// # Panics
-    /// In any database but the first: only that has one.
+    /// In any database but the first, which alone has a `default` user.
     pub(crate) fn default_account(&self) -> &Arc<Account> {
         self.get(DEFAULT_USER).expect("the first database always has a default user")
     }
 
-    /// Whether the database serves clients at this address.
+    /// Whether the database's allow-list admits this client address.
     pub(crate) fn allows(&self, address: IpAddr) -> bool {
         self.allowed.allows(address)
     }
 
-    /// Tells the cluster which users were used.
+    /// Reports recently active users to the cluster.
     pub(crate) fn report_uses(&self, router: &Router, database: DatabaseId) {
         let now_ms = router.wall_ms();
         for account in self.by_name.values() {
-            if now_ms.abs_diff(account.use_told_ms.load(Ordering::Relaxed)) >= USE_REPORT_INTERVAL_MS
+            if now_ms.abs_diff(account.use_reported_ms.load(Ordering::Relaxed)) >= USE_REPORT_INTERVAL_MS
                 && account.is_used.swap(false, Ordering::Relaxed)
             {
-                account.use_told_ms.store(now_ms, Ordering::Relaxed);
+                account.use_reported_ms.store(now_ms, Ordering::Relaxed);
                 router.served().note_use(database, &account.name, now_ms);
             }
         }
@@ -150,26 +162,28 @@ impl Accounts {
         self.by_name.values().chain(self.own.values()).all(|account| account.rules.passwords().is_empty())
     }
 
-    /// Grows with every change.
+    /// A counter that increases with every change.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 }
 
-/// See the module.
+/// Holds the current snapshot of a database's users, and replaces it when the cluster map changes.
 #[derive(Debug)]
 pub(crate) struct Users {
     accounts: RwLock<Arc<Accounts>>,
     version: AtomicU64,
-    /// The epoch of the map that they are from.
+    /// The epoch of the cluster map that the users come from.
     epoch: watch::Sender<u64>,
-    /// `default` as long as nobody has changed it; `None` in databases besides the first, which have no such user.
+    /// The `default` user until it is first changed; `None` in databases other than the first, which have no such
+    /// user.
     initial: Option<Arc<Account>>,
     database: DatabaseId,
 }
 
 impl Users {
-    /// `password` is that of `default` as long as nobody has changed that user; empty is none.
+    /// Creates the users of the first database. `password` applies to `default` until that user is changed; empty
+    /// means no password.
     pub(crate) fn new(password: &str) -> Users {
         let password = Some(password.as_bytes()).filter(|password| !password.is_empty());
         let initial = Account::new(DEFAULT_USER, 0, 0, User::all_powerful(password));
@@ -179,7 +193,7 @@ impl Users {
         Users { accounts, version, epoch, initial: Some(initial), database: DatabaseId::DEFAULT }
     }
 
-    /// Those of a database besides the first.
+    /// Creates the users of a database other than the first.
     pub(crate) fn of(database: DatabaseId) -> Users {
         let accounts = Accounts::default();
         Users {
@@ -191,30 +205,30 @@ impl Users {
         }
     }
 
-    /// The users now.
+    /// Returns the current snapshot.
     pub(crate) fn load(&self) -> Arc<Accounts> {
         Arc::clone(&self.accounts.read())
     }
 
-    /// That of [`Accounts::version`].
+    /// The [`Accounts::version`] of the current snapshot.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Whether the users are those of this epoch or later.
+    /// Whether the users are at least as recent as this epoch.
     pub(crate) fn has_reached(&self, epoch: u64) -> bool {
         epoch == 0 || *self.epoch.borrow() >= epoch
     }
 
-    /// Waits until the users are those of this epoch or later, and connections know it.
+    /// Waits until the users are at least as recent as this epoch and the affected connections have been notified.
     pub(crate) async fn reached(&self, epoch: u64) {
         let mut epochs = self.epoch.subscribe();
-        // The sender lives as long as this does.
+        // Cannot fail: `self` owns the sender.
         let _ = epochs.wait_for(|reached| *reached >= epoch).await;
     }
 
-    /// Lets a user in that only this process knows: neither the cluster map nor `ACL LIST` has it. False if the cluster has
-    /// one of that name, which comes first.
+    /// Adds a process-local user, which appears neither in the cluster map nor in `ACL LIST`. Returns `false` if the
+    /// cluster has a user of that name, which takes precedence.
     pub(crate) fn add_own(&self, name: &[u8], rules: User) -> bool {
         let mut accounts = self.accounts.write();
         let (mut own, version) = (accounts.own.clone(), accounts.version + 1);
@@ -230,7 +244,8 @@ impl Users {
         is_free
     }
 
-    /// Takes over the users of a map, as they are at `now_ms`. Answers those before, if they were others.
+    /// Loads the users from a cluster map, evaluating token expiry at `now_ms`. Returns the previous snapshot if
+    /// anything changed.
     pub(crate) fn take(&self, map: &ClusterMap, now_ms: u64) -> Option<Arc<Accounts>> {
         let before = self.load();
         let none = BTreeMap::new();
@@ -238,7 +253,7 @@ impl Users {
         let mut by_name = BTreeMap::new();
         let allowed = map.databases.get(&self.database).map(|database| database.limits.allowed.clone());
         let allowed = allowed.unwrap_or_default();
-        // Earlier versions let every database make a user `default`.
+        // Older versions allowed a user named `default` in any database. It is ignored outside the first.
         for (name, user) in kept.iter().filter(|(name, _)| self.initial.is_some() || *name != DEFAULT_USER) {
             let has_expired = user.token.has_expired(now_ms);
             let is_same = |account: &&Arc<Account>| {
@@ -249,7 +264,7 @@ impl Users {
                 let rules = User::of_rules(user.rules.iter().map(Vec::as_slice));
                 let rules = rules.unwrap_or_else(|error| {
                     let name = name.escape_ascii();
-                    tracing::error!(%name, reason = error.text(), "a user is off here: this version of the program does not understand its rules");
+                    tracing::error!(%name, reason = error.text(), "user disabled in this process: this version cannot parse its ACL rules");
                     User::default()
                 });
                 Arc::new(Account { has_expired, ..Account::of(name, user.made, user.revision, without_listing(rules)) })
@@ -271,13 +286,14 @@ impl Users {
         (!unchanged).then_some(before)
     }
 
-    /// Says that the users of a map are taken over, and that whoever must not stay for it has been told.
+    /// Publishes the map's epoch. Call it once the map's users are loaded and revoked connections have been signalled
+    /// to close.
     pub(crate) fn arrived(&self, map: &ClusterMap) {
         self.epoch.send_replace(map.epoch.0);
     }
 }
 
-/// Takes RANDOMKEY from read-only tokens of earlier versions, whose rules left it in.
+/// Removes RANDOMKEY from read-only tokens created by older versions, whose rules allowed it.
 fn without_listing(mut user: User) -> User {
     const EARLIER: &str = "-@all +@read -@write -@dangerous -scan +ping +echo +@transaction";
     if user.root().commands_text() == EARLIER {

@@ -1,22 +1,22 @@
-//! Which connections `CLIENT KILL` and `CLIENT LIST` mean.
+//! The filters by which `CLIENT KILL` and `CLIENT LIST` select connections.
 
 use meridian_rt::clock::Instant;
 
 use super::{Client, ClientFlags};
 
-/// The kinds of connections that `TYPE` tells apart.
+/// The connection kinds of the `TYPE` filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientKind {
     Normal,
-    /// A link from a leader in Redis' own replication; nobody is one here.
+    /// The link from a master in Redis replication. No connection has this kind here.
     Leader,
-    /// A link from a replica in Redis' own replication; nobody is one here.
+    /// The link from a replica in Redis replication. No connection has this kind here.
     Replica,
     PubSub,
 }
 
 impl ClientKind {
-    /// The kind of that name, in any case.
+    /// Parses the name of a kind, ignoring case.
     pub(crate) fn named(name: &[u8]) -> Option<ClientKind> {
         let names: &[(&[u8], ClientKind)] = &[
             (b"normal", ClientKind::Normal),
@@ -33,7 +33,7 @@ impl ClientKind {
     }
 }
 
-/// Conditions that all must hold; one that is not given holds.
+/// A client matches if it meets all conditions that are set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientFilter {
     pub(crate) id: Option<u64>,
@@ -41,9 +41,9 @@ pub(crate) struct ClientFilter {
     pub(crate) user: Option<Vec<u8>>,
     pub(crate) address: Option<Vec<u8>>,
     pub(crate) local_address: Option<Vec<u8>>,
-    /// Connected for so many seconds at least.
+    /// Minimum age of the connection, in seconds.
     pub(crate) least_age: Option<u64>,
-    /// A connection that is never meant.
+    /// The id of a connection that never matches.
     pub(crate) except: Option<u64>,
 }
 

@@ -1,18 +1,20 @@
-//! Ids of clients: unique in the cluster, and growing within a process, as Redis promises.
+//! Allocates client ids that are unique in the cluster and, as Redis promises, increasing within a process.
 //!
-//! A process begins at a random number and counts up, so nobody has to be asked for an id. Numbers stay below 2^53, which
-//! clients in JavaScript can hold. Two processes that give out a million ids each meet with a chance of 1 in 2 billion.
+//! Each process counts up from a random number, so allocation needs no coordination. Ids stay below 2^53, so
+//! JavaScript clients can represent them. Two processes that allocate a million ids each collide with a probability of
+//! 1 in 2 billion.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-/// Where a process may begin, so that it can never count up to 2^53.
+/// The possible first ids, chosen so that a process never counts up to 2^53.
 const BEGIN: std::ops::Range<u64> = (1 << RANGE_BITS)..(1 << 52);
-/// As many ids share a range, under whose number their process is found.
+/// Ids that differ only in this many low bits form a range. The range number is used to locate the process that
+/// allocated an id.
 const RANGE_BITS: u32 = 32;
 
-/// The ids that a process gives out.
+/// The id allocator of a process.
 #[derive(Debug)]
 pub(super) struct ClientIds {
     first: u64,
@@ -32,17 +34,17 @@ impl From<u64> for ClientIds {
 }
 
 impl ClientIds {
-    /// Gives out the next.
+    /// Allocates the next id.
     pub(super) fn draw(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether an id was given out here.
+    /// Whether this process has allocated the id.
     pub(super) fn contains(&self, id: u64) -> bool {
         (self.first..self.next.load(Ordering::Relaxed)).contains(&id)
     }
 
-    /// The range of the first id, and that of those which may come soon.
+    /// Returns the range of the first id, and the range of the ids that may be allocated soon.
     pub(super) fn ranges(&self) -> (u64, u64) {
         let soon = self.next.load(Ordering::Relaxed) + (1 << (RANGE_BITS - 1));
         (self.first >> RANGE_BITS, soon >> RANGE_BITS)
@@ -54,7 +56,7 @@ pub(super) fn range_of(id: u64) -> u64 {
     id >> RANGE_BITS
 }
 
-/// The name that processes with ids of a range answer to.
+/// The name under which the processes that own ids of a range receive requests.
 pub(super) fn name_of(range: u64) -> Bytes {
     Bytes::from(format!("clients:{range}"))
 }

@@ -1,4 +1,4 @@
-//! A connection as a line of `CLIENT LIST`: Redis' fields in Redis' order.
+//! Formats a connection as a line of `CLIENT LIST`, with the same fields and order as Redis.
 
 use std::{fmt::Write, sync::atomic::Ordering};
 
@@ -24,7 +24,7 @@ const LETTERS: &[(ClientFlags, char)] = &[
 ];
 
 impl Client {
-    /// Appends the line, without its end.
+    /// Appends the line, without a line terminator.
     pub(crate) fn describe(&self, now: Instant, out: &mut Vec<u8>) {
         let labels = self.labels.lock().clone();
         let load = |size: &std::sync::atomic::AtomicUsize| size.load(Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! All connections of a process.
+//! The registry of all connections of a process.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use super::{AtomicBufferSizes, Client, ClientFlags, ids::ClientIds};
 use crate::auth::users::Account;
 
-/// The connections of a process, as the users of one database see them: only their own.
+/// One database's view of the connections of a process. Its users see only that database's connections.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientRegistry {
     inner: Arc<RegistryState>,
@@ -34,17 +34,17 @@ struct RegistryState {
 }
 
 impl ClientRegistry {
-    /// Nobody is connected.
+    /// Creates an empty registry.
     pub(crate) fn new() -> ClientRegistry {
         ClientRegistry::default()
     }
 
-    /// The same connections, as the users of another database see them.
+    /// Returns another database's view of the same registry.
     pub(crate) fn of(&self, database: DatabaseId) -> ClientRegistry {
         ClientRegistry { inner: Arc::clone(&self.inner), database, count: Arc::default() }
     }
 
-    /// Enters a connection; it leaves when the registration is dropped.
+    /// Registers a connection until the returned registration is dropped.
     pub(crate) fn register(
         &self,
         address: SocketAddr,
@@ -89,28 +89,28 @@ impl ClientRegistry {
         self.inner.ids.contains(id)
     }
 
-    /// First and last of the ranges that its ids are in, now or soon.
+    /// The first and last id range that this process uses now or will use soon.
     pub(super) fn ranges(&self) -> (u64, u64) {
         self.inner.ids.ranges()
     }
 
-    /// How many there are, of all databases.
+    /// Number of connections across all databases.
     pub(crate) fn len(&self) -> usize {
         self.inner.clients.lock().len()
     }
 
-    /// How many there are of the database. One that was killed counts until its task has ended.
+    /// Number of connections of this database. A killed connection counts until its task has ended.
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Counts one connection more for the database, until the place is dropped.
+    /// Counts one more connection for the database until the permit is dropped.
     fn place(&self) -> ConnectionPermit {
         self.count.fetch_add(1, Ordering::Relaxed);
         ConnectionPermit(Arc::clone(&self.count))
     }
 
-    /// A connection belongs to this database from now on.
+    /// Moves a connection to this database.
     pub(crate) fn take_over(&self, client: &Client) {
         client.database.store(self.database.0, Ordering::Relaxed);
         *client.place.lock() = Some(self.place());
@@ -125,23 +125,25 @@ impl ClientRegistry {
         self.inner.clients.lock().values().filter(|client| !client.is_killed()).cloned().collect()
     }
 
-    /// All of them, in the order of their ids. One that was killed counts as gone, although its task may not know yet.
+    /// This database's connections, ordered by id. Killed connections are omitted, even if their tasks are still
+    /// running.
     pub(crate) fn list(&self) -> Vec<Arc<Client>> {
         self.inner.clients.lock().values().filter(|client| self.shows(client)).cloned().collect()
     }
 
-    /// Bytes of all that was not sent yet or not executed yet.
+    /// Total bytes of unsent replies and request buffers.
     pub(crate) fn buffered(&self) -> u64 {
         let buffers = self.list().into_iter().map(|client| client.memory());
         buffers.map(|(unsent, query)| (unsent + query) as u64).sum()
     }
 
-    /// The one of that id, unless it was killed.
+    /// This database's connection with that id, unless it was killed.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.inner.clients.lock().get(&id).filter(|client| self.shows(client)).cloned()
     }
 
-    /// Has all closed that have sent nothing and taken nothing for `longest`, but for those that wait for something.
+    /// Kills the connections that have been idle for more than `longest`. Blocked clients, subscribers, monitors and
+    /// clients awaiting a reply are exempt.
     pub(crate) fn kill_idle(&self, longest: Duration, now: Instant) {
         let spared = ClientFlags::BLOCKED | ClientFlags::PUBSUB | ClientFlags::MONITOR;
         for client in self.everybody() {
@@ -154,7 +156,7 @@ impl ClientRegistry {
     }
 }
 
-/// A connection's place in the registry, given up when dropped.
+/// A connection's entry in the registry, removed on drop.
 #[derive(Debug)]
 pub(crate) struct Registration {
     client: Arc<Client>,
@@ -170,12 +172,12 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.registry.clients.lock().remove(&self.client.id);
-        // Others may hold on to what they see of it.
+        // Release the permit now: other tasks may keep the `Client` alive.
         *self.client.place.lock() = None;
     }
 }
 
-/// One connection in the count of its database.
+/// Counts one connection towards its database's total until dropped.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit(Arc<AtomicUsize>);
 

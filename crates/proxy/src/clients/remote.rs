@@ -1,6 +1,6 @@
-//! Clients of other processes: a question goes to the process that has given out the id.
+//! Sends requests about a client of another process to the process that allocated the client's id.
 //!
-//! Questions are words, like commands. [`crate::commands`] answers them.
+//! Requests are encoded like commands. [`crate::commands`] handles them.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::ReplyError;
 use meridian_resp::{Value, decode, write_command};
-use meridian_router::pubsub::{QueryOutcome, HubClient};
+use meridian_router::pubsub::{HubClient, QueryOutcome};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
@@ -17,17 +17,18 @@ use super::{
     ids::{name_of, range_of},
 };
 
-/// The word before the number of the database whose user asks, and before the question.
+/// Optional prefix of a request. It is followed by the number of the requesting user's database, then by the request
+/// itself.
 pub(crate) const OF_DATABASE: &[u8] = b"OF-DATABASE";
 
-/// The way to clients of other processes.
+/// Reaches clients that are connected to other processes.
 #[derive(Debug)]
 pub(crate) struct RemoteClients {
     follower: Arc<HubClient>,
     registry: ClientRegistry,
-    /// Whose users ask: they find their own clients only.
+    /// The database whose users send the requests. They can reach only that database's clients.
     database: DatabaseId,
-    /// The last range that this process answers to.
+    /// The last id range that this process has announced.
     last: Mutex<Option<u64>>,
 }
 
@@ -40,7 +41,8 @@ impl RemoteClients {
         RemoteClients { follower, registry, database, last: Mutex::new(None) }
     }
 
-    /// Lets others find the clients of this process, those too that come within the next hours.
+    /// Announces this process's id ranges so that other processes can find its clients, including those that connect
+    /// in the next hours.
     pub(crate) fn announce(&self) {
         let (first, soon) = self.registry.ranges();
         let mut last = self.last.lock();
@@ -50,14 +52,14 @@ impl RemoteClients {
         *last = Some(soon);
     }
 
-    /// Asks the process of a client that is not connected here.
+    /// Sends a request to the process of a client that is not connected here.
     pub(crate) fn ask(&self, id: u64, question: &[&[u8]]) -> BoxFuture<'static, QueryOutcome> {
         if self.registry.has_given_out(id) {
             return futures_util::future::ready(QueryOutcome::NoSuchClient).boxed();
         }
         let mut bytes = Vec::new();
         let number = self.database.0.to_string();
-        // Processes of earlier versions know of the first database only, and are asked as they know it.
+        // Older versions know only the first database, so its requests carry no prefix.
         let of_database: &[&[u8]] =
             if self.database == DatabaseId::DEFAULT { &[] } else { &[OF_DATABASE, number.as_bytes()] };
         let words: Vec<&[u8]> = of_database.iter().chain(question).copied().collect();
@@ -65,10 +67,10 @@ impl RemoteClients {
         self.follower.ask(&name_of(range_of(id)), Bytes::from(bytes))
     }
 
-    /// As [`RemoteClients::ask`], for somebody who wants a yes or no.
+    /// Like [`RemoteClients::ask`], but reduces the result to the answer, or `None` if the client does not exist.
     ///
     /// # Errors
-    /// If the process does not answer.
+    /// Fails with `TIMEOUT` if the process does not answer.
     pub(crate) fn inquire(
         &self,
         id: u64,
@@ -85,7 +87,7 @@ impl RemoteClients {
     }
 }
 
-/// The words of a question; none if it is not understood.
+/// Decodes the words of a request. Returns none if it is malformed.
 pub(crate) fn words_of(question: &Bytes) -> Vec<Bytes> {
     let Ok(Some((Value::Array(words), _))) = decode(question) else { return Vec::new() };
     let words = words.into_iter().map(|word| match word {

@@ -1,11 +1,13 @@
-//! The cluster as the clients of a listener are told: masters with their slots and replicas.
+//! Maps shards and Raft roles to the Redis Cluster topology that a listener advertises: masters with their slots and
+//! replicas.
 //!
-//! Here a node may lead one shard and follow another; in a Redis Cluster it is either master or replica, and clients rely on
-//! that. So a node that leads anything is a master. Any other is the replica of one of those that it follows. A master with a
-//! replica listener is listed a second time, with that address and another id, as the replica of a master that it follows.
+//! A node here may lead one shard and follow another, but clients rely on each node being either a master or a
+//! replica. So a node that leads any shard is a master, and any other node is a replica of one of the masters that it
+//! follows. A master with a replica listener is listed a second time, with that address and a different id, as a
+//! replica of a master that it follows.
 //!
-//! All processes have to tell the same. So a leader that clients cannot reach by this listener is represented by a node that
-//! is chosen by rule, not by whoever is asked.
+//! All processes must advertise the same topology. A leader that clients cannot reach through this listener is
+//! therefore represented by a deterministically chosen node, not by the node that happens to be asked.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -19,14 +21,14 @@ use crate::{
     session::Session,
 };
 
-/// See the module.
+/// The Redis Cluster topology as advertised to one client.
 #[derive(Debug)]
 pub(crate) struct ClusterNodes {
-    /// Those that clients can reach.
+    /// The nodes. Those that clients cannot reach have an empty host.
     pub(crate) members: Vec<AdvertisedNode>,
-    /// The place among them of this process.
+    /// The index of this process in `members`.
     pub(crate) own: usize,
-    /// In order of their masters.
+    /// Ordered by the index of their master.
     pub(crate) groups: Vec<MasterGroup>,
     /// The client's connection is encrypted, and so are the ports of the members.
     pub(crate) tls: bool,
@@ -39,20 +41,20 @@ pub(crate) struct MasterGroup {
     pub(crate) id: String,
     pub(crate) master: usize,
     pub(crate) replicas: Vec<usize>,
-    /// First and last slot of its runs, in order.
+    /// First and last slot of each slot range, in ascending order.
     pub(crate) runs: Vec<(u16, u16)>,
-    /// What it is made of.
+    /// The shards that the master represents.
     pub(crate) shards: Vec<ShardId>,
 }
 
 impl ClusterNodes {
-    /// What a client is told that knows the cluster; `None` for others.
+    /// The topology for a client of a cluster listener; `None` on other listeners.
     pub(crate) fn of_cluster(db: &DatabaseState, session: &Session) -> Option<ClusterNodes> {
         let listener = session.listener();
         listener.is_cluster().then(|| ClusterNodes::of(db, listener, session.client()))
     }
 
-    /// What a client is told that has come in there.
+    /// The topology for a client of the given listener.
     pub(crate) fn of(db: &DatabaseState, listener: &Listener, client: &Client) -> ClusterNodes {
         let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
         let Topology { mut members, own, shards } = db.cluster.topology(&listener.name);
@@ -65,13 +67,14 @@ impl ClusterNodes {
         }
         for member in &mut members {
             member.resolve(address.ip());
-            // Of the usual listeners the map has the ports without TLS alone.
+            // For the default listeners the cluster map has only the plaintext ports, so assume that all nodes use the
+            // same TLS port.
             if tls && listener.name.is_empty() && !member.host.is_empty() {
                 member.port = address.port();
             }
         }
-        let is_single =
-            !listener.is_cluster() && db.process.config.load().told_topology == AdvertisedTopology::Single;
+        let is_single = !listener.is_cluster()
+            && db.process.config.load().advertised_topology == AdvertisedTopology::Single;
         let groups = if is_single { single(&members, own, &shards) } else { groups(&members, own, &shards) };
         let mut advertised = ClusterNodes { members, own, groups, tls };
         if listener.is_cluster() {
@@ -92,7 +95,7 @@ impl ClusterNodes {
         }
     }
 
-    /// Adds the replica listeners of masters, for a client at a listener of this kind.
+    /// Lists the replica listeners of masters as additional replicas. `kind` is the kind of the client's listener.
     fn list_masters_as_replicas(&mut self, shards: &[ShardView], kind: ListenerKind, reached: IpAddr) {
         let count = self.groups.len();
         for at in 0..count {
@@ -103,7 +106,7 @@ impl ClusterNodes {
                     .iter()
                     .any(|shard| group.shards.contains(&shard.shard) && shard.followers.contains(&node))
             };
-            // Each begins with the next master, so that every master gets one.
+            // Each node starts its search at the next master, so that every master gets a replica.
             let others =
                 (1..count).map(|step| (at + step) % count).filter(|other| follows(&self.groups[*other]));
             let Some(chosen) = others.min_by_key(|other| self.groups[*other].replicas.len()) else {
@@ -118,7 +121,7 @@ impl ClusterNodes {
         }
     }
 
-    /// The config epoch of a member's master. As in Redis no two masters have the same, and none exceeds `current`.
+    /// The config epoch of a member's master. As in Redis, it is unique per master and never exceeds `current`.
     pub(crate) fn config_epoch(&self, place: usize, current: u64) -> u64 {
         let without_slots =
             || self.groups.len() + (0..place).filter(|other| self.group_of(*other).is_none()).count();
@@ -126,12 +129,12 @@ impl ClusterNodes {
         current.saturating_sub(self.groups.iter().position(has_part).unwrap_or_else(without_slots) as u64)
     }
 
-    /// The group that a member has a part in.
+    /// The group in which a member is the master or a replica.
     pub(crate) fn group_of(&self, place: usize) -> Option<&MasterGroup> {
         self.groups.iter().find(|group| group.master == place || group.replicas.contains(&place))
     }
 
-    /// The group that it is the master of.
+    /// The group whose master is this member.
     pub(crate) fn led_by(&self, place: usize) -> Option<&MasterGroup> {
         self.groups.iter().find(|group| group.master == place)
     }
@@ -142,7 +145,8 @@ impl ClusterNodes {
         Some(&self.members[group.master])
     }
 
-    /// Leaves of the replicas of this process' shards those that it has to its clients, at the addresses that they can reach.
+    /// Keeps only the followers that are advertised as this process's replicas, and gives them the addresses that
+    /// clients can reach.
     pub(crate) fn address(&self, replication: &mut Replication) {
         let replicas = self.led_by(self.own).map(|group| &group.replicas[..]).unwrap_or_default();
         replication.followers.retain_mut(|follower| {
@@ -153,13 +157,14 @@ impl ClusterNodes {
         });
     }
 
-    /// The shards that this process has to its clients.
+    /// The shards that this process is advertised as serving, as master or replica.
     pub(crate) fn own_shards(&self) -> Vec<ShardId> {
         self.group_of(self.own).map(|group| group.shards.clone()).unwrap_or_default()
     }
 }
 
-/// Who stands for the leader of a shard.
+/// Chooses the member to advertise as a shard's master: the leader if clients can reach it, otherwise a live follower,
+/// any live member, or this process.
 fn master(members: &[AdvertisedNode], own: usize, shard: &ShardView) -> usize {
     let can_be_reached = |place: &usize| !members[*place].host.is_empty();
     let is_there = |place: &usize| can_be_reached(place) && !members[*place].lost;
@@ -182,7 +187,7 @@ fn groups(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<M
             continue;
         }
         let followed = shards.iter().zip(&masters).filter(|(shard, _)| shard.followers.contains(&place));
-        // Each master gets its share of them.
+        // Spread the replicas evenly over the masters.
         let chosen = followed.map(|(_, master)| *master).min_by_key(|at| (groups[at].replicas.len(), *at));
         if let Some(group) = chosen.and_then(|master| groups.get_mut(&master)) {
             group.replicas.push(place);
@@ -193,7 +198,7 @@ fn groups(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<M
     groups
 }
 
-/// The leader of the first slot has all of them.
+/// Builds a topology in which the leader of the first slot is the master of all slots.
 fn single(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<MasterGroup> {
     let Some(first) = shards.iter().min_by_key(|shard| shard.runs.first()) else { return Vec::new() };
     let master = master(members, own, first);
@@ -207,7 +212,7 @@ fn single(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<M
     }]
 }
 
-/// Runs in order, those that follow each other as one.
+/// Sorts slot ranges and merges adjacent ones.
 fn joined(mut runs: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     runs.sort_unstable();
     let mut joined: Vec<(u16, u16)> = Vec::new();

@@ -1,4 +1,4 @@
-//! The cluster as the router knows it.
+//! Implements the proxy's view of the cluster on top of the router.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,10 +13,11 @@ use crate::{
     cluster::view::host_and_port, listener::replica_listener,
 };
 
-/// A replica of which its leader has heard nothing for so long does not follow. It is heard many times a second.
+/// A follower that has been silent for this long is no longer reported as a replica. A healthy one responds to its
+/// leader many times a second.
 pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answers what INFO, CLUSTER and WAIT want to know from the router's map and the leaders of the shards.
+/// Supplies the data for INFO, CLUSTER and WAIT from the router's cluster map and the shard leaders.
 #[derive(Clone, Debug)]
 pub struct RouterView {
     router: Arc<Router>,
@@ -24,7 +25,7 @@ pub struct RouterView {
 }
 
 impl RouterView {
-    /// The view of this router.
+    /// Creates the view for the first database.
     pub fn new(router: Arc<Router>) -> RouterView {
         RouterView { router, database: DatabaseId::DEFAULT }
     }
@@ -36,7 +37,7 @@ impl RouterView {
     }
 }
 
-/// The average of two averages over so many each.
+/// The weighted average of two `(average, count)` pairs.
 fn average(parts: [(u64, u64); 2]) -> u64 {
     let count: u64 = parts.iter().map(|(_, count)| count).sum();
     let sum: u128 = parts.iter().map(|(average, count)| u128::from(*average) * u128::from(*count)).sum();
@@ -44,7 +45,7 @@ fn average(parts: [(u64, u64); 2]) -> u64 {
     u64::try_from(average).expect("an average is no more than the largest")
 }
 
-/// Adds what one shard has of a numbered database to what the others have.
+/// Adds one shard's statistics for a database index to the totals.
 fn add(sums: &mut BTreeMap<u8, KeyspaceStats>, keyspace: &KeyspaceStatistics) {
     let Some(db_index) = u8::try_from(keyspace.db_index).ok().filter(|_| keyspace.keys > 0) else { return };
     let sum = sums.entry(db_index).or_insert(KeyspaceStats { db_index, ..KeyspaceStats::default() });
@@ -56,17 +57,17 @@ fn add(sums: &mut BTreeMap<u8, KeyspaceStats>, keyspace: &KeyspaceStatistics) {
     sum.expiry_bytes += keyspace.expiry_bytes;
 }
 
-/// What clients call a node.
+/// The node id that is shown to clients.
 fn member_id(map: &ClusterMap, node: NodeId) -> String {
     format!("{:032x}{:08x}", map.cluster.0, node.0)
 }
 
-/// What the leader of a shard knows of those who follow it.
+/// The replication state of a shard's followers, as known to its leader.
 fn replication(map: &ClusterMap, shard: &ShardStatistics) -> Replication {
     let followers = shard.followers.iter().filter_map(|follower| {
         let silent_for = Duration::from_millis(follower.silent_ms?);
         let node = map.nodes.get(&NodeId(follower.node))?;
-        // A node that serves no clients is told by where other nodes reach it.
+        // A node that serves no clients is listed with its peer address.
         let reached_at = if node.client_address.is_empty() { &node.address } else { &node.client_address };
         let (host, port) = host_and_port(reached_at);
         (silent_for < REPLICA_TIMEOUT).then_some(FollowerView {
@@ -84,7 +85,8 @@ fn replication(map: &ClusterMap, shard: &ShardStatistics) -> Replication {
     Replication { last_index: shard.last_index, followers: followers.collect() }
 }
 
-/// A shard as the users of a database see it: with what is counted for that. `None` if it has nothing of it.
+/// Restricts a shard's statistics to one database. The first database sees them all. `None` if the shard has no slots
+/// of the database.
 fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> Option<ShardStatistics> {
     if database == DatabaseId::DEFAULT {
         return Some(shard);
@@ -112,7 +114,7 @@ fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> O
         changes: own.changes,
         scripts: own.scripts,
         script_calls: own.script_calls,
-        // Where the log ends says how much others write.
+        // The log position stays hidden: it would reveal how much other databases write.
         ..ShardStatistics::default()
     })
 }
@@ -161,11 +163,12 @@ impl ClusterView for RouterView {
         });
         let slots = map.databases.get(&self.database).map(|database| &database.slots);
         let runs = slots.map(|slots| slots.ranges()).unwrap_or_default();
-        // The users of a database see the shards that it is on.
+        // The users of a database see only the shards that own its slots.
         let is_own = |shard: &ShardId| runs.iter().any(|(_, owner)| owner == shard);
         let data = map.shards.iter().filter(|(shard, _)| **shard != ShardId::META && is_own(shard));
         let shards = data.map(|(shard, info)| {
-            // While there is none, another replica is better: there commands wait for the next leader, and the last one is gone.
+            // During an election, advertise a replica other than the last leader, which is probably down. Commands
+            // sent to that replica wait for the next leader.
             let leader = self.router.leader(*shard);
             let last = leader.or(info.leader_hint);
             let own = runs.iter().filter(|(_, owner)| owner == shard);

@@ -1,4 +1,4 @@
-//! What the proxy must know of the cluster to answer `INFO`, `CLUSTER` and `WAIT`.
+//! The interface and data types through which the proxy queries the cluster for `INFO`, `CLUSTER` and `WAIT`.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -6,28 +6,28 @@ use futures_util::future::BoxFuture;
 use meridian_router::UsersChanged;
 use meridian_topology::{DatabaseId, ShardId, UserChange};
 
-/// Numbers of one numbered database, added up over all shards.
+/// Statistics of one database index, summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceStats {
     /// 0 to 15.
     pub db_index: u8,
     pub keys: u64,
-    /// How many of them expire.
+    /// Number of keys with a TTL.
     pub expires: u64,
-    /// Mean of what is left to live, of those that expire.
+    /// Mean remaining TTL of those keys, in milliseconds.
     pub avg_ttl_ms: u64,
-    /// How many are hashes of which a field expires.
+    /// Number of hashes that have a field with a TTL.
     pub subexpiry: u64,
-    /// Bytes of the tables in which keys are found.
+    /// Bytes of the key lookup tables.
     pub table_bytes: u64,
-    /// Bytes of the indexes that say when keys expire.
+    /// Bytes of the expiry indexes.
     pub expiry_bytes: u64,
 }
 
-/// What all shards tell of their keys.
+/// Statistics aggregated over shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceContents {
-    /// The numbered databases that have keys, in order.
+    /// The non-empty database indexes, in ascending order.
     pub db_index: Vec<KeyspaceStats>,
     pub counted: LeaderCounters,
     pub memory: MemoryUse,
@@ -35,42 +35,42 @@ pub struct KeyspaceContents {
     pub replication: Replication,
 }
 
-/// How the replicas of one shard keep up: the one of which the fewest do.
+/// The replication state of one shard: the one with the fewest live followers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replication {
-    /// Where the leader's log ends.
+    /// The index of the last entry in the leader's log.
     pub last_index: u64,
-    /// Those of whom the leader hears.
+    /// The followers that are in contact with the leader.
     pub followers: Vec<FollowerView>,
 }
 
-/// A replica that follows.
+/// A follower of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowerView {
-    /// That of its node, as in [`AdvertisedNode::id`].
+    /// The id of the follower's node, as in [`AdvertisedNode::id`].
     pub id: String,
-    /// Where clients reach its node.
+    /// The host at which clients reach the node.
     pub host: String,
     pub port: u16,
     pub state: FollowerState,
-    /// It has the log up to here.
+    /// The highest log index that the follower is known to have.
     pub matched: u64,
-    /// When its leader has last heard of it.
+    /// Time since the leader last heard from the follower.
     pub silent_for: Duration,
 }
 
-/// How a replica follows.
+/// The way in which a follower receives data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FollowerState {
-    /// By the log.
+    /// The follower replicates the log.
     #[default]
     Online,
-    /// It lacks so much that it gets a snapshot first.
+    /// The follower is so far behind that it needs a snapshot first.
     GetsSnapshot,
 }
 
 impl FollowerState {
-    /// As INFO calls it.
+    /// The name of the state in INFO.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             FollowerState::Online => "online",
@@ -79,76 +79,76 @@ impl FollowerState {
     }
 }
 
-/// What data takes, and what it may take.
+/// Memory usage and its limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
-    /// Bytes on the node that has the most, of those that lead.
+    /// Data bytes on the fullest of the nodes that lead a shard.
     pub used: u64,
-    /// What of that is in tables and indexes, if it is the same part as in all shards.
+    /// The part of `used` in tables and indexes, estimated from the ratio over all shards.
     pub overhead: u64,
-    /// The most that `used` has been since its process started.
+    /// The peak of `used` since the node's process started.
     pub peak: u64,
     /// Bytes of all shards, each counted once.
     pub shards: u64,
     /// Large values that are to be freed in the background.
     pub values_to_free: u64,
-    /// Bytes of their leaders' logs.
+    /// Bytes of the shard leaders' Raft logs.
     pub log: u64,
-    /// What a node may have; 0 is no limit.
+    /// The memory limit of a node, in bytes; 0 means unlimited.
     pub limit: u64,
-    /// Which keys go then.
+    /// The eviction policy.
     pub policy: String,
 }
 
 impl MemoryUse {
-    /// Bytes of keys and values: what is not in tables and indexes.
+    /// Bytes of keys and values, excluding tables and indexes.
     pub(crate) fn dataset(&self) -> u64 {
         self.used.saturating_sub(self.overhead)
     }
 
-    /// Which part of the data this is, in percent.
+    /// The dataset as a percentage of `used`.
     pub(crate) fn dataset_percentage(&self) -> f64 {
         self.dataset() as f64 * 100.0 / self.used.max(1) as f64
     }
 }
 
-/// What is known of scripts and functions.
+/// Statistics of scripts and functions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptStats {
     /// Scripts that were loaded or run.
     pub cached: u64,
     /// Libraries of functions.
     pub libraries: u64,
-    /// Their functions.
+    /// Functions in those libraries.
     pub functions: u64,
-    /// Bytes of the scripts' texts, in every shard that has them.
+    /// Bytes of script source, summed over all shards.
     pub script_bytes: u64,
-    /// And of the libraries'.
+    /// Bytes of library source, summed over all shards.
     pub library_bytes: u64,
 }
 
-/// What leaders have counted since they started.
+/// The counters of the shard leaders since they started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderCounters {
-    /// Keys whose time had come.
+    /// Keys that expired.
     pub expired_keys: u64,
-    /// Fields of hashes whose time had come.
+    /// Hash fields that expired.
     pub expired_fields: u64,
-    /// Keys that were looked for and there.
+    /// Lookups that found their key.
     pub hits: u64,
-    /// Keys that were looked for and not there.
+    /// Lookups that did not find their key.
     pub misses: u64,
-    /// Keys that had to go for want of memory.
+    /// Keys evicted because of the memory limit.
     pub evicted_keys: u64,
     /// Large values that were freed in the background.
     pub freed_values: u64,
     /// Commands that changed something.
     pub changes: u64,
-    /// What scripts have called, by the name of the command: how often, and how often it was answered by an error.
+    /// Calls made by scripts, by command name: the total, and the number that failed.
     pub script_calls: BTreeMap<String, [u64; 2]>,
 }
 
-/// What the cluster map says.
+/// A summary of the cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterSummary {
     /// The id of the node in this process (or of the proxy), as 40 hexadecimal digits.
@@ -163,19 +163,19 @@ pub struct ClusterSummary {
     pub slots_served: u64,
     /// Shards led by the node in this process.
     pub led: u64,
-    /// How far its wall clock is ahead of those of most nodes, if that is known.
+    /// How far this process's wall clock is ahead of that of most nodes, in milliseconds, if known.
     pub clock_offset_ms: Option<i64>,
 }
 
-/// A node as clients may reach it.
+/// A node as it is advertised to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AdvertisedNode {
     /// As in [`ClusterSummary::id`].
     pub id: String,
-    /// Where clients reach it; empty if it serves none.
+    /// The host at which clients reach the node; empty if it serves no clients.
     pub host: String,
     pub port: u16,
-    /// It has not answered for some seconds.
+    /// The node has been unresponsive for several seconds.
     pub lost: bool,
     /// Host and port of its replica listener, if it has one.
     pub replica_address: Option<(String, u16)>,
@@ -188,71 +188,73 @@ impl AdvertisedNode {
         Some(AdvertisedNode { id: replica_id(&self.id), host, port, lost: self.lost, replica_address: None })
     }
 
-    /// For a client that has reached this process by that address.
+    /// Replaces a wildcard host by `reached`, the address at which the client reached this process.
     pub(crate) fn resolve(&mut self, reached: IpAddr) {
         self.host = resolved(std::mem::take(&mut self.host), reached);
     }
 }
 
-/// The id of a node at its replica listener: the first digit, which all nodes of a cluster share, is another.
+/// The id of a node's replica listener: the node's id with a different first digit. That digit is the same for all
+/// nodes of a cluster, so ids cannot collide.
 pub(crate) fn replica_id(id: &str) -> String {
     let first = if id.starts_with('f') { 'e' } else { 'f' };
     std::iter::once(first).chain(id.chars().skip(1)).collect()
 }
 
-/// The parts of an address; empty and 0 if there is none.
+/// Splits an address into host and port; an empty host and 0 if there is no address.
 pub(crate) fn host_and_port(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default())
 }
 
-/// What listens on all addresses of a machine is reached by the one that the client has come to, where all are on that machine.
+/// Replaces a wildcard host by the address that the client connected to. That is correct when all nodes run on one
+/// machine.
 pub(crate) fn resolved(host: String, reached: IpAddr) -> String {
     let is_any = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     if is_any { reached.to_canonical().to_string() } else { host }
 }
 
-/// A shard and who has it.
+/// A shard with its slots and replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardView {
     pub shard: ShardId,
     /// 40 hexadecimal digits.
     pub id: String,
-    /// First and last slot of its runs, in order.
+    /// First and last slot of each slot range, in ascending order.
     pub runs: Vec<(u16, u16)>,
-    /// The leader's place among [`Topology::members`].
+    /// The leader's index in [`Topology::members`].
     pub leader: Option<usize>,
-    /// Places of all others that have a replica, but for the last leader while there is none.
+    /// The indexes of all other nodes with a replica. While there is no leader, the previous leader is left out.
     pub followers: Vec<usize>,
 }
 
-/// Who serves what.
+/// The nodes of the cluster and the shards that they serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
     pub members: Vec<AdvertisedNode>,
-    /// The place among them of the node in this process.
+    /// The index in `members` of the node in this process.
     pub own: Option<usize>,
     pub shards: Vec<ShardView>,
 }
 
 /// The cluster as the proxy sees it.
 pub trait ClusterView: Send + Sync + 'static {
-    /// The same for the users of another database.
+    /// Returns the view for the users of another database.
     fn of(&self, database: DatabaseId) -> Arc<dyn ClusterView>;
 
-    /// The map in short.
+    /// Summarizes the cluster map.
     fn summary(&self) -> ClusterSummary;
 
-    /// The nodes, as clients reach them by the listeners of this name (empty: the usual ones), and which shards they have.
+    /// Returns the shards, and the nodes with the addresses of their listeners of this name (empty for the default
+    /// listeners).
     fn topology(&self, listener: &str) -> Topology;
 
-    /// What the shards hold; only these, if some are given. Does not wait for nodes that do not answer: what they said last
-    /// counts.
+    /// Aggregates the statistics of all shards, or of those in `only`. For an unresponsive node, its last report is
+    /// used instead of waiting.
     fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents>;
 
-    /// Waits until `wanted` replicas besides the leader have all that is applied on these shards now (none named: on
-    /// all shards), or the
-    /// time is over; answers how many have it.
+    /// Waits until `wanted` followers have all entries that are now applied on these shards (on all shards if the list
+    /// is empty), or until the timeout. Returns the lowest such follower count among the shards.
     fn replicas(
         &self,
         shards: Vec<ShardId>,
@@ -263,6 +265,6 @@ pub trait ClusterView: Send + Sync + 'static {
     /// Changes users for the whole cluster.
     fn change_users(&self, changes: Vec<UserChange>) -> BoxFuture<'static, UsersChanged>;
 
-    /// Waits until every node that can be reached has the map of that epoch.
+    /// Waits until every reachable node has the cluster map of that epoch.
     fn spread(&self, epoch: u64) -> BoxFuture<'static, ()>;
 }

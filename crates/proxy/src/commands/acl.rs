@@ -1,4 +1,4 @@
-//! ACL: who there is, who may do what, and what was refused.
+//! The ACL commands: inspect users and their permissions, generate passwords and tokens, and show the ACL log.
 
 mod users;
 
@@ -21,7 +21,7 @@ pub(super) use users::{delete_users, set_user};
 
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
-/// How many entries ACL LOG shows unless told.
+/// Default number of entries that ACL LOG returns.
 const DEFAULT_LOG_COUNT: usize = 10;
 
 pub(super) fn who_am_i(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
@@ -55,7 +55,7 @@ pub(super) fn categories(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Immedi
     Ok(())
 }
 
-/// The hash of something.
+/// The SHA-256 of `bytes`, in hexadecimal.
 fn hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -98,7 +98,7 @@ pub(super) fn get_user(
     Ok(())
 }
 
-/// Three pairs of a map.
+/// Writes a selector as three map entries: commands, keys and channels.
 fn write_selector(selector: &Selector, reply: &mut ReplyWriter<'_>) {
     for (name, rules) in [
         ("commands", selector.commands_text().into_bytes()),
@@ -147,14 +147,14 @@ pub(super) fn draw_password(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Imm
     ))?;
     let mut text = String::new();
     while text.len() < digits {
-        // The hash hides what the numbers of this process are drawn from.
+        // Hashing keeps the output from revealing the state of the process's random generator.
         text += &hex(&random::next_u128().to_be_bytes());
     }
     reply.bulk(&text.as_bytes()[..digits]);
     Ok(())
 }
 
-/// ACL RESTTOKEN. Whoever tries passwords here is slowed as by AUTH.
+/// ACL RESTTOKEN. Password guesses are throttled as for AUTH.
 pub(super) fn rest_token(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
@@ -187,7 +187,7 @@ pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Immedi
     Ok(())
 }
 
-/// ACL SAVE and LOAD: users are kept by the cluster, in no file. What Redis says without a file of users is true of that.
+/// ACL SAVE and LOAD. Users are stored in the cluster map, so both return the error of a Redis without an ACL file.
 pub(super) fn file() -> ImmediateHandler {
     Err(ReplyError::new(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \

@@ -1,4 +1,4 @@
-//! Commands of administrators: what they mean here, or what does it instead.
+//! Redis administration commands: their equivalents here, or errors that point to the alternative.
 
 use std::sync::Arc;
 
@@ -7,29 +7,31 @@ use meridian_command::{Args, MODULES, ProxyCommand, REDIS_VERSION, ReplyError, R
 use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
 use crate::{Replication, cluster::nodes::ClusterNodes};
 
-/// Commands that something else does here.
+/// The error for an unsupported command, which says how the task is done here instead.
 pub(super) fn unsupported(command: ProxyCommand) -> ReplyError {
     use ProxyCommand as C;
     ReplyError::new(match command {
-        C::Shutdown => "ERR a process is stopped by the signal TERM; it hands its shards over first",
+        C::Shutdown => {
+            "ERR stop a process with the signal TERM; it transfers the leadership of its shards first"
+        }
         C::Replicaof | C::Slaveof => {
-            "ERR this cluster copies its data by itself and cannot be a replica of another server: \
+            "ERR this cluster replicates its own data and cannot be a replica of another server: \
              'meridian import redis://HOST:PORT' copies that server's keys"
         }
         C::ClusterReplicate | C::ClusterMeet => {
-            "ERR replicas are placed by the cluster: 'meridian start --join HOST:PORT' adds a node, which gets its share"
+            "ERR replicas are placed by the cluster: add a node with 'meridian start --join HOST:PORT'"
         }
         C::Failover | C::ClusterFailover => {
-            "ERR leaders move by themselves when a node stops or fails; 'meridian status' shows where they are"
+            "ERR failover is automatic when a node stops or fails; 'meridian status' shows the leaders"
         }
         C::ClusterForget | C::ClusterReset => {
-            "ERR a node belongs to its cluster for good; what it held moves to others when it stops for long"
+            "ERR membership is managed by the cluster; 'meridian node remove' decommissions a node"
         }
         C::ClusterBumpepoch | C::ClusterSetConfigEpoch => {
             "ERR the epoch is the version of the cluster map, which only the cluster itself changes"
         }
         C::Sync | C::Psync | C::Replconf => {
-            "ERR replicas follow the cluster's own log: 'meridian start --join HOST:PORT' adds a node, which gets its share"
+            "ERR replicas follow the cluster's Raft log: add a node with 'meridian start --join HOST:PORT'"
         }
         C::Migrate | C::RestoreAsking => {
             "ERR keys are moved by the cluster; to take one elsewhere, DUMP it here and RESTORE it there"
@@ -41,12 +43,12 @@ pub(super) fn unsupported(command: ProxyCommand) -> ReplyError {
     })
 }
 
-/// What would reach beyond the database of the client.
+/// The error for a command whose effect would reach beyond the client's database.
 pub(super) fn for_administrators() -> ReplyError {
     ReplyError::new("NOPERM this command is for users of the database default, who administrate the cluster")
 }
 
-/// `NO ONE` asks for what is: the data here is nobody else's.
+/// REPLICAOF. Only `NO ONE` succeeds, as a no-op: the cluster never replicates another server.
 pub(super) fn replica_of(
     command: ProxyCommand,
     args: &Args<'_>,
@@ -59,7 +61,7 @@ pub(super) fn replica_of(
     Ok(())
 }
 
-/// The modules whose commands are built in, as a Redis tells of those that no file was loaded for.
+/// Lists the modules whose commands are built in, the way Redis lists modules that were not loaded from a file.
 pub(super) fn modules(reply: &mut ReplyWriter<'_>) {
     reply.array(MODULES.len());
     for module in MODULES {
@@ -80,20 +82,20 @@ pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     Ok(())
 }
 
-/// Where the log ends and who has how much of it, as INFO's section `replication` tells it.
+/// ROLE. Offsets are Raft log indexes, as in the `replication` section of INFO.
 pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
     let (db, protocol) = (Arc::clone(context.db), context.session.protocol());
-    let told = ClusterNodes::of_cluster(&db, context.session);
+    let cluster_nodes = ClusterNodes::of_cluster(&db, context.session);
     HandlerOutcome::Async(Box::pin(async move {
-        let only = told.as_ref().map(ClusterNodes::own_shards);
+        let only = cluster_nodes.as_ref().map(ClusterNodes::own_shards);
         let mut replication = db.cluster.contents(only).await.replication;
-        if let Some(told) = &told {
-            told.address(&mut replication);
+        if let Some(cluster_nodes) = &cluster_nodes {
+            cluster_nodes.address(&mut replication);
         }
         let Replication { last_index, followers } = replication;
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
-        if let Some(master) = told.as_ref().and_then(ClusterNodes::own_master) {
+        if let Some(master) = cluster_nodes.as_ref().and_then(ClusterNodes::own_master) {
             reply.array(5);
             reply.bulk(b"slave");
             reply.bulk(master.host.as_bytes());
@@ -116,7 +118,7 @@ pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
     }))
 }
 
-/// Meridians, seen from above a pole.
+/// LOLWUT. Draws meridians as seen from above a pole.
 pub(super) fn lolwut(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     const RADIUS: i32 = 8;
     let mut text = String::new();
@@ -142,17 +144,17 @@ pub(super) fn lolwut(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
     Ok(())
 }
 
-/// Shows the connection every command from now on.
+/// MONITOR. Streams all further commands to this connection.
 ///
 /// # Errors
-/// In a transaction, where the replies of other commands are still to come.
+/// Fails inside a transaction, where the replies of other commands are still pending.
 pub(super) fn monitor(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
     if context.session.executes() {
         return Err(ReplyError::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
     let id = context.session.id();
-    // What is shown comes behind the reply.
+    // Monitor lines must not overtake the reply.
     output.hold();
     let monitoring = db.diagnostics.monitors.add(id, &output);
     context.session.monitor(monitoring);

@@ -1,4 +1,5 @@
-//! CLIENT, but for KILL and TRACKING: about the own connection, lists of all, and the end of waiting.
+//! The CLIENT subcommands that inspect or configure the connection, list clients, or unblock one. KILL and TRACKING
+//! have their own modules.
 
 use bytes::Bytes;
 use futures_util::{
@@ -24,7 +25,7 @@ pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) ->
     Ok(())
 }
 
-/// CLIENT LIST. Ids find clients of other processes too.
+/// CLIENT LIST. The `ID` filter also finds clients of other processes.
 pub(super) fn list(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
@@ -179,7 +180,7 @@ pub(super) fn no_touch(
     Ok(())
 }
 
-/// CLIENT UNBLOCK: answers once the command that waited is over and counted, as in Redis.
+/// CLIENT UNBLOCK. As in Redis, it replies only after the blocked command has finished and been counted.
 pub(super) fn unblock(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<HandlerOutcome, ReplyError> {
     let how = match args.as_slice() {
         [_] => UnblockMode::TimeOut,

@@ -1,4 +1,5 @@
-//! CLUSTER, as the listener of the client answers it: see [`crate::cluster::nodes`].
+//! The CLUSTER subcommands. They report the topology that the client's listener advertises: see
+//! [`crate::cluster::nodes`].
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_router::DatabasePart;
@@ -47,7 +48,7 @@ fn cluster_nodes(context: &HandlerContext<'_>) -> ClusterNodes {
 }
 
 impl ClusterNodes {
-    /// The places of those that clients can reach.
+    /// The indexes of the members that clients can reach.
     fn reachable(&self) -> impl Iterator<Item = usize> {
         (0..self.members.len()).filter(|place| !self.members[*place].host.is_empty())
     }
@@ -57,7 +58,7 @@ impl ClusterNodes {
         place.ok_or_else(|| ReplyError::from_bytes([b"ERR Unknown node ", id].concat()))
     }
 
-    /// The members of a group, its master first; `lost` replicas too, if they are asked for.
+    /// The members of a group, master first. Failed replicas are included only if `lost` is set.
     fn members_of<'a>(
         &'a self,
         group: &'a MasterGroup,
@@ -148,7 +149,7 @@ pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
                 reply.bulk(name.as_bytes());
                 reply.bulk(value.as_bytes());
             }
-            // There is no stream of commands that could be counted in bytes.
+            // Replication is not a byte stream here, so there is no offset to report.
             reply.bulk(b"replication-offset");
             reply.integer(0);
             reply.bulk(b"health");
@@ -176,7 +177,7 @@ pub(super) fn replicas(
     Ok(())
 }
 
-/// There is no gossip, so nobody reports.
+/// Always 0: without gossip there are no failure reports.
 pub(super) fn failure_reports(
     context: &HandlerContext<'_>,
     args: &Args<'_>,

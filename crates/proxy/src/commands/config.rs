@@ -1,8 +1,8 @@
-//! CONFIG.
+//! The CONFIG subcommands, over both process-local and replicated settings.
 //!
-//! Some settings are this process' own ([`crate::Settings`]); others are part of every shard's state
-//! ([`meridian_command::settings`]). `proto-max-bulk-len` is both: what a client may send here, and what shards may make
-//! of it. A change of both kinds is checked as a whole before anything is changed.
+//! Some settings are local to this process ([`crate::Settings`]); others are part of every shard's replicated state
+//! ([`meridian_command::settings`]). `proto-max-bulk-len` is both: it limits the arguments that clients send here and
+//! the values that shards build. A change of both kinds is validated as a whole before any of it is applied.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,23 +24,23 @@ use crate::{
     config::{SettingValues, yes_or_no},
 };
 
-/// How long CONFIG GET waits for a shard if it knows what one has last told. That may be old, as another process may have
-/// changed it since: it is for a shard that does not answer, not for a slow one.
+/// How long CONFIG GET waits for a shard before it falls back to cached values. The cache may be stale, since another
+/// process may have changed a setting, so the fallback is meant for an unresponsive shard rather than a slow one.
 const SHARD_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long it waits for the first shard before it asks the others too.
+/// How long CONFIG GET waits for the first shard before it also asks the others.
 const HEDGE_DELAY: Duration = Duration::from_millis(100);
-/// The settings of the process that users of every database see, as clients ask for them.
+/// The process settings that are visible to users of every database, because client libraries ask for them.
 const SHOWN_TO_ALL: [&[u8]; 5] = [b"appendonly", b"databases", b"proto-max-bulk-len", b"save", b"timeout"];
-/// What users of every database may set: it is their own.
+/// The only setting that users of every database may change, because it is per database.
 const EVENTS: &[u8] = b"notify-keyspace-events";
-/// The setting that is the password of the user `default`.
+/// The setting that holds the password of the user `default`.
 const PASSWORD: &[u8] = b"requirepass";
-/// The setting that every listener has its own value of.
+/// The setting whose value differs per listener.
 const PORT: &[u8] = b"port";
-/// The setting that may be decided by how the cluster was made.
+/// The setting whose default may depend on how the cluster was created.
 const PROTECTED: &[u8] = b"protected-mode";
 
-/// Answers the settings that match; asks a shard for those that shards have.
+/// CONFIG GET. Replicated settings are fetched from a shard.
 pub(super) fn get(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
@@ -55,8 +55,8 @@ pub(super) fn get(
             *value = shown_password(&context.db.users.load().default_account().rules, value);
         } else if name.eq_ignore_ascii_case(PROTECTED) {
             yes_or_no(context.db.process.is_protected()).clone_into(value);
-        } else if let Some(told) = listener_override(context, name) {
-            *value = told;
+        } else if let Some(reported) = listener_override(context, name) {
+            *value = reported;
         }
     }
     let replicated: Vec<(Vec<u8>, &'static Setting)> = SETTINGS
@@ -87,7 +87,7 @@ pub(super) fn get(
     }))
 }
 
-/// What the listener for cluster clients tells of a setting that is different there.
+/// The value of a setting on a cluster listener, if it differs from the process's value.
 fn listener_override(context: &HandlerContext<'_>, name: &[u8]) -> Option<String> {
     if !context.session.listener().is_cluster() {
         None
@@ -100,17 +100,17 @@ fn listener_override(context: &HandlerContext<'_>, name: &[u8]) -> Option<String
     }
 }
 
-/// The password of the user `default`, as far as it is known: only hashes are kept, but the process that it was told to
-/// remembers it. A hash is shown as ACL shows it.
-fn shown_password(user: &User, told: &str) -> String {
+/// The value of `requirepass`. The cluster stores only hashes, so the password is shown only by a process that was
+/// given it (`reported`). Others show the hash, in ACL notation.
+fn shown_password(user: &User, reported: &str) -> String {
     match user.passwords() {
-        [hash, ..] if !user.passwords().contains(&password_hash(told.as_bytes())) => format!("#{hash}"),
-        [_, ..] => told.to_owned(),
+        [hash, ..] if !user.passwords().contains(&password_hash(reported.as_bytes())) => format!("#{hash}"),
+        [_, ..] => reported.to_owned(),
         [] => String::new(),
     }
 }
 
-/// The name as it is answered, if a pattern asks for it.
+/// If a pattern matches `name`, returns the spelling for the reply. A literal pattern keeps the client's spelling.
 fn asked_for(args: &Args<'_>, name: &str) -> Option<Vec<u8>> {
     args.iter().find_map(|pattern| {
         let literal = !pattern.iter().any(|byte| matches!(byte, b'*' | b'?' | b'['));
@@ -130,10 +130,10 @@ fn write_pairs(pairs: &[(Vec<u8>, String)], reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// Names and values of the replicated settings; as they were last told if no shard answers.
+/// Names and values of the replicated settings. Falls back to the cached values if no shard answers.
 async fn values_of_shards(db: &Arc<DatabaseState>) -> Result<SettingValues, ReplyError> {
     if !db.is_first() {
-        // What is kept is the first database's.
+        // Only the first database's values are cached.
         return values_of_any_shard(db).await;
     }
     let (mark, known) = db.process.config.of_shards.load();
@@ -152,7 +152,7 @@ async fn values_of_shards(db: &Arc<DatabaseState>) -> Result<SettingValues, Repl
     }
 }
 
-/// Names and values of the replicated settings. All shards have the same: the others are asked if the first is slow.
+/// Fetches the replicated settings. All shards have the same, so the others are asked too if the first is slow.
 async fn values_of_any_shard(db: &DatabaseState) -> Result<SettingValues, ReplyError> {
     let table = db.process.router.table();
     let mut asked = Vec::new();
@@ -179,12 +179,13 @@ async fn values_of_shard(db: &DatabaseState, link: &Link) -> Result<SettingValue
     if let Some(error) = text.strip_prefix('-') {
         return Err(ReplyError::from_text(error));
     }
-    // Names and values hold no line break: of an array of bulk strings every second line is one of them.
+    // Names and values contain no line breaks, so every second line of the array of bulk strings is one of them.
     let texts: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
     Ok(texts.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect())
 }
 
-/// Sets all of the named settings, or none. Those of this process come last: the others may have to wait for somebody.
+/// CONFIG SET. Sets all of the named settings, or none. Process-local settings are applied last, because the others
+/// depend on remote nodes and may fail.
 pub(super) fn set(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
@@ -200,9 +201,9 @@ pub(super) fn set(
     let mut names = Vec::<Vec<u8>>::new();
     for [name, value] in pairs {
         if name.eq_ignore_ascii_case(PORT)
-            && listener_override(context, name).is_some_and(|told| told.as_bytes() == *value)
+            && listener_override(context, name).is_some_and(|reported| reported.as_bytes() == *value)
         {
-            // It is that already.
+            // The port already has this value.
             continue;
         }
         let Some(setting) = settings::find(name) else {
@@ -261,7 +262,7 @@ pub(super) fn set(
     })))
 }
 
-/// Gives the user `default` this password instead of all others; none if it is empty.
+/// Replaces all passwords of the user `default` by this one. An empty password means that none is required.
 async fn set_password(db: &Arc<DatabaseState>, password: &[u8]) -> Result<(), ReplyError> {
     let set = change(db, |accounts| {
         let before = &accounts.default_account().rules;
@@ -273,7 +274,7 @@ async fn set_password(db: &Arc<DatabaseState>, password: &[u8]) -> Result<(), Re
     set.await
 }
 
-/// Sets what is this process' own.
+/// Applies process-local settings.
 fn set_here(db: &DatabaseState, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
     db.process.config.set(own)?;
     let tracks = db.process.config.load().latency_tracking;
@@ -284,13 +285,13 @@ fn set_here(db: &DatabaseState, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError
 
 async fn set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> Result<(), ReplyError> {
     let set = try_set_on_all_shards(db, commands, count).await;
-    // Also if it has failed: some shards may have the change.
+    // Invalidate the cache even after a failure: some shards may have applied the change.
     db.process.config.of_shards.forget();
     set
 }
 
 async fn try_set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> Result<(), ReplyError> {
-    // Shards without data of the first database have the settings too.
+    // The first database's settings also go to shards that hold none of its data.
     let everywhere = db.is_first();
     let call = AllShardsCall { database: db.id, everywhere, client: 0, count, commands };
     for replies in Arc::clone(&db.process.router).call_all(call).await? {
@@ -303,17 +304,17 @@ async fn try_set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) 
     Ok(())
 }
 
-/// Gives shards that were made for other databases the settings that those of the first have. Goes on until both are equal: they
-/// may be changed meanwhile.
-pub(crate) async fn bring_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>) {
+/// Copies the first database's settings to shards that were created for other databases. Repeats until both sides are
+/// equal, since the settings may change meanwhile.
+pub(crate) async fn copy_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>) {
     for link in links {
         loop {
-            match bring_to(&db, &link).await {
+            match copy_settings_to(&db, &link).await {
                 Ok(true) => break,
                 Ok(false) => {}
-                // It has no leader yet, or the first database has none.
+                // The shard, or the first database, has no leader yet.
                 Err(error) => {
-                    tracing::debug!(shard = %link.shard(), error = %error.text(), "settings are not there yet");
+                    tracing::debug!(shard = %link.shard(), error = %error.text(), "failed to copy the settings to a new shard");
                     if !db.process.router.map().shards.contains_key(&link.shard()) {
                         break;
                     }
@@ -324,8 +325,8 @@ pub(crate) async fn bring_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>
     }
 }
 
-/// Whether the shard had them already.
-async fn bring_to(db: &Arc<DatabaseState>, link: &Link) -> Result<bool, ReplyError> {
+/// Sends a shard the settings that differ. Returns `true` if none did.
+async fn copy_settings_to(db: &Arc<DatabaseState>, link: &Link) -> Result<bool, ReplyError> {
     let (wanted, there) = (values_of_any_shard(db).await?, values_of_shard(db, link).await?);
     let missing: Vec<_> = wanted.into_iter().filter(|pair| !there.contains(pair)).collect();
     if missing.is_empty() {
@@ -350,7 +351,7 @@ pub(super) fn reset_statistics(context: &HandlerContext<'_>) -> HandlerOutcome {
     }))
 }
 
-/// What was set at run time is this process' and is gone with it: no file is written.
+/// CONFIG REWRITE always fails: no file is written, and process-local changes are lost when the process exits.
 pub(super) fn rewrite() -> ImmediateHandler {
     Err(ReplyError::NO_CONFIG_FILE)
 }

@@ -1,4 +1,4 @@
-//! How the connection reads: CLIENT CONSISTENCY, READONLY and READWRITE.
+//! The commands that choose a connection's read consistency level: CLIENT CONSISTENCY, READONLY and READWRITE.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,8 @@ use crate::{
     follower_read::{level::SharedPositions, session_token::TokenScope},
 };
 
-/// How old a read may be of a client that knows the cluster, in milliseconds: what it has seen elsewhere is not known here.
+/// Staleness bound of READONLY on a cluster listener, in milliseconds. Session consistency is impossible there,
+/// because this process does not know which writes the client has seen through other nodes.
 const REPLICA_AGE_MS: u32 = 1000;
 
 fn choose(context: &mut HandlerContext<'_>, level: ReadLevel) {
@@ -21,7 +22,7 @@ fn choose(context: &mut HandlerContext<'_>, level: ReadLevel) {
     context.session.client().set(ClientFlags::READONLY, modest);
 }
 
-/// READONLY: replicas may answer, as new as user or database say, if they say anything.
+/// READONLY. Enables follower reads, at the user's or the database's read level if that allows them.
 pub(super) fn read_only(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     let default = context.db.read_level();
     let level = match context.session.account().reads.unwrap_or(default) {
@@ -36,7 +37,7 @@ pub(super) fn read_only(context: &mut HandlerContext<'_>, reply: &mut ReplyWrite
     Ok(())
 }
 
-/// READWRITE: the leaders answer.
+/// READWRITE. Reads go to the leaders and are linearizable.
 pub(super) fn read_write(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     choose(context, ReadLevel::Linearizable);
     reply.ok();
@@ -57,16 +58,17 @@ pub(super) fn consistency(
         (b"session", []) => ReadLevel::Session,
         (b"session", [token]) => {
             let token = URL_SAFE_NO_PAD.decode(token);
-            let token =
-                token.map_err(|_| ReplyError::new("ERR the token is none of CLIENT CONSISTENCY GET"))?;
+            let token = token.map_err(|_| {
+                ReplyError::new("ERR invalid session token: use one from CLIENT CONSISTENCY GET")
+            })?;
             let scope = scope(context);
             seen(context).lock().follow(scope, &token);
             ReadLevel::Session
         }
         (b"bounded", [age]) => {
             let age_ms = parse_i64(age).and_then(|age| u32::try_from(age).ok());
-            let age_ms =
-                age_ms.ok_or(ReplyError::new("ERR the age is a number of milliseconds below 4294967296"))?;
+            let age_ms = age_ms
+                .ok_or(ReplyError::new("ERR the age must be a number of milliseconds below 4294967296"))?;
             ReadLevel::Bounded { age_ms }
         }
         _ => return Err(ReplyError::SYNTAX),
@@ -80,7 +82,8 @@ fn scope(context: &HandlerContext<'_>) -> TokenScope {
     context.db.scope()
 }
 
-/// What the client has seen. If that was not noted so far, whatever this process was answered.
+/// Returns the log positions that the client has seen. If they were not tracked so far, the client inherits this
+/// process's positions, so it still sees its earlier writes.
 fn seen(context: &mut HandlerContext<'_>) -> SharedPositions {
     if let Some(seen) = context.session.reads().seen() {
         return Arc::clone(seen);
@@ -92,7 +95,7 @@ fn seen(context: &mut HandlerContext<'_>) -> SharedPositions {
     Arc::clone(seen)
 }
 
-/// Once all commands before it are answered.
+/// CLIENT CONSISTENCY GET. Runs after all earlier commands are answered, so that the session token covers them.
 fn show(context: &mut HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
     let (scope, seen, client) = (scope(context), seen(context), context.session.id());
     let level = context.session.read_level(context.db.read_level());
@@ -115,7 +118,7 @@ fn show(context: &mut HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOut
     }))
 }
 
-/// Rounded up: it is no older than that.
+/// Rounds up, so that the result is still an upper bound on staleness.
 fn whole_ms(age: Duration) -> i64 {
     i64::try_from(age.as_micros().div_ceil(1000)).unwrap_or(i64::MAX)
 }

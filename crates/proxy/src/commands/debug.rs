@@ -1,5 +1,5 @@
-//! DEBUG, as far as test-suites need it: SLEEP holds up the own connection and nobody else, PROTOCOL shows how each
-//! type of reply looks, ERROR answers any error, OBJECT tells how a value is stored.
+//! The subset of DEBUG that test suites need. SLEEP delays only the calling connection, PROTOCOL returns a sample of
+//! each reply type, ERROR returns the given error, and OBJECT describes how a value is stored.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use meridian_topology::{DatabaseId, slot_of};
 
 use super::{HandlerContext, HandlerOutcome};
 
-/// Nobody sleeps longer.
+/// Upper bound for DEBUG SLEEP.
 const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);
 
 const BIG_NUMBER: &str = "1234567999999999999999999999999999999";
@@ -24,20 +24,20 @@ const NO_SAMPLE: ReplyError = ReplyError::new(
 const HELP: &[&str] = &[
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ERROR <string>",
-    "    Answers with that error.",
+    "    Replies with the given error.",
     "OBJECT <key>",
-    "    Tells how a value is stored, how long it is in the format of DUMP, and",
-    "    for how many seconds it was not used.",
+    "    Shows the encoding of a value, its length in the format of DUMP, and",
+    "    its idle time in seconds.",
     "PROTOCOL <type>",
-    "    Answers with a sample of a type of reply: string, integer, double, bignum,",
+    "    Replies with a sample of the given type: string, integer, double, bignum,",
     "    null, array, set, map, attrib, push, verbatim, true, false.",
     "SLEEP <seconds>",
-    "    Holds up this connection for so many seconds, decimals allowed.",
+    "    Blocks this connection for the given seconds, decimals allowed.",
     "HELP",
     "    Prints this help.",
 ];
 
-/// What stands around a value in the payload of DUMP: its type, a version, a checksum.
+/// Bytes of framing around a value in a DUMP payload: type, version and checksum.
 const DUMP_FRAME: usize = 11;
 
 pub(super) fn debug(
@@ -48,7 +48,7 @@ pub(super) fn debug(
     let sub = &args[0];
     match args.from(1).as_slice() {
         [seconds] if sub.eq_ignore_ascii_case(b"SLEEP") => {
-            // As C reads numbers: what is none counts as zero.
+            // As with C's `strtod`, an invalid number counts as zero.
             let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok()).unwrap_or(0.0);
             let pause = Duration::try_from_secs_f64(seconds).unwrap_or_default().min(SLEEP_MAX);
             Ok(HandlerOutcome::Async(Box::pin(async move {
@@ -86,7 +86,7 @@ pub(super) fn debug(
     }
 }
 
-/// The line of DEBUG OBJECT. There is no address to tell: the value is in several processes.
+/// Builds the reply to DEBUG OBJECT. The memory address is always 0, since the value lives in several processes.
 async fn describe(router: &Router, db_index: u8, key: &[u8]) -> Result<String, ReplyError> {
     let table = router.table();
     let link = table.owner(DatabaseId::DEFAULT, slot_of(key)).ok_or(ReplyError::INTERNAL_MALFORMED)?;
@@ -94,10 +94,7 @@ async fn describe(router: &Router, db_index: u8, key: &[u8]) -> Result<String, R
     let mut call =
         ShardCall::new(DatabaseId::DEFAULT).planned_at(table.version_on(DatabaseId::DEFAULT, link.shard()));
     for command in [EngineCommand::ObjectEncoding, EngineCommand::Dump, EngineCommand::ObjectIdletime] {
-        call.push(
-            wire::Head { command, protocol: Protocol::Resp2, db_index },
-            std::iter::once(key),
-        );
+        call.push(wire::Head { command, protocol: Protocol::Resp2, db_index }, std::iter::once(key));
     }
     let replies = router.execute(link, call.logged(false)).await?;
     let mut replies = replies.iter();
@@ -105,7 +102,7 @@ async fn describe(router: &Router, db_index: u8, key: &[u8]) -> Result<String, R
     match (next(), next(), next()) {
         (Some(Value::Bulk(encoding)), Some(Value::Bulk(payload)), idle) => {
             let length = payload.len().saturating_sub(DUMP_FRAME);
-            // It is not known where `maxmemory-policy` counts uses instead.
+            // The idle time is unavailable under an LFU `maxmemory-policy`.
             let idle = if let Some(Value::Integer(seconds)) = idle { seconds } else { 0 };
             let encoding = String::from_utf8_lossy(&encoding);
             Ok(format!(
@@ -118,7 +115,7 @@ async fn describe(router: &Router, db_index: u8, key: &[u8]) -> Result<String, R
     }
 }
 
-/// A reply of a type; RESP2 has no attributes and no push messages.
+/// Writes a sample reply of the given type. RESP2 has no attributes and no push messages.
 fn sample(kind: &[u8], reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     let resp3 = reply.protocol() == Protocol::Resp3;
     match kind {

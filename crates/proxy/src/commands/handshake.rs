@@ -1,4 +1,4 @@
-//! Who the client is and how it speaks: HELLO, AUTH, SELECT, PING and their like.
+//! Connection setup commands: HELLO, AUTH, SELECT, RESET, PING, ECHO and QUIT.
 
 use std::sync::Arc;
 
@@ -73,7 +73,8 @@ pub(super) fn reset(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
     if context.db.is_first() {
         context.session.log_in(accounts.newcomer(context.session.client().address.ip()))
     } else {
-        // Even where `default` needs no password: a pool that resets its connections must not write there by mistake.
+        // The connection becomes unauthenticated even if `default` needs no password, so that a pool that resets its
+        // connections does not write to the first database by mistake.
         context.session.move_to(Arc::clone(&first), Login::Guest(Arc::clone(accounts.default_account())))
     }
     reply.simple("RESET");
@@ -101,8 +102,8 @@ fn takes_any_password(context: &HandlerContext<'_>) -> bool {
     first.is_some_and(|first| first.users.load().default_account().rules.takes_any_password())
 }
 
-/// Makes the connection the user, if the password is right. A user without a password takes any. A user of another database
-/// takes the connection there.
+/// Logs the connection in as `user` if the password is correct. A `nopass` user accepts any password. If the user
+/// belongs to another database, the connection moves to that database.
 fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) -> ImmediateHandler {
     let client = Arc::clone(context.session.client());
     let is_here = context.db.users.load().get(user).is_some();
@@ -119,7 +120,7 @@ fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) 
         }
         Ok((proof, home)) => {
             if context.session.executes() {
-                return Err(ReplyError::new("ERR a transaction cannot go to another database"));
+                return Err(ReplyError::new("ERR a transaction cannot switch to another database"));
             }
             home.limiter.connect(home.clients.count())?;
             context.session.move_to(home, Login::Proven(proof));
@@ -137,7 +138,7 @@ fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) 
     Err(error)
 }
 
-/// Whether a text may stand in a line of `CLIENT LIST`.
+/// Whether a text is safe to include in a line of `CLIENT LIST`.
 pub(super) fn is_printable_word(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
@@ -193,7 +194,8 @@ pub(super) fn hello(
         greet(context, reply);
         return Ok(HandlerOutcome::Done);
     }
-    // Replies before this one are still to come, and messages between them would be in the new protocol already.
+    // Hold back push messages: earlier replies are still pending, and messages between them would already use the new
+    // protocol.
     context.output.hold();
     context.session.set_protocol(protocol);
     let mut bytes = Vec::new();
@@ -201,7 +203,7 @@ pub(super) fn hello(
     Ok(HandlerOutcome::Async(Box::pin(std::future::ready(bytes))))
 }
 
-/// The reply is already in the protocol that was chosen.
+/// Writes the reply to HELLO, in the newly chosen protocol.
 fn greet(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) {
     let protocol = context.session.protocol();
     let mut bytes = Vec::with_capacity(160);

@@ -1,4 +1,5 @@
-//! HOTKEYS: all nodes count, each what it executes. See `node/hot_keys.rs`.
+//! The HOTKEYS subcommands. Each node counts the commands that it executes, and this module merges their reports. See
+//! `node/hot_keys.rs`.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -10,7 +11,7 @@ use meridian_topology::SLOT_COUNT;
 use super::{HandlerContext, HandlerOutcome};
 use crate::DatabaseState;
 
-/// Keys in each list, unless the client says how many.
+/// Number of keys in each list, unless the client passes `COUNT`.
 const DEFAULT_COUNT: u32 = 10;
 const COUNT_MAX: u32 = 64;
 const DURATION_MAX_S: u64 = 1_000_000;
@@ -43,7 +44,7 @@ pub(super) fn start(
 ) -> Result<HandlerOutcome, ReplyError> {
     let wanted = parse(args, context.session.listener().is_cluster())?;
     Ok(later(context, reply, |db, protocol| async move {
-        // Nobody begins while others count.
+        // Start on no node while any node is still tracking.
         if is_active(&order(&db, HotKeysOrder::Unspecified, None).await?) {
             return Err(ACTIVE);
         }
@@ -78,7 +79,7 @@ pub(super) fn get(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> Hand
     })
 }
 
-/// Answers when all nodes have.
+/// Replies asynchronously, once all nodes have answered.
 fn later<F>(
     context: &HandlerContext<'_>,
     reply: &ReplyWriter<'_>,
@@ -104,7 +105,7 @@ async fn order(
 ) -> Result<Vec<HotKeysReport>, ReplyError> {
     let request = HotKeysRequest { database: db.id.0, order: order.into(), wanted };
     db.process.router.hot_keys(request).await.map_err(|node| {
-        ReplyError::from_text(format!("ERR HOTKEYS is not known to node {node}: upgrade it first"))
+        ReplyError::from_text(format!("ERR HOTKEYS is not supported by node {node}: upgrade it first"))
     })
 }
 
@@ -139,7 +140,7 @@ fn parse(args: &Args<'_>, is_cluster: bool) -> Result<HotKeysWanted, ReplyError>
             b"CPU" => (&mut wanted.cpu, "CPU"),
             b"NET" => (&mut wanted.net, "NET"),
             b"CALLS" => (&mut wanted.calls, "CALLS"),
-            // As in Redis, if there is another.
+            // As in Redis, an unknown metric is ignored as long as there is a valid one.
             _ => continue,
         };
         if std::mem::replace(flag, true) {
@@ -172,7 +173,7 @@ fn parse(args: &Args<'_>, is_cluster: bool) -> Result<HotKeysWanted, ReplyError>
     if rest.is_empty() { Ok(wanted) } else { Err(ReplyError::SYNTAX) }
 }
 
-/// Reads so many slots; they, and what is behind them.
+/// Parses `count` slot numbers. Returns them with the remaining arguments.
 fn slots<'a, 'b>(count: &[u8], rest: &'a [&'b [u8]]) -> Result<(Vec<u32>, &'a [&'b [u8]]), ReplyError> {
     let all = usize::from(SLOT_COUNT);
     let count = number(count).filter(|count| (1..=all).contains(count)).ok_or(SLOTS_COUNT)?;
@@ -192,7 +193,7 @@ fn number<T: TryFrom<i64>>(word: &[u8]) -> Option<T> {
 
 type HotKeyMetric = fn(&HotKeysUse) -> u64;
 
-/// What all nodes have counted.
+/// The merged reports of all nodes.
 #[derive(Debug, Default)]
 struct HotKeyTotals {
     wanted: HotKeysWanted,
@@ -215,7 +216,7 @@ fn add(sum: &mut HotKeysUse, more: Option<HotKeysUse>) {
 
 impl HotKeyTotals {
     fn of(reports: Vec<HotKeysReport>) -> Option<HotKeyTotals> {
-        // One that has missed an order tells of an earlier time.
+        // A node that missed a request reports an earlier tracking session. Only the newest session counts.
         let newest = reports.iter().max_by_key(|report| report.started_ms)?;
         let wanted = newest.wanted.clone();
         let mut found =
@@ -236,7 +237,7 @@ impl HotKeyTotals {
         Some(found)
     }
 
-    /// The keys that are ahead in something.
+    /// The top keys by one metric.
     fn ahead(&self, measure: HotKeyMetric) -> Vec<(&Bytes, u64)> {
         let mut keys: Vec<(&Bytes, u64)> = self.keys.iter().map(|(key, used)| (key, measure(used))).collect();
         keys.sort_by_key(|(_, used)| Reverse(*used));
@@ -286,7 +287,7 @@ impl HotKeyTotals {
         })
     }
 
-    /// Runs of slots, and single ones.
+    /// Writes the selected slots as ranges and single slots.
     fn slots(&self, reply: &mut ReplyWriter<'_>) {
         let mut runs: Vec<(u32, u32)> = Vec::new();
         for slot in &self.wanted.slots {
@@ -309,7 +310,7 @@ impl HotKeyTotals {
     }
 }
 
-/// A map that is being written.
+/// A map reply under construction.
 struct MapFields {
     count: usize,
     protocol: Protocol,
@@ -346,7 +347,7 @@ mod tests {
         parse(&Args::new(&words), is_cluster).map_err(|error| error.text().into_owned())
     }
 
-    /// The errors are those of Redis 8.8, but for the third metric.
+    /// The errors are those of Redis 8.8, except where they mention the third metric, `CALLS`.
     #[test]
     fn options_are_read_as_redis_does() {
         for (text, error) in [

@@ -1,9 +1,8 @@
-//! INFO: sections are rows, each written by a small function from one [`InfoReport`].
+//! The INFO command. Sections are rows of a table, each rendered by a small function from one [`InfoReport`].
 //!
-//! Fields have Redis' names and order. Those that describe parts which do not exist here (RDB files, forks, Redis' own
-//! replication) are shown as a Redis shows them that has the part and never used it, because dashboards read them; a
-//! value that exists here is always the true one. Numbers are of this process but for those of keys, which are the
-//! cluster's.
+//! Fields have Redis' names and order. Dashboards read fields of features that do not exist here (RDB files, forks,
+//! Redis replication), so those are shown as by a Redis that has never used the feature. A value that does exist here
+//! is always the real one. Figures describe this process, except those about keys, which describe the cluster.
 
 mod process;
 mod sections;
@@ -25,33 +24,33 @@ pub(crate) use process::ProcessStats;
 pub(super) use sections::Excess;
 use sections::SECTIONS;
 
-/// What the sections are written from.
+/// The data from which the sections are rendered.
 struct InfoReport {
     db: Arc<DatabaseState>,
     summary: ClusterSummary,
     process: ProcessStats,
     contents: KeyspaceContents,
     now: Instant,
-    /// The port that the client has come to.
+    /// The port that the client connected to.
     port: u16,
-    /// What clients that know the cluster are told of it.
+    /// The advertised topology, if the client uses a cluster listener.
     advertised: Option<ClusterNodes>,
 }
 
 /// When a section is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SectionVisibility {
-    /// Without being asked for.
+    /// Shown by INFO without arguments.
     Default,
-    /// With `all`.
+    /// Shown only by name, or with `all`.
     All,
 }
 
-/// The sections that tell what shards know.
+/// The sections that need statistics from the shards.
 const ASKS_SHARDS: [&str; 6] = ["memory", "persistence", "stats", "replication", "commandstats", "keyspace"];
 
 struct InfoSection {
-    /// As it is asked for.
+    /// The name by which clients request the section.
     name: &'static str,
     title: &'static str,
     shown: SectionVisibility,
@@ -98,13 +97,14 @@ fn report(
     let summary = db.cluster.summary();
     let process = match db.is_first() {
         true => ProcessStats::read(),
-        // What others use is nobody else's business: to these users the process is their data.
+        // Tenants must not see each other's resource usage, so their own data size is reported as the process's
+        // memory.
         false => ProcessStats { resident: contents.memory.used, ..ProcessStats::default() },
     };
     InfoReport { db, summary, process, contents, now: Instant::now(), port, advertised }
 }
 
-/// The names of the sections that the arguments ask for; unknown ones are nobody's.
+/// The names of the sections that the arguments request. Unknown names are ignored.
 fn wanted(args: &Args<'_>) -> BTreeSet<&'static str> {
     let of = |shown: &dyn Fn(SectionVisibility) -> bool| {
         SECTIONS.iter().filter(|section| shown(section.shown)).collect()

@@ -1,4 +1,4 @@
-//! CLIENT KILL, by address as of old or by filters. An id finds its client in other processes too.
+//! CLIENT KILL, in the old address form and with filters. The `ID` filter also finds clients of other processes.
 
 use std::sync::Arc;
 
@@ -11,18 +11,18 @@ use crate::{
     clients::{Client, ClientFilter, ClientFlags, ClientKind, ClientRegistry, UnblockMode},
 };
 
-/// What CLIENT KILL has begun.
+/// A CLIENT KILL in progress.
 #[derive(Debug, Default)]
 pub(super) struct PendingKill {
     killed: i64,
-    /// The client that has sent the command is among them: it gets the reply first.
+    /// The calling client is among the killed ones. It gets the reply first.
     is_own: bool,
-    /// These have sent a command that may have to wait, which has to end first.
+    /// Clients whose possibly blocking command must be cancelled before they are killed.
     waiting: Vec<Arc<Client>>,
 }
 
 impl PendingKill {
-    /// Has the clients of this process closed that match; `own` is the one that wants it.
+    /// Starts killing the matching clients of this process; `own` is the id of the calling client.
     pub(super) fn begin(registry: &ClientRegistry, filter: &ClientFilter, own: u64) -> PendingKill {
         let mut killing = PendingKill::default();
         for client in registry.list().into_iter().filter(|client| filter.matches(client)) {
@@ -39,7 +39,7 @@ impl PendingKill {
         killing
     }
 
-    /// How many were killed, once they are.
+    /// Unblocks and kills the remaining clients, then returns the total number killed.
     pub(super) async fn finish(self) -> i64 {
         join_all(self.waiting.iter().map(|client| client.unblock(UnblockMode::Kill))).await;
         self.waiting.iter().for_each(|client| client.kill());
@@ -91,7 +91,7 @@ pub(super) fn kill(
     })))
 }
 
-/// What the words behind CLIENT KILL mean; `own` is the client that has sent them.
+/// Parses the filters of CLIENT KILL; `own` is the id of the calling client.
 pub(super) fn parse(users: &Users, own: u64, options: &[&[u8]]) -> Result<ClientFilter, ReplyError> {
     let mut filter = ClientFilter { except: Some(own), ..ClientFilter::default() };
     let (pairs, rest) = options.as_chunks::<2>();

@@ -1,4 +1,4 @@
-//! LATENCY.
+//! The LATENCY subcommands.
 
 use std::fmt::Write;
 
@@ -60,10 +60,10 @@ pub(super) fn graph(
     Ok(())
 }
 
-/// Rows of the drawing.
+/// Height of the graph, in rows.
 const GRAPH_ROWS: u64 = 4;
 
-/// One column a sample: its height is the latency, its age stands below.
+/// Draws one column per sample. Its height is the latency, and its age is printed below.
 fn draw(event: &str, series: &LatencySeries) -> String {
     let latencies = series.samples.iter().map(|(_, millis)| *millis);
     let (low, high) = (latencies.clone().min().unwrap_or(0), latencies.max().unwrap_or(0));
@@ -107,7 +107,7 @@ pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
     let mut text = String::new();
     if threshold == 0 {
         text.push_str(
-            "Latency is not watched: CONFIG SET latency-monitor-threshold <milliseconds> makes this process note \
+            "Latency monitoring is off: CONFIG SET latency-monitor-threshold <milliseconds> makes this process record \
              commands that take as long or longer.\n",
         );
     } else if events.is_empty() {
@@ -126,7 +126,7 @@ pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
     }
     if !events.is_empty() {
         text.push_str(
-            "SLOWLOG GET shows which commands they were. The time includes the log's way to a majority.\n",
+            "SLOWLOG GET shows which commands they were. The time includes replication to a quorum.\n",
         );
     }
     reply.verbatim("txt", text.as_bytes());

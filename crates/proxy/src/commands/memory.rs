@@ -1,4 +1,4 @@
-//! MEMORY, but for USAGE, which the shard of the key answers.
+//! The MEMORY subcommands, except USAGE, which the key's shard answers.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -10,22 +10,22 @@ use super::{
 };
 use crate::{KeyspaceContents, KeyspaceStats, cluster::nodes::ClusterNodes};
 
-/// What a process may need besides its data: the program, the newest entries of its logs, buffers of clients and of other
-/// nodes.
-const BESIDE_DATA: u64 = 256 << 20;
+/// Allowance for the memory that a process needs besides its data: the program, recent Raft log entries, and buffers
+/// for clients and other nodes.
+const NON_DATA_ALLOWANCE: u64 = 256 << 20;
 
-/// How much of the memory that this process has is in use, as far as that is known: its data, and what it may need besides.
-/// The allocator does not count, so the rest is taken for fragments. Compared with the data alone, a process that holds
-/// little would always seem fragmented: its memory is the program itself.
+/// Estimates how much resident memory is in use: the data plus up to `NON_DATA_ALLOWANCE`. The allocator keeps no statistics,
+/// so the rest is reported as fragmentation. Without the allowance, a process with little data would always look
+/// fragmented, since most of its memory is the program itself.
 pub(super) fn in_use(resident: u64, data: u64) -> u64 {
-    data + resident.saturating_sub(data).min(BESIDE_DATA)
+    data + resident.saturating_sub(data).min(NON_DATA_ALLOWANCE)
 }
 
 pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     let process = if context.db.is_first() { ProcessStats::read() } else { ProcessStats::default() };
     let share = process.resident as f64 * 100.0 / process.machine_memory.max(1) as f64;
     let text = if share > 90.0 {
-        format!("This process has {share:.0} % of the machine's memory: it may be ended by the system.\n")
+        format!("This process has {share:.0} % of the machine's memory: the operating system may kill it.\n")
     } else {
         format!("This process has {share:.0} % of the machine's memory. Nothing is wrong with that.\n")
     };
@@ -33,7 +33,7 @@ pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
     Ok(())
 }
 
-/// The allocator gives memory back by itself.
+/// A no-op: the allocator returns memory to the system by itself.
 pub(super) fn purge(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     reply.ok();
     Ok(())
@@ -44,10 +44,10 @@ pub(super) fn allocator(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
     Ok(())
 }
 
-/// What takes how much, of the node that holds the most data; keys are the cluster's, counted once.
+/// MEMORY STATS. Memory figures are those of the node with the most data; key counts cover the cluster, each key once.
 pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
     let (db, protocol) = (Arc::clone(context.db), reply.protocol());
-    let only = ClusterNodes::of_cluster(&db, context.session).map(|told| told.own_shards());
+    let only = ClusterNodes::of_cluster(&db, context.session).map(|cluster_nodes| cluster_nodes.own_shards());
     HandlerOutcome::Async(Box::pin(async move {
         let KeyspaceContents { db_index, memory, scripts, .. } = db.cluster.contents(only).await;
         let sum = |of: fn(&KeyspaceStats) -> u64| db_index.iter().map(of).sum::<u64>();
@@ -77,7 +77,7 @@ pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> Ha
             out.database(db_index);
         }
         out.number("overhead.db.hashtable.lut", sum(|db_index| db_index.table_bytes));
-        // No table is in two places for a while.
+        // There is no incremental rehashing, so no table ever exists twice.
         out.number("overhead.db.hashtable.rehashing", 0);
         out.number("overhead.total", memory.overhead);
         out.number("db.dict.rehashing.count", 0);
@@ -92,14 +92,14 @@ pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> Ha
         out.excess("allocator-fragmentation.ratio", "allocator-fragmentation.bytes", &fragmented);
         out.excess("allocator-rss.ratio", "allocator-rss.bytes", &nothing);
         out.excess("rss-overhead.ratio", "rss-overhead.bytes", &nothing);
-        // Without a word behind it, unlike the others.
+        // Unlike the others, this ratio's name has no `.ratio` suffix.
         out.excess("fragmentation", "fragmentation.bytes", &fragmented);
         out.write(&mut ReplyWriter::new(&mut bytes, protocol));
         bytes
     }))
 }
 
-/// Names and values of a map whose length is known once all are there.
+/// Collects the entries of a map reply, whose length must be written first.
 #[derive(Default)]
 struct StatPairs(Vec<(Cow<'static, str>, StatValue)>);
 
@@ -156,7 +156,7 @@ mod tests {
             (60 * MB, 100_000, 1.0),
             (20 * MB, 0, 1.0),
             (1100 * MB, 1000 * MB, 1.0),
-            // Most of the data was deleted, and the memory is still there.
+            // Most of the data was deleted, but its memory is still resident.
             (4000 * MB, 744 * MB, 4.0),
             // Part of the data is swapped out.
             (500 * MB, 1000 * MB, 0.5),

@@ -1,4 +1,4 @@
-//! CLIENT PAUSE and UNPAUSE: for the clients of this process.
+//! CLIENT PAUSE and UNPAUSE, which affect only the clients of this process.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use meridian_rt::clock::{Instant, wall_ms};
 
 use super::{HandlerContext, ImmediateHandler};
 
-/// Nobody is held up longer.
+/// Upper bound for the length of a pause.
 const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) fn pause(

@@ -1,11 +1,11 @@
-//! SUBSCRIBE, PUBLISH, PUBSUB and their like.
+//! The Pub/Sub commands: SUBSCRIBE, UNSUBSCRIBE, PUBLISH and PUBSUB, with their pattern and shard channel variants.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use meridian_command::{Args, ReplyError, ReplyWriter, Steps};
-use meridian_router::pubsub::{Message, ChannelSpace};
+use meridian_router::pubsub::{ChannelSpace, Message};
 
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
@@ -26,7 +26,7 @@ fn own<'c>(context: &'c mut HandlerContext<'_>) -> &'c mut ClientSubscriptions {
     })
 }
 
-/// What the first word of a confirmation is.
+/// The first element of a subscription confirmation.
 fn word(space: ChannelSpace, subscribes: bool) -> &'static [u8] {
     match (space, subscribes) {
         (ChannelSpace::Channels, true) => b"subscribe",
@@ -45,10 +45,10 @@ fn confirm(reply: &mut ReplyWriter<'_>, word: &[u8], name: Option<&[u8]>, count:
     reply.integer(count as i64);
 }
 
-/// Subscribes; confirmed once the nodes know of it.
+/// Subscribes. The confirmation is sent once the nodes know of the subscription.
 ///
 /// # Errors
-/// For shard channels in a transaction: Redis allows only the others there, as it always has.
+/// Fails for shard channels inside a transaction. Redis allows only the other kinds there, for backward compatibility.
 pub(super) fn subscribe(
     context: &mut HandlerContext<'_>,
     space: ChannelSpace,
@@ -80,7 +80,7 @@ pub(super) fn subscribe(
     Ok(HandlerOutcome::Push(Box::pin(async move {
         if !new.is_empty() {
             pubsub.follower.known().await;
-            // Messages come behind the confirmation.
+            // Messages must not overtake the confirmation.
             subscriber.output.hold();
             pubsub.table.insert(space, &new, &subscriber);
         }
@@ -89,7 +89,11 @@ pub(super) fn subscribe(
 }
 
 /// Unsubscribes from the names given, or from all.
-pub(super) fn unsubscribe(context: &mut HandlerContext<'_>, space: ChannelSpace, args: &Args<'_>) -> HandlerOutcome {
+pub(super) fn unsubscribe(
+    context: &mut HandlerContext<'_>,
+    space: ChannelSpace,
+    args: &Args<'_>,
+) -> HandlerOutcome {
     let protocol = context.session.protocol();
     let own = own(context);
     let mut bytes = Vec::new();
@@ -108,7 +112,8 @@ pub(super) fn unsubscribe(context: &mut HandlerContext<'_>, space: ChannelSpace,
     HandlerOutcome::Push(Box::pin(std::future::ready(bytes)))
 }
 
-/// Ends the subscriptions to shard channels whose slot another node has taken over. Returns what the client is to be sent.
+/// Ends the subscriptions to shard channels whose slot another node has taken over. Returns the notifications to send
+/// to the client.
 pub(crate) fn unsubscribe_moved(session: &mut Session, db: &DatabaseState) -> Vec<u8> {
     let (protocol, listener) = (session.protocol(), session.listener().name.clone());
     let (space, mut bytes) = (ChannelSpace::ShardChannels, Vec::new());
@@ -147,7 +152,8 @@ pub(super) fn publish(
     }
 }
 
-/// The names that have subscribers: in the whole cluster, but for clients that know the cluster and ask every node.
+/// The channels or patterns that have subscribers, cluster-wide. A cluster listener reports only local ones, because
+/// its clients query every node.
 fn names(context: &HandlerContext<'_>, space: ChannelSpace) -> BoxFuture<'static, Vec<Bytes>> {
     let pubsub = Arc::clone(&context.db.pubsub);
     if context.session.listener().is_cluster() {
@@ -156,7 +162,7 @@ fn names(context: &HandlerContext<'_>, space: ChannelSpace) -> BoxFuture<'static
     Box::pin(async move { pubsub.follower.names(pubsub.database, space).await.into_iter().collect() })
 }
 
-/// The names that have subscribers.
+/// PUBSUB CHANNELS and SHARDCHANNELS.
 pub(super) fn channels(
     context: &HandlerContext<'_>,
     space: ChannelSpace,
@@ -167,7 +173,8 @@ pub(super) fn channels(
         [] => b"*".to_vec(),
         [pattern] => pattern.to_vec(),
         _ => {
-            let name = if space == ChannelSpace::ShardChannels { b"SHARDCHANNELS".as_slice() } else { b"CHANNELS" };
+            let name =
+                if space == ChannelSpace::ShardChannels { b"SHARDCHANNELS".as_slice() } else { b"CHANNELS" };
             return Err(ReplyError::subcommand_syntax(name, "PUBSUB"));
         }
     };
@@ -188,13 +195,13 @@ pub(super) fn channels(
     })))
 }
 
-/// How many patterns have subscribers.
+/// PUBSUB NUMPAT: the number of patterns that have subscribers.
 pub(super) fn pattern_count(context: &HandlerContext<'_>) -> HandlerOutcome {
     let names = names(context, ChannelSpace::Patterns);
     HandlerOutcome::Async(Box::pin(async move { format!(":{}\r\n", names.await.len()).into_bytes() }))
 }
 
-/// How many subscribers channels have.
+/// PUBSUB NUMSUB and SHARDNUMSUB: the number of subscribers per channel.
 pub(super) fn subscriber_counts(
     context: &HandlerContext<'_>,
     space: ChannelSpace,

@@ -1,7 +1,8 @@
-//! What other processes want of the clients of this one: CLIENT commands that name them by id, and what those whose
-//! messages are redirected to them are to be told.
+//! Handles requests from other processes about this process's clients: CLIENT commands that name a client by id, and
+//! invalidation messages redirected to it.
 //!
-//! Questions are words; an empty answer says that there is no such client, or that the question is not understood.
+//! A request is a list of words. An empty answer means that the client does not exist or that the request is
+//! malformed.
 
 use bytes::Bytes;
 use futures_util::{
@@ -50,8 +51,9 @@ impl DatabaseState {
                 }
                 Ok(_) => answer(None),
                 Err(error) => {
-                    // The process that asks has understood them, so it knows a user that is not known here yet.
-                    tracing::debug!(error = %error.text(), "another process' CLIENT KILL is refused");
+                    // The requesting process has already parsed these filters, so they name a user that is not known
+                    // here yet.
+                    tracing::debug!(error = %error.text(), "refused a CLIENT KILL from another process");
                     answer(None)
                 }
             },
@@ -72,7 +74,7 @@ impl DatabaseState {
                 client(id).and_then(|client| self.tracking.deliver_redirected(&client, None).then_some(YES)),
             ),
             _ => {
-                tracing::debug!("a question of another process is not understood");
+                tracing::debug!("malformed client request from another process");
                 answer(None)
             }
         }

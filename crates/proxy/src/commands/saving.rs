@@ -13,21 +13,22 @@ use crate::{
     saving::{FILE, Snapshot},
 };
 
-/// So much may wait for the client to read it.
+/// Backpressure threshold: bytes of a snapshot that may be buffered for the client.
 const WAITING_BYTES: usize = 4 << 20;
 
 const SAVE_IN_PROGRESS: ReplyError = ReplyError::new("ERR Background save already in progress");
 
-/// What a program has said with REPLCONF that wants a snapshot file.
+/// The options that a client has set with REPLCONF before it requests a snapshot file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SyncOptions {
-    /// It understands a file whose length is not known before.
+    /// The client accepts a file that ends with an EOF mark instead of starting with its length.
     until_mark: bool,
-    /// It wants no keys.
+    /// The client wants only functions, no keys.
     functions_only: bool,
-    /// It is a server that would follow this one.
+    /// The client is a Redis server that wants to become a replica.
     replicates: bool,
-    /// It fetches one file from each master, and was told that this one has these slots. Leaders may have changed since.
+    /// The shards that CLUSTER NODES advertised for this node, if the client fetches one file from each master.
+    /// Leaders may have changed since.
     part: Option<Box<DatabasePart>>,
 }
 
@@ -40,7 +41,7 @@ impl SyncOptions {
     }
 }
 
-/// Writes the file before it answers.
+/// SAVE. Replies after the file is written.
 pub(super) fn save(context: &HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
     check(context)?;
     let db = Arc::clone(context.db);
@@ -65,13 +66,13 @@ pub(super) fn save_in_background(
     check(context)?;
     let db = Arc::clone(context.db);
     let save = db.process.saving.begin().ok_or(SAVE_IN_PROGRESS)?;
-    // What became of it stands in the log and in INFO.
+    // The outcome is reported in the log and in INFO.
     tokio::spawn(async move { save.write(&db.process.router, &db.process.config.load().directory).await });
     reply.simple("Background saving started");
     Ok(())
 }
 
-/// The file is on a disk of the cluster's, whose room is not for all.
+/// Allows only users of the first database to save, because the file takes up the cluster's disk space.
 fn check(context: &HandlerContext<'_>) -> Result<(), ReplyError> {
     if context.db.is_first() {
         return Ok(());
@@ -86,7 +87,7 @@ pub(super) fn last_save(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_
     Ok(())
 }
 
-/// Notes what a program says of itself before SYNC.
+/// REPLCONF. Records the client's options for a later SYNC.
 pub(super) fn configure(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
@@ -100,7 +101,7 @@ pub(super) fn configure(
     for pair in words.chunks_exact(2) {
         match (pair[0].to_ascii_lowercase().as_slice(), pair[1]) {
             (b"capa", b"eof") => wish.until_mark = true,
-            // Others are of use to replicas only.
+            // Other capabilities matter only to replicas.
             (b"capa", _) | (b"rdb-only", _) => {}
             (b"rdb-filter-only", what) => wish.functions_only = what == b"functions",
             _ => {
@@ -113,8 +114,8 @@ pub(super) fn configure(
     Ok(())
 }
 
-/// Sends a snapshot file, and closes the connection. A tool for clusters gets the slots of this member alone; any other
-/// client gets the whole database, since it would take a part for all of it.
+/// SYNC. Sends a snapshot file and closes the connection. A cluster tool gets only this node's slots; any other client
+/// gets the whole database, since it would mistake a part for the whole.
 pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
     let wish = context.session.wish().clone();
     if wish.replicates {
@@ -122,12 +123,12 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
     }
     if !wish.until_mark {
         return Err(ReplyError::new(
-            "ERR snapshots are sent to programs that say REPLCONF capa eof before, as redis-cli does since 6.2",
+            "ERR SYNC requires REPLCONF capa eof first, which redis-cli sends since 6.2",
         ));
     }
     let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
     let client = Arc::clone(context.session.client());
-    // What is sent comes behind the reply.
+    // The snapshot data must not overtake the reply.
     output.hold();
     Ok(HandlerOutcome::Push(Box::pin(async move {
         match Snapshot::of_shards(&db.process.router, db.id, wish.part.as_deref()).await {
@@ -137,9 +138,9 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
                 let head = format!("$EOF:{mark}\r\n").into_bytes();
                 tokio::spawn(async move {
                     if let Err(error) = send(snapshot, wish, &mark, &output, &db).await {
-                        tracing::warn!(%error, client = client.id, "a snapshot was not sent to its end");
+                        tracing::warn!(%error, client = client.id, "snapshot transfer to a client failed");
                     }
-                    // Whoever asked sees by the mark whether the file is whole.
+                    // The client can tell from the EOF mark whether the file is complete.
                     client.kill();
                 });
                 head
@@ -156,7 +157,7 @@ async fn send(
     db: &DatabaseState,
 ) -> Result<(), meridian_router::DatabaseExportError> {
     if wish.functions_only {
-        snapshot.leave_keys_out();
+        snapshot.omit_keys();
     }
     while let Some(piece) = snapshot.next().await? {
         if output.send_message(&piece) > WAITING_BYTES && !output.drained().await || output.is_broken() {

@@ -9,7 +9,7 @@ use meridian_topology::{SLOT_COUNT, ShardId, Slot};
 use super::{HandlerContext, HandlerOutcome};
 use crate::{DatabaseState, cluster::nodes::ClusterNodes};
 
-/// Slots that a shard counts in one batch, so that other commands come in between.
+/// Number of slots that a shard counts per batch, so that other commands can run in between.
 const BATCH_SLOTS: usize = 1024;
 
 const INVALID_SLOT: ReplyError = ReplyError::new("ERR Invalid or out of range slot");
@@ -103,7 +103,8 @@ pub(super) fn slot_stats(
     args: &Args<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
     let query = SlotStatsQuery::parse(args.as_slice())?;
-    let only = ClusterNodes::of_cluster(context.db, context.session).map(|told| told.own_shards());
+    let only =
+        ClusterNodes::of_cluster(context.db, context.session).map(|cluster_nodes| cluster_nodes.own_shards());
     let db = Arc::clone(context.db);
     let (protocol, db_index) = (context.session.protocol(), context.session.db_index());
     Ok(HandlerOutcome::Async(Box::pin(async move {

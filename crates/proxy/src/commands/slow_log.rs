@@ -1,10 +1,10 @@
-//! SLOWLOG.
+//! The SLOWLOG subcommands.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
 use super::{HandlerContext, ImmediateHandler};
 
-/// Entries that GET answers when it is not told how many.
+/// Default number of entries that SLOWLOG GET returns.
 const DEFAULT_COUNT: usize = 10;
 
 pub(super) fn get(

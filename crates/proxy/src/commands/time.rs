@@ -1,4 +1,4 @@
-//! TIME.
+//! The TIME command.
 
 use meridian_command::ReplyWriter;
 use meridian_rt::clock::wall_micros;

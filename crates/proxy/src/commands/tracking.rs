@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and its like: how the connection is told which keys change.
+//! The client-side caching commands: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
 use std::sync::Arc;
 
@@ -21,17 +21,17 @@ const SWITCHES_OPT: ReplyError = ReplyError::new(
 );
 const NO_SUCH_TARGET: ReplyError = ReplyError::new("ERR The client ID you want redirect to does not exist");
 
-/// What the words behind ON or OFF say.
+/// The options that follow ON or OFF.
 #[derive(Debug)]
 struct TrackingOptions {
     mode: TrackingMode,
-    /// 0: to itself.
+    /// The id of the client that receives the invalidations; 0 for the client itself.
     redirect: u64,
     prefixes: Vec<Bytes>,
 }
 
-/// `remote_target` becomes the client to redirect to, if that is one of another process. Whether it exists is to be found out
-/// before anything that is wrong behind it is told.
+/// Parses the options. If the redirect target belongs to another process, its id is stored in `remote_target`, even if
+/// parsing fails later: a missing target must be reported before any error in the options after it.
 fn parse(
     context: &HandlerContext<'_>,
     words: &[&[u8]],
@@ -74,7 +74,7 @@ fn parse(
     }
 }
 
-/// Whether what is asked fits together, and with what is (`now`).
+/// Checks that the options are consistent with each other and with the current mode (`now`).
 fn check(asked: &TrackingOptions, now: TrackingMode) -> Result<(), ReplyError> {
     let has = |mode: TrackingMode| asked.mode.contains(mode);
     let refusals = [
@@ -103,7 +103,7 @@ fn check(asked: &TrackingOptions, now: TrackingMode) -> Result<(), ReplyError> {
     refusals.into_iter().find(|(refused, _)| *refused).map_or(Ok(()), |(_, error)| Err(error))
 }
 
-/// Whether no key can have two of the prefixes; `known` are those that the client has.
+/// Checks that no key can match two prefixes; `known` are the client's existing prefixes.
 fn check_overlaps(prefixes: &[Bytes], known: &[Bytes]) -> Result<(), ReplyError> {
     let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
     for (at, prefix) in prefixes.iter().enumerate() {
@@ -122,7 +122,7 @@ fn overlaps(prefix: &[u8], which: &[u8], other: &[u8]) -> ReplyError {
     ReplyError::from_bytes([b"ERR Prefix '", prefix, b"' overlaps with ", which, b" '", other, end].concat())
 }
 
-/// What a call asks for, if it may; `None` is the end of tracking.
+/// Parses and validates a CLIENT TRACKING call. `None` means OFF.
 fn understand(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
@@ -143,7 +143,7 @@ fn understand(
     Ok(Some(asked))
 }
 
-/// CLIENT TRACKING. ON is answered once no change can be missed.
+/// CLIENT TRACKING. ON is confirmed only once no invalidation can be missed.
 pub(super) fn tracking(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,

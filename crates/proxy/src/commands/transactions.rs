@@ -1,4 +1,4 @@
-//! MULTI, DISCARD and UNWATCH. EXEC and WATCH need shards: the connection sees to them.
+//! MULTI, DISCARD and UNWATCH. EXEC and WATCH involve shards, so the connection handles them.
 
 use meridian_command::{ReplyError, ReplyWriter};
 

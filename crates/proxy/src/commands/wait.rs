@@ -1,4 +1,4 @@
-//! WAIT and WAITAOF: until enough replicas have what this connection wrote.
+//! WAIT and WAITAOF, which block until enough replicas have this connection's writes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ pub(super) fn wait(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<Hand
     Ok(until_replicated(context, Wait::of(args)?, |replicas, reply| reply.integer(replicas)))
 }
 
-/// WAITAOF. What is acknowledged is on the disks of a majority, so on one at least where it was executed.
+/// WAITAOF. The local count is always 1, because an acknowledged write is already on the disks of a quorum.
 pub(super) fn wait_on_disk(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
@@ -26,17 +26,17 @@ pub(super) fn wait_on_disk(
     }))
 }
 
-/// Waits until so many replicas besides the leader have what the connection wrote.
+/// Waits until the requested number of followers have the connection's writes.
 fn until_replicated(
     context: &HandlerContext<'_>,
     wait: Wait,
     write: fn(i64, &mut ReplyWriter<'_>),
 ) -> HandlerOutcome {
-    // Whoever wants none is told at once how many have it.
+    // A request for zero replicas returns the current count at once.
     let (wanted, timeout) = match u64::try_from(wait.replicas) {
-        // Inside a transaction nobody waits.
+        // WAIT never blocks inside a transaction.
         Ok(wanted) if wanted > 0 && !context.session.executes() => {
-            // No time-out: for ever.
+            // A timeout of 0 means forever.
             (wanted, (wait.timeout_ms > 0).then(|| Duration::from_millis(wait.timeout_ms)))
         }
         _ => (0, Some(Duration::ZERO)),
@@ -65,14 +65,14 @@ fn until_replicated(
             Err(error) => reply.error(&error),
         }
         if let Some(reported) = reported {
-            // Nothing is missing if the client has gone that wanted the end.
+            // The client that sent CLIENT UNBLOCK may be gone, which is harmless.
             let _ = reported.send(true);
         }
         bytes
     }))
 }
 
-/// The shards that have what the connection wrote. If its database has moved since, the shard that it is on has it too.
+/// The shards that hold the connection's writes. If the database has migrated since, its current shards are included.
 fn written(context: &HandlerContext<'_>) -> Vec<ShardId> {
     let mut written = context.session.written();
     let table = context.db.process.router.table();
@@ -85,14 +85,14 @@ fn written(context: &HandlerContext<'_>) -> Vec<ShardId> {
     written
 }
 
-/// How the waiting ended.
+/// The reason why the wait ended.
 enum ReplicaWaitEnd {
-    /// Enough replicas have it, or the time is over: so many have.
+    /// Enough replicas have the writes, or the timeout has passed. Holds the replica count.
     Counted(u64),
     Unblocked(UnblockRequest),
 }
 
-/// Waits for the replicas, but no longer than until CLIENT UNBLOCK.
+/// Waits for the replicas or for CLIENT UNBLOCK, whichever comes first.
 async fn or_unblocked(mut replicas: BoxFuture<'static, u64>, client: &Client) -> ReplicaWaitEnd {
     loop {
         tokio::select! {
@@ -100,7 +100,7 @@ async fn or_unblocked(mut replicas: BoxFuture<'static, u64>, client: &Client) ->
             have = &mut replicas => return ReplicaWaitEnd::Counted(have),
             interruption = client.interrupted() => match interruption {
                 Interruption::Unblock(unblocking) => return ReplicaWaitEnd::Unblocked(unblocking),
-                // It reads no key that could be denied.
+                // WAIT reads no keys, so there is no permission to recheck.
                 Interruption::UsersChanged => {}
             },
         }

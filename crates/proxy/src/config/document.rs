@@ -1,4 +1,4 @@
-//! The settings as a page for people: `docs/reference/settings.md`, which a test keeps equal to what is rendered here.
+//! Renders the settings reference, `docs/reference/settings.md`. A test checks that the file is up to date.
 
 use std::fmt::Write;
 
@@ -15,7 +15,7 @@ const HEADER: &str = "\
 
 <!-- Generated from the tables of settings; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian-proxy document -->
 
-`CONFIG GET` knows every name that Redis 7.0 or 8.0 knows, and tells the value that is in force. What a process is started with \
+`CONFIG GET` knows every name that Redis 7.0 or 8.0 knows, and returns the current value. The configuration that a process is started with \
 is another matter: see [startup settings](startup-settings.md).
 
 ## The process that the client is connected to
@@ -29,7 +29,7 @@ is another matter: see [startup settings](startup-settings.md).
 const REPLICATED: &str = "
 ## The whole cluster
 
-`CONFIG SET` changes them on all shards, for good. A name in parentheses is an older one.
+`CONFIG SET` changes them permanently on all shards. A name in parentheses is an older one.
 
 | setting | default | what it does |
 |---|---|---|
@@ -38,11 +38,11 @@ const REPLICATED: &str = "
 const WITHOUT_EFFECT: &str = "
 ## Without effect
 
-Clients and tools that set these get `OK`, and `CONFIG GET` shows what was set, but nothing changes. In *italics* stand those \
-that can only be what they are.
+Clients and tools that set these get `OK`, and `CONFIG GET` shows what was set, but nothing changes. *Italics* mark the settings \
+whose value is fixed.
 ";
 
-/// The whole page.
+/// Renders the whole page as Markdown.
 pub fn page() -> String {
     let (own, listens) = (Settings::default(), ListenInfo::USUAL);
     let shown = |setting: &Setting| setting.value(&own, listens);

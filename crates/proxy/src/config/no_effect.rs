@@ -1,15 +1,15 @@
-//! Settings of Redis that change nothing here, by the reason why not.
+//! The Redis settings that have no effect here, grouped by reason.
 //!
-//! Clients, tools and tests ask for them and set them. Those for which any value is as good as another can be set, and show
-//! what they were set to. The others have the one value that is true here: [`fixed`] ones refuse every other, [`constant`]
-//! ones refuse to be set at all, as in Redis.
+//! They exist because clients, tools and tests read and set them. If the value does not matter, a setting accepts any
+//! valid value and shows it back. The others have the one value that is true here: [`fixed`] ones refuse any other
+//! value, and [`constant`] ones cannot be set at all, as in Redis.
 
 use super::{
     stored::{StoredSetting, ValueShape},
     table::{INT_MAX, Setting},
 };
 
-/// Settings that change nothing for the same reason.
+/// Settings that have no effect for the same reason.
 pub(super) struct Group {
     pub(super) why: &'static str,
     pub(super) settings: &'static [Setting],
@@ -39,7 +39,7 @@ const THOUSANDTHS: ValueShape = ValueShape::Number { least: 0, most: 1000 };
 const PORT: ValueShape = ValueShape::Number { least: 0, most: 65_535 };
 const MEMORY: ValueShape = ValueShape::Memory { least: 0 };
 
-/// All of them.
+/// All settings without effect.
 pub(super) const NO_EFFECT: &[Group] = &[
     Group {
         why: "Every write is in a replicated log, and on the disks of a majority before it is answered. There is no \
@@ -82,7 +82,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "Memory is freed where that is cheap, timers run by themselves, and the allocator compacts by itself.",
+        why: "Lazy freeing, timers and memory compaction are automatic.",
         settings: &[
             stored("activedefrag", "no", ValueShape::Bool),
             stored("active-defrag-cycle-max", "25", ValueShape::Number { least: 1, most: 99 }),
@@ -151,7 +151,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "Slots, leaders and addresses stand in the cluster map, and every process takes commands for all slots.",
+        why: "Slots, leaders and addresses are in the cluster map, and every process accepts commands for all slots.",
         settings: &[
             stored("cluster-allow-pubsubshard-when-down", "yes", ValueShape::Bool),
             stored("cluster-allow-reads-when-down", "no", ValueShape::Bool),
@@ -181,8 +181,8 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "How a process logs, which processors it uses and what memory the system grants it is said when it is started, \
-              by `meridian start` or by what supervises it.",
+        why: "Logging, processor affinity and system memory policy are configured when a process starts, \
+              by `meridian start` or by its supervisor.",
         settings: &[
             constant("always-show-logo", "no"),
             constant("aof-rewrite-cpulist", ""),
@@ -216,7 +216,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "Who may connect is said by the address that the process listens on, by users and by passwords.",
+        why: "Access is controlled by the address that the process listens on, by users and by passwords.",
         settings: &[
             constant("enable-debug-command", "yes"),
             constant("enable-module-command", "no"),
@@ -230,7 +230,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "The certificates are told to `meridian start`, and it chooses versions and ciphers of TLS by itself.",
+        why: "Certificates are passed to `meridian start`, which chooses TLS versions and ciphers automatically.",
         settings: &[
             fixed("tls-ca-cert-dir", ""),
             fixed("tls-ca-cert-file", ""),
@@ -253,7 +253,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "A script is limited by what it may do, not by how long others have waited for it.",
+        why: "Scripts are limited by budgets of work and memory, not by elapsed time.",
         settings: &[
             stored("busy-reply-threshold", "5000", LONG_COUNT),
             alias("lua-time-limit", "busy-reply-threshold", "5000", LONG_COUNT),

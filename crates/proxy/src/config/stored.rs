@@ -1,7 +1,7 @@
-//! The values of settings that change nothing ([`NO_EFFECT`](super::no_effect::NO_EFFECT)).
+//! Stores the values of the settings that have no effect ([`NO_EFFECT`](super::no_effect::NO_EFFECT)).
 //!
-//! A value is checked and normalised as Redis does it, stored while the process runs and shown again, so that nobody's
-//! set-up fails.
+//! A value is validated and normalised as in Redis, kept until the process exits, and shown by `CONFIG GET`, so that
+//! setup code written for Redis does not fail.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use meridian_command::number::{parse_i64, parse_memory};
 
 use super::table::{text, within};
 
-/// Values of stored settings that differ from what they are by default.
+/// The values of stored settings that differ from their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredSettings(BTreeMap<&'static str, String>);
 
-/// What values a stored setting takes.
+/// The kind of value that a stored setting accepts.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ValueShape {
     Bool,
@@ -21,7 +21,7 @@ pub(super) enum ValueShape {
         least: i64,
         most: i64,
     },
-    /// Brought within bounds instead of refused.
+    /// A number that is clamped to its bounds instead of being refused.
     Clamped {
         least: i64,
         most: i64,
@@ -29,11 +29,11 @@ pub(super) enum ValueShape {
     Memory {
         least: i64,
     },
-    /// An amount of memory, or so many per cent.
+    /// An amount of memory or a percentage.
     MemoryOrShare,
     /// One of these words.
     Word(&'static [&'static str]),
-    /// Several of these words.
+    /// One or more of `default`, `save`, `nosave`, `now` and `force`.
     ShutdownWords,
     /// Pairs of seconds and changes.
     SavePoints,
@@ -45,14 +45,14 @@ pub(super) enum ValueShape {
 /// One stored setting.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoredSetting {
-    /// The name that the value is stored under: an older name shares that of the newer one.
+    /// The name under which the value is stored. An alias uses the current name of its setting.
     key: &'static str,
     default: &'static str,
     shape: ValueShape,
 }
 
 impl StoredSetting {
-    /// `key` is the name of the setting, or the newer name of the same.
+    /// `key` is the setting's name, or its current name if the setting is an alias.
     pub(super) const fn new(key: &'static str, default: &'static str, shape: ValueShape) -> StoredSetting {
         StoredSetting { key, default, shape }
     }
@@ -78,7 +78,7 @@ impl StoredSetting {
 }
 
 impl ValueShape {
-    /// The value as it is shown again, or what is wrong with it.
+    /// Returns the value in the form that `CONFIG GET` shows, or the reason why it is invalid.
     fn normalised(self, value: &[u8]) -> Result<String, String> {
         let number = || parse_i64(value).ok_or("argument couldn't be parsed into an integer");
         let memory = || text(value).and_then(parse_memory).and_then(|bytes| i64::try_from(bytes).ok());

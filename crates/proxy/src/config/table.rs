@@ -8,7 +8,8 @@ use crate::session::DB_COUNT;
 /// One setting.
 pub(super) struct Setting {
     pub(super) name: &'static str,
-    /// What it does, for people; empty where its group in [`NO_EFFECT`] says why it does nothing.
+    /// The description for the settings reference; empty if the setting's group in [`NO_EFFECT`] explains why it has
+    /// no effect.
     pub(super) summary: &'static str,
     kind: SettingKind,
 }
@@ -20,40 +21,40 @@ enum SettingKind {
     Signed { field: fn(&mut Settings) -> &mut i64 },
     /// `yes` or `no`.
     Bool { field: fn(&mut Settings) -> &mut bool },
-    /// The same, as long as somebody has said it.
+    /// `yes` or `no`, or unset until it is configured.
     Choice { field: fn(&mut Settings) -> &mut Option<bool> },
     /// One of two words.
     Either { off: &'static str, on: &'static str, field: fn(&mut Settings) -> &mut bool },
     /// Numbers from 0 to 100.
     Percentiles { field: fn(&mut Settings) -> &mut String },
-    /// An amount of memory of at least so many bytes.
+    /// An amount of memory of at least `least` bytes.
     Memory { least: i64, field: fn(&mut Settings) -> &mut u64 },
-    /// Anything.
+    /// Any UTF-8 text.
     Text { field: fn(&mut Settings) -> &mut String },
     /// The limits of output buffers.
     OutputLimits,
     /// Stored, without effect.
     Stored(StoredSetting),
-    /// True here whatever is said. It can be set to what it is, as tools do that put all settings back, unless Redis lets
-    /// nobody set it.
+    /// A value that never changes here. Unless it is `immutable` in Redis, it can be set to that same value, as tools
+    /// do that restore all settings.
     Fixed { value: &'static str, immutable: bool },
-    /// How the system is built; Redis lets nobody set it either.
+    /// A property of the system's design, immutable in Redis too.
     Constant(fn() -> String),
-    /// The same, but found out about this process.
+    /// Immutable too, but determined from this process's environment.
     Found(fn(&Settings) -> String),
-    /// Given when the process starts: it can be set to what it is, as tools do that put all settings back.
+    /// Fixed at startup. It can be set to its current value, as tools do that restore all settings.
     AtStart(fn(listens: ListenInfo) -> String),
 }
 
-/// What is wrong with another value of a [`SettingKind::Fixed`].
-const ONLY_THIS: &str = "it can only be what it is here";
-/// What is wrong with another value of a [`SettingKind::AtStart`].
+/// The error for changing the value of a [`SettingKind::Fixed`].
+const ONLY_THIS: &str = "only its current value is supported";
+/// The error for changing the value of a [`SettingKind::AtStart`].
 pub(super) const SET_AT_START: &str = "it is set when the process starts";
 
 pub(super) const INT_MAX: i64 = i32::MAX as i64;
 const MIB: i64 = 1 << 20;
 
-/// The settings that have an effect, and what is true of the process; by name.
+/// The settings that have an effect or describe the process, sorted by name.
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "acl-pubsub-default",
@@ -71,11 +72,11 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "acllog-max-len",
-        summary: "Refusals that `ACL LOG` keeps.",
+        summary: "Maximum number of entries in `ACL LOG`.",
         kind: SettingKind::Number {
             least: 0,
             most: i64::MAX,
-            field: |settings| &mut settings.refusals_length,
+            field: |settings| &mut settings.acl_log_length,
         },
     },
     Setting {
@@ -85,7 +86,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "client-output-buffer-limit",
-        summary: "Unsent replies and messages with which a client is closed, by its kind.",
+        summary: "Limits on unsent replies and messages, per kind of client. A client that exceeds them is closed.",
         kind: SettingKind::OutputLimits,
     },
     Setting {
@@ -100,7 +101,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "daemonize",
-        summary: "Always no: whatever supervises the process starts it.",
+        summary: "Always no: the process runs in the foreground, under a supervisor.",
         kind: SettingKind::Constant(|| "no".to_owned()),
     },
     Setting {
@@ -116,7 +117,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "idempotency-window",
-        summary: "Seconds for which a write under an idempotency key is answered as the first time.",
+        summary: "Seconds during which a retried write with an idempotency key returns its original reply.",
         kind: SettingKind::Number {
             least: 1,
             most: 7 * 24 * 3600,
@@ -135,7 +136,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "latency-monitor-threshold",
-        summary: "Milliseconds from which `LATENCY` notes a command; 0 is never.",
+        summary: "Threshold in milliseconds at which `LATENCY` records a command; 0 disables it.",
         kind: SettingKind::Number {
             least: 0,
             most: i64::MAX,
@@ -174,7 +175,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "protected-mode",
         summary: "Whether clients of other machines are refused while the user `default` needs no password. `no` in a cluster \
-                  that a version without it made.",
+                  created by a version without this setting.",
         kind: SettingKind::Choice { field: |settings| &mut settings.protected_mode },
     },
     Setting {
@@ -204,7 +205,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting { name: "slaveof", summary: "None, as `replicaof`.", kind: SettingKind::Constant(String::new) },
     Setting {
         name: "slowlog-log-slower-than",
-        summary: "Microseconds from which `SLOWLOG` has a call; -1: it has none.",
+        summary: "Threshold in microseconds at which `SLOWLOG` records a call; -1 disables it.",
         kind: SettingKind::Signed { field: |settings| &mut settings.slow_log_slower_than },
     },
     Setting {
@@ -223,7 +224,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "tcp-keepalive",
-        summary: "Seconds after which a silent client is asked whether it is there; 0 is never.",
+        summary: "Idle seconds before TCP keepalive probes are sent; 0 disables them.",
         kind: SettingKind::Number {
             least: 0,
             most: INT_MAX,
@@ -253,7 +254,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "tracking-table-max-keys",
-        summary: "Keys of which the process remembers who has cached them; 0 is no limit.",
+        summary: "Maximum number of keys that the process tracks for client-side caching; 0 is no limit.",
         kind: SettingKind::Number {
             least: 0,
             most: i64::MAX,
@@ -264,7 +265,7 @@ pub(super) const SETTINGS: &[Setting] = &[
 
 fn directory(settings: &Settings) -> String {
     let directory = &settings.directory;
-    // The process may not be allowed to know where it is.
+    // The process may lack permission to resolve its working directory.
     std::path::absolute(directory).as_ref().unwrap_or(directory).display().to_string()
 }
 
@@ -278,7 +279,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Setting> {
     SETTINGS.iter().chain(NO_EFFECT.iter().flat_map(|group| group.settings))
 }
 
-/// The setting of that name, in any case.
+/// Looks up a setting by name, ignoring case.
 pub(super) fn find(name: &[u8]) -> Option<&'static Setting> {
     all().find(|setting| setting.name.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -292,7 +293,7 @@ impl Setting {
         Setting { name, summary: "", kind: SettingKind::Fixed { value, immutable } }
     }
 
-    /// The name that its value belongs to: names of one setting share it.
+    /// The canonical name, which all aliases of a setting share.
     pub(super) fn key(&self) -> &'static str {
         if let SettingKind::Stored(row) = &self.kind { row.key() } else { self.name }
     }
@@ -304,17 +305,17 @@ impl Setting {
         )
     }
 
-    /// Whether it is the same in every process.
+    /// Whether the value is the same in every process.
     pub(super) fn is_fixed(&self) -> bool {
         matches!(self.kind, SettingKind::Fixed { .. })
     }
 
-    /// Whether its value depends on the machine and on how the process is run.
+    /// Whether the value depends on the machine and on how the process is run.
     pub(super) fn is_found(&self) -> bool {
         matches!(self.kind, SettingKind::Found(_))
     }
 
-    /// The value that it keeps while the process runs, if it does so.
+    /// For a setting that can only be set to its current value, returns that value.
     pub(super) fn at_start(&self, listens: ListenInfo) -> Option<String> {
         match self.kind {
             SettingKind::AtStart(value) => Some(value(listens)),
@@ -343,7 +344,7 @@ impl Setting {
         }
     }
 
-    /// Sets the value from its text, or says what is wrong with it.
+    /// Parses and sets the value, or returns the reason why it is invalid.
     pub(super) fn set(&self, settings: &mut Settings, value: &[u8]) -> Result<(), String> {
         match self.kind {
             SettingKind::Number { least, most, field } => {
@@ -369,7 +370,7 @@ impl Setting {
             SettingKind::Percentiles { field } => *field(settings) = percentiles(value)?,
             SettingKind::Memory { least, field } => {
                 let bytes = text(value).and_then(parse_memory).ok_or("argument must be a memory value")?;
-                // Redis counts in signed 64 bits: what exceeds them counts as negative.
+                // Redis uses signed 64-bit numbers, so larger values count as negative.
                 *field(settings) = within(i64::try_from(bytes).unwrap_or(-1), least, i64::MAX)?;
             }
             SettingKind::Text { field } => {
@@ -407,7 +408,7 @@ pub(super) fn within(number: i64, least: i64, most: i64) -> Result<u64, String> 
     number.ok_or_else(|| format!("argument must be between {least} and {most} inclusive"))
 }
 
-/// The shares as they are shown again.
+/// Validates and normalises a list of percentiles.
 fn percentiles(value: &[u8]) -> Result<String, String> {
     let shares = text(value).unwrap_or("?").split_ascii_whitespace().map(|share| {
         let number: f64 =

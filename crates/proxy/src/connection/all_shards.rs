@@ -1,4 +1,4 @@
-//! Commands that write on every shard: FLUSHDB, SWAPDB, FUNCTION LOAD.
+//! Executes commands that write on every shard: FLUSHDB, SWAPDB, FUNCTION LOAD.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use meridian_router::{
     merge::{Answer, merge},
 };
 
-/// Calls one command on all shards; its reply.
+/// Runs one command on all shards and returns the merged reply.
 pub(super) async fn call(router: Arc<Router>, head: Head, call: AllShardsCall) -> Vec<u8> {
     let mut reply = Vec::new();
     match router.call_all(call).await {

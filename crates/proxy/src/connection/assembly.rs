@@ -1,4 +1,4 @@
-//! Puts the replies of a batch into the order of its commands, and counts them.
+//! Puts the replies of a batch into command order and updates the command statistics.
 
 use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 
@@ -25,10 +25,10 @@ use crate::{
     },
 };
 
-/// A reply of more bytes that is alone is not copied.
+/// A batch's only reply is moved instead of copied if it has at least this many bytes.
 const MOVED_BYTES: usize = 1 << 20;
 
-/// Makes the buffer in which a large reply came that of the client, if there is no other reply.
+/// If the batch has a single large reply, reuses its buffer as the output buffer. Returns whether it did.
 fn take_over(slots: &[PendingReply], results: &mut [Option<PartResult>], out: &mut Vec<u8>) -> bool {
     let [PendingReply { command: Some(command), source: ReplySource::Part(0), silent: false, .. }] = slots
     else {
@@ -41,7 +41,7 @@ fn take_over(slots: &[PendingReply], results: &mut [Option<PartResult>], out: &m
             .next()
             .is_some_and(|reply| replies.rest().is_empty() && without_mark(reply).len() == reply.len())
     };
-    // The report of a script has to be taken out first.
+    // Script replies are excluded because their report has to be stripped first.
     if replies.len() < MOVED_BYTES || !out.is_empty() || command.spec().route == Route::Script || !is_one() {
         return false;
     }
@@ -51,7 +51,7 @@ fn take_over(slots: &[PendingReply], results: &mut [Option<PartResult>], out: &m
     true
 }
 
-/// A large buffer grows by an eighth: to double it would cost more than the reply.
+/// Appends a reply. A large buffer grows by only an eighth, since doubling it would cost more memory than the reply.
 #[inline]
 fn append(out: &mut Vec<u8>, reply: &[u8]) {
     let needed = out.len() + reply.len();
@@ -61,7 +61,7 @@ fn append(out: &mut Vec<u8>, reply: &[u8]) {
     out.extend_from_slice(reply);
 }
 
-/// Appends the replies of complete commands in their order.
+/// Appends the replies of a complete batch in command order.
 pub(super) fn assemble(
     slots: &[PendingReply],
     here: &[u8],
@@ -71,7 +71,7 @@ pub(super) fn assemble(
     started: Instant,
     out: &mut Vec<u8>,
 ) {
-    // The commands of a batch share the time it took.
+    // The batch's duration is divided evenly among its commands.
     let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
     let taken_over = take_over(slots, results, out);
     let mut readers: Vec<PartReader<'_>> =
@@ -83,7 +83,7 @@ pub(super) fn assemble(
 #[derive(Clone, Copy)]
 pub(super) struct CompletedCommands<'a> {
     pub(super) slots: &'a [PendingReply],
-    /// The replies that this process has made itself.
+    /// The replies produced by this process itself.
     pub(super) here: &'a [u8],
     /// The latency that is counted for each command.
     pub(super) took: Duration,
@@ -140,7 +140,7 @@ pub(super) fn write(
     tally.flush(stats);
 }
 
-/// Notes the commands of a batch that took long. `texts` are the records of its parts.
+/// Adds the commands of a slow batch to the slow log. `texts` returns the encoded commands of a part.
 pub(super) fn note_slow<'a>(
     slots: &[PendingReply],
     texts: &dyn Fn(usize) -> &'a [u8],
@@ -172,7 +172,7 @@ pub(super) fn note_slow<'a>(
             ReplySource::Part(part) => std::slice::from_ref(part),
             ReplySource::Merged(merged) => &merged.parts[..],
         };
-        // Of a command that went to several shards the words that the first one got.
+        // For a command split across shards, log the arguments that the first shard received.
         let mut first = None;
         for part in parts {
             let next = records.entry(*part).or_insert_with(|| Records::new(texts(*part))).next();
@@ -184,7 +184,7 @@ pub(super) fn note_slow<'a>(
     }
 }
 
-/// Notes one command by its record.
+/// Adds one command to the slow log, given the arguments of its encoded record.
 fn note(
     db: &DatabaseState,
     settings: &Settings,
@@ -213,7 +213,7 @@ fn merge_next(merged: &MergedReply, readers: &mut [PartReader<'_>], out: &mut Ve
 /// Reads the replies of a part one by one.
 #[derive(Clone)]
 pub(super) struct PartReader<'a> {
-    /// Replies that came before the part's end, because the shard deferred the rest.
+    /// Replies that arrived before the part completed, because the shard deferred the remaining commands.
     pub(super) early: Replies<'a>,
     pub(super) rest: Result<Replies<'a>, &'a ReplyError>,
 }

@@ -1,8 +1,8 @@
-//! How far a connection runs ahead of a client that does not take its replies.
+//! Backpressure: limits how far a connection runs ahead of a client that does not read its replies.
 //!
-//! Many clients write a whole pipeline before they read the first reply. If nothing were read from them until they take
-//! replies, both sides would wait for ever. So a client that takes none while it sends is allowed to have more and more of
-//! them waiting: twice as much every few milliseconds, up to a limit. One that reads meanwhile never has much waiting.
+//! Many clients write a whole pipeline before they read the first reply. If the server stopped reading until they
+//! consumed replies, both sides would deadlock. So while a client sends without reading, its allowance of unsent
+//! replies doubles every few milliseconds, up to a limit. A client that reads as it sends never has a large backlog.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -11,34 +11,34 @@ use meridian_rt::clock::Instant;
 use super::output::{NOTABLE_BYTES, Output};
 use crate::DatabaseState;
 
-/// Unsent bytes from which on nothing more is executed, as long as the client takes some.
+/// Unsent bytes at which execution pauses, as long as the client keeps reading.
 const BACKLOG_BYTES_FIRST: usize = 1 << 20;
-/// Unsent bytes that are never exceeded by more than the replies of one batch, unless `client-output-buffer-limit` says how
-/// many there may be.
+/// Maximum unsent bytes, unless `client-output-buffer-limit` sets a limit. The replies of one batch may exceed it.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// A client that takes nothing for so long is one that sends first.
+/// A client that reads nothing for this long is assumed to send its whole pipeline first.
 const READER_GRACE_PERIOD: Duration = Duration::from_millis(10);
-/// Once it has as much waiting as it may, it is closed if it takes nothing for so long.
+/// A client with the maximum backlog is closed if it reads nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same while the buffers of its database are full.
+/// The stall timeout while the buffers of the client's database are full.
 const STALL_TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// A connection's current allowance of unsent reply bytes, and the client's reading progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backlog {
     allowed: usize,
-    /// What the client had taken when it was last looked at, and since when that is so.
+    /// Total bytes that the client had read at the last check, and the time of the last progress or raise of the
+    /// allowance.
     taken: u64,
     since: Instant,
 }
 
-/// What is to be done with the next commands of the client.
+/// The decision about the client's next commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BacklogVerdict {
     Execute,
-    /// Look again when the client has taken something, or then.
+    /// Check again when the client has read something, or at this time.
     WaitUntil(Instant),
-    /// It does not read at all.
+    /// The client has stopped reading and must be closed.
     Close,
 }
 
@@ -47,7 +47,7 @@ impl Backlog {
         Backlog { allowed: BACKLOG_BYTES_FIRST, taken: 0, since: Instant::now() }
     }
 
-    /// Whether so many bytes may wait without a second look.
+    /// Fast path: whether `waiting` unsent bytes are within the current allowance.
     pub(super) fn allows(&mut self, waiting: usize) -> bool {
         if waiting < BACKLOG_BYTES_FIRST {
             self.allowed = BACKLOG_BYTES_FIRST;
@@ -55,7 +55,7 @@ impl Backlog {
         waiting < self.allowed
     }
 
-    /// Whether more replies may be made for a client now. Closes it if it does not read at all.
+    /// Decides whether more replies may be produced for a client now. Closes the client if it has stalled.
     pub(super) fn check(&mut self, output: &Output, db: &DatabaseState) -> BacklogVerdict {
         let (pool, waiting, now) = (&db.stats.pools.replies, output.waiting_bytes(), Instant::now());
         let limit = match db.process.config.load().output_limits.normal.hard {
@@ -63,7 +63,7 @@ impl Backlog {
             hard => hard,
         };
         let mut verdict = self.judge(waiting, output.taken(), limit, now);
-        // Replies that are kept for a caller leave only when all are there.
+        // Replies collected for a `Caller` are taken only when all are complete, so waiting would not free them.
         let is_collecting = waiting == 0 && output.leased_bytes() > NOTABLE_BYTES;
         if pool.is_crowded(output.leased_bytes()) && !is_collecting {
             let is_stalled = waiting > NOTABLE_BYTES && now >= self.since + STALL_TIMEOUT_UNDER_PRESSURE;
@@ -81,8 +81,8 @@ impl Backlog {
         verdict
     }
 
-    /// Judges a client that has taken `taken` bytes in all, and has `waiting` before it. `limit` is the hard limit of
-    /// `client-output-buffer-limit`, 0 for none: beyond it the client is closed elsewhere.
+    /// Decides for a client that has read `taken` bytes in total and has `waiting` unsent bytes. `limit` is the hard
+    /// limit of `client-output-buffer-limit`, 0 for none; exceeding it closes the client elsewhere.
     fn judge(&mut self, waiting: usize, taken: u64, limit: usize, now: Instant) -> BacklogVerdict {
         if taken != self.taken {
             (self.taken, self.since) = (taken, now);
@@ -142,7 +142,7 @@ mod tests {
                 }
             }
             assert!((most..most + 100_000).contains(&waiting) && pauses < 10, "{waiting} in {pauses}");
-            // It begins to read late, but it does.
+            // The client starts reading late, but before the timeout.
             now += STALL_TIMEOUT - READER_GRACE_PERIOD * 2;
             assert!(matches!(backlog.judge(waiting, 1, limit, now), BacklogVerdict::WaitUntil(_)));
             assert_eq!(backlog.judge(waiting, 1, limit, now + STALL_TIMEOUT), BacklogVerdict::Close);

@@ -1,4 +1,4 @@
-//! The commands of one socket read, on their way: what each of them waits for.
+//! Tracks an in-flight batch: the commands of one socket read and the shard replies that each of them awaits.
 
 use std::{
     ops::Range,
@@ -34,25 +34,26 @@ use crate::{
     tracking::{InFlightGuard, is_script},
 };
 
-/// Bytes that may wait for the socket, and as many for earlier replies, before further large replies are put off.
+/// Backpressure threshold in bytes, applied separately to unsent replies and to replies waiting for earlier ones.
+/// Beyond it, further large replies are deferred.
 pub(super) const AHEAD_BYTES: usize = 16 << 20;
-/// A part that waits for earlier ones goes on after so long: after a move of slots they may be queued behind it.
+/// A part stops waiting for earlier ones after this long, because after a slot migration they may be queued behind it.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The commands of a batch count against the buffers of their database from this many bytes on.
+/// Batches with at least this many bytes of commands count against the buffers of their database.
 const UNCOUNTED_BYTES: usize = 512;
-/// Pause between two looks at earlier parts.
+/// Interval between two checks of the earlier parts.
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Where the reply of one command comes from.
 #[derive(Debug)]
 pub(super) enum ReplySource {
-    /// It was answered here: a range of the batch's own bytes.
+    /// This process produced the reply; the range refers to the batch's own buffer.
     Here(Range<usize>),
     /// The next reply of a part.
     Part(usize),
-    /// The next reply of a part: that to a whole transaction.
+    /// The next reply of a part, which covers a whole transaction.
     Exec(Box<ExecReply>),
-    /// The next replies of several parts, made one.
+    /// The next replies of several parts, merged into one.
     Merged(Box<MergedReply>),
 }
 
@@ -60,7 +61,7 @@ pub(super) enum ReplySource {
 #[derive(Debug)]
 pub(super) struct ExecReply {
     pub(super) part: usize,
-    /// Its commands, each of which is counted, with the [`capitals`] of their names.
+    /// The transaction's commands, for the statistics, with the [`capitals`] of their names.
     pub(super) commands: Vec<(Command, u64)>,
 }
 
@@ -68,10 +69,10 @@ pub(super) struct ExecReply {
 #[derive(Debug)]
 pub(super) struct MergedReply {
     pub(super) how: Merge,
-    /// It may have changed something wherever it was executed.
+    /// The command may have changed data on each shard that executed it.
     pub(super) writes: bool,
     pub(super) protocol: Protocol,
-    /// The parts, in the order of the shares.
+    /// The indexes of the parts, one for each shard's share of the command.
     pub(super) parts: SmallVec<[usize; 4]>,
     /// For every key of the call, the index of its share.
     pub(super) by_key: ByKey,
@@ -80,7 +81,7 @@ pub(super) struct MergedReply {
 /// One command of a batch.
 #[derive(Debug)]
 pub(super) struct PendingReply {
-    /// What is counted; nothing for a reply that was counted already.
+    /// The command to count in the statistics; `None` if the reply needs no counting here.
     pub(super) command: Option<Command>,
     pub(super) source: ReplySource,
     /// The client has asked for no reply.
@@ -90,7 +91,7 @@ pub(super) struct PendingReply {
 }
 
 impl PendingReply {
-    /// The parts that each give one reply to it.
+    /// The parts that each contribute one reply to this command.
     fn parts(&self) -> &[usize] {
         match &self.source {
             ReplySource::Here(_) => &[],
@@ -109,8 +110,8 @@ impl PendingReply {
     }
 }
 
-/// Which letters of a name the client has sent as capitals: with the command, the name as it was sent. Words of a name
-/// stand one place apart.
+/// A bit mask of the letters in a command name that the client sent in upper case, from which its spelling can be
+/// restored. One bit position separates the words of a name.
 pub(super) fn capitals<'a>(name: impl Iterator<Item = &'a [u8]>) -> u64 {
     let (mut capitals, mut at) = (0, 0_u32);
     for word in name {
@@ -123,7 +124,7 @@ pub(super) fn capitals<'a>(name: impl Iterator<Item = &'a [u8]>) -> u64 {
     capitals
 }
 
-/// A command's name as the client has sent it.
+/// Restores a command's name as the client spelled it.
 pub(super) fn name_as_sent(command: Command, capitals: u64) -> String {
     let letters = command.spec().name.chars().zip(0_u32..);
     let as_sent = letters.map(|(letter, at)| match capitals.checked_shr(at).unwrap_or(0) & 1 {
@@ -133,9 +134,9 @@ pub(super) fn name_as_sent(command: Command, capitals: u64) -> String {
     as_sent.collect()
 }
 
-/// What a connection has under way on every link, so that it never overtakes itself.
+/// Counts a connection's in-flight parts per link, so that its commands never overtake each other.
 ///
-/// Low half: parts that go through the log; high half: parts that do not.
+/// The low 32 bits count parts that go through the Raft log, the high 32 bits those that do not.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     links: Box<[AtomicU64]>,
@@ -161,18 +162,18 @@ impl InFlight {
         self.links[link].fetch_sub(Self::weight(logged), Ordering::AcqRel);
     }
 
-    /// Nothing at all is under way to that link.
+    /// Whether no part is in flight on the link.
     pub(super) fn is_idle(&self, link: usize) -> bool {
         self.links[link].load(Ordering::Acquire) == 0
     }
 
-    /// Something that goes through the log is under way to that link.
+    /// Whether a part that goes through the Raft log is in flight on the link.
     pub(super) fn writes(&self, link: usize) -> bool {
         self.links[link].load(Ordering::Acquire) & (READS - 1) != 0
     }
 }
 
-/// What a part is, for the books.
+/// The link of a part, and whether the part goes through the Raft log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartRoute {
     pub(super) link: usize,
@@ -185,9 +186,9 @@ pub(super) type PartResult = Result<Bytes, ReplyError>;
 /// The progress of a batch whose replies go out before it is complete, because a shard has deferred commands.
 #[derive(Debug, Default)]
 struct StreamProgress {
-    /// By part, the replies that came before its end and are not written yet.
+    /// Per part, the replies that arrived before it completed and are not written yet.
     early: Vec<Bytes>,
-    /// How many commands have their replies written.
+    /// Number of commands whose replies are written.
     written: usize,
 }
 
@@ -201,22 +202,22 @@ pub(crate) struct Batch {
     slots: Vec<PendingReply>,
     here: Vec<u8>,
     parts: Vec<PartRoute>,
-    /// What every part holds, for the log of slow calls.
+    /// The encoded commands of each part, for the slow log and for retrying scripts.
     texts: Vec<Bytes>,
     client: Arc<Client>,
     results: Mutex<Vec<Option<PartResult>>>,
     /// Locked after `results`.
     stream: Mutex<StreamProgress>,
     streams: AtomicBool,
-    /// While it is the first of its connection, the part whose reply comes next.
+    /// While this is the connection's oldest batch: the part whose reply is needed next.
     awaited: AtomicUsize,
-    /// Its share of [`Output::parked`].
+    /// This batch's share of [`Output::parked`].
     parked: AtomicUsize,
-    /// Parts without replies; one more where scripts are called by their SHA-1, until it is known that none is missing.
+    /// Number of unanswered parts. With EVALSHA it is one higher until it is known that no script is missing.
     missing: AtomicUsize,
-    /// The links' indexes mean those of this table, if scripts are called by their SHA-1.
+    /// The routing table that the link indexes refer to. Set only if an EVALSHA may need a script from another shard.
     by_sha: Option<Arc<Table>>,
-    /// Ends once the replies are put out.
+    /// The client-side caching guard, released once the replies are written.
     flight: Mutex<Option<InFlightGuard>>,
     seen: Option<(SharedPositions, Arc<Table>)>,
     calls_scripts: bool,
@@ -224,15 +225,16 @@ pub(crate) struct Batch {
     _running: Option<BufferLease>,
 }
 
-/// Whose commands a batch holds.
+/// The connection that a batch belongs to.
 #[derive(Debug)]
 pub(super) struct BatchOwner {
     pub(super) output: Arc<Output>,
     pub(super) db: Arc<DatabaseState>,
     pub(super) client: Arc<Client>,
-    /// There if the client is told of changed keys.
+    /// Present if the client has key tracking enabled.
     pub(super) flight: Option<InFlightGuard>,
-    /// What the client has seen, if that is noted, and the table that the links' indexes mean.
+    /// The log positions that the client has seen, if they are tracked, and the routing table that the link indexes
+    /// refer to.
     pub(super) seen: Option<(SharedPositions, Arc<Table>)>,
 }
 
@@ -288,12 +290,12 @@ impl Batch {
         })
     }
 
-    /// How many commands it holds.
+    /// Number of commands in the batch.
     pub(super) fn commands(&self) -> usize {
         self.slots.len()
     }
 
-    /// Whether it calls scripts, which may publish messages to their own client.
+    /// Whether the batch calls scripts, which may publish messages to their own client.
     pub(super) fn calls_scripts(&self) -> bool {
         self.calls_scripts
     }
@@ -303,7 +305,7 @@ impl Batch {
         self.missing.load(Ordering::Acquire) == 0
     }
 
-    /// Takes what ends once the replies are put out.
+    /// Takes the client-side caching guard, which is to be released once the replies are written.
     pub(super) fn take_flight(&self) -> Option<InFlightGuard> {
         self.flight.lock().take()
     }
@@ -320,7 +322,8 @@ impl Batch {
         note_slow(&self.slots, &|part| &self.texts[part][..], &self.db, &self.client, self.started);
     }
 
-    /// Appends the first replies of a batch that is not complete, if it streams. Whether there were any.
+    /// If the batch is streaming, appends its leading replies although it is incomplete. Returns whether there were
+    /// any.
     pub(super) fn assemble_front(&self, out: &mut Vec<u8>) -> bool {
         self.streams.load(Ordering::Acquire) && self.stream_to(out)
     }
@@ -359,7 +362,7 @@ impl Batch {
         !slots.is_empty()
     }
 
-    /// Counts replies that have arrived. Called with the lock of `results`.
+    /// Counts large replies that have arrived as parked. The caller holds the lock of `results`.
     fn park(&self, bytes: usize) {
         if bytes >= NOTABLE_BYTES {
             self.parked.fetch_add(bytes, Ordering::Relaxed);
@@ -374,13 +377,13 @@ impl Batch {
         }
     }
 
-    /// Whether few replies wait for earlier ones, or they wait for this part.
+    /// Whether this part may proceed: either few replies are parked, or they are waiting for this part.
     fn is_in_turn(&self, part: usize) -> bool {
         !self.output.is_behind() || self.awaited.load(Ordering::Relaxed) == part
     }
 
     async fn wait_for_room(self: Arc<Self>, part: usize) {
-        // Its complete parts may hold all that is parked.
+        // Start streaming: the batch's own completed parts may hold all the parked bytes.
         self.streams.store(true, Ordering::Release);
         self.output.batch_done();
         let (output, mut backlog, mut idle_since) = (&self.output, Backlog::new(), (Instant::now(), 0));
@@ -407,7 +410,7 @@ impl Batch {
     }
 }
 
-/// Drops all but the last bytes, and the buffer with the last of them.
+/// Keeps only the last `length` bytes, and frees the buffer if none remain.
 fn keep_last(bytes: &mut Bytes, length: usize) {
     if length == 0 { *bytes = Bytes::new() } else { bytes.advance(bytes.len() - length) }
 }
@@ -455,7 +458,8 @@ impl WaitFor for Batch {
         match (self.missing.fetch_sub(1, Ordering::AcqRel), &self.by_sha) {
             (1, None) => self.put_out(),
             (2, Some(table)) => {
-                // The replies of a stream have left their places. Its client hears of the missing script, as from Redis.
+                // A streaming batch has already written replies, so it cannot retry. Its client gets NOSCRIPT, as from
+                // Redis.
                 let streams = self.streams.load(Ordering::Acquire);
                 let found_missing = if streams { Vec::new() } else { self.missing_scripts() };
                 if found_missing.is_empty() {
@@ -474,19 +478,19 @@ fn is_by_sha(slot: &PendingReply) -> bool {
     matches!(slot.command, Some(Command::Engine(EngineCommand::Evalsha | EngineCommand::EvalshaRo)))
 }
 
-/// A call whose shard did not know the script: its part, and where in that.
+/// Locates a call that its shard answered with NOSCRIPT.
 #[derive(Clone, Copy, Debug)]
 struct MissingScript {
     part: usize,
-    /// The how manieth record of the part.
+    /// The index of the call's record within the part.
     record: usize,
-    /// Where its reply stands, length included.
+    /// The byte range of its reply, including the length prefix.
     start: usize,
     end: usize,
 }
 
 impl Batch {
-    /// The client will see what a shard has answered.
+    /// Advances the client's session position to cover the shard's reply.
     fn note_seen(&self, link: usize) {
         if let Some((seen, table)) = &self.seen {
             let link = table.link(link);
@@ -494,7 +498,7 @@ impl Batch {
         }
     }
 
-    /// Nothing is missing any more.
+    /// Marks the batch as complete and writes its replies.
     fn whole(&self) {
         self.missing.store(0, Ordering::Release);
         self.put_out();
@@ -505,7 +509,8 @@ impl Batch {
         self.db.diagnostics.monitors.show_scripts();
     }
 
-    /// The calls that were answered with NOSCRIPT. It was known that the shard has the script, so this is rare.
+    /// Finds the calls that were answered with NOSCRIPT. This is rare, since the shard was believed to have the
+    /// script.
     fn missing_scripts(&self) -> Vec<MissingScript> {
         let results = self.results.lock();
         let mut found = Vec::new();
@@ -527,9 +532,9 @@ impl Batch {
         found
     }
 
-    /// Calls those again whose scripts other shards know.
+    /// Retries the calls whose scripts can be copied from other shards.
     async fn sync_script(self: Arc<Self>, table: Arc<Table>, all: Vec<MissingScript>) {
-        // From the last: replies in front keep their places.
+        // Go backwards, so that the offsets of earlier replies stay valid.
         for missing in all.into_iter().rev() {
             let text = &self.texts[missing.part];
             let Some(Ok(call)) = Records::new(text).nth(missing.record) else { continue };

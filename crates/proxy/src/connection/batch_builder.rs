@@ -1,8 +1,8 @@
-//! Gathers the commands of one socket read by shard, and sends them.
+//! Groups the commands of one socket read by shard, and sends them as a batch.
 //!
-//! For every link there is at most one open part that reads and one that goes through the log. A read behind a write of
-//! the same connection to the same shard goes through the log with it: so it sees that write and no later one, without
-//! waiting for it here.
+//! The commands for one shard form a part. Each link has at most one open part for reads and one that goes through the
+//! Raft log. A read that follows a write of the same connection to the same shard goes through the log with it. That
+//! way it sees this write and no later one, without waiting for it here.
 
 use std::{ops::Range, sync::Arc};
 
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     DatabaseState,
-    admission::paused::says_it_reads,
+    admission::paused::declares_no_writes,
     auth::users::Account,
     follower_read::level::{ReadRequirement, SharedPositions, is_follower_readable},
     idempotency::IdempotencyEnvelope,
@@ -38,7 +38,7 @@ use crate::{
     transaction::PreparedTransaction,
 };
 
-/// What the session says about a command.
+/// The session state that applies to a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandContext {
     pub(super) client: u64,
@@ -46,17 +46,17 @@ pub(super) struct CommandContext {
     pub(super) db_index: u8,
     pub(super) protocol: Protocol,
     pub(super) manner: wire::ExecutionMode,
-    /// The client may cache what the command reads.
+    /// The client may cache the keys that the command reads.
     pub(super) remembers: bool,
-    /// Somebody monitors this process.
+    /// A `MONITOR` client is attached to this process.
     pub(super) monitored: bool,
-    /// How new what the command reads has to be.
+    /// The read consistency level of the command.
     pub(super) reads: ReadLevel,
-    /// Of clients that know the cluster, the slot of the command's keys.
+    /// On a cluster listener, the slot of the command's keys.
     pub(super) slot: Option<meridian_topology::Slot>,
 }
 
-/// The commands gathered so far.
+/// Collects commands for the next batch.
 #[derive(Debug)]
 pub(super) struct BatchBuilder {
     table: Arc<Table>,
@@ -68,21 +68,22 @@ pub(super) struct BatchBuilder {
     newest: Vec<Option<usize>>,
     /// Keys that the client may cache once it has the replies.
     reads: Vec<Bytes>,
-    /// Scripts may read more of them.
+    /// The batch has scripts, which may read further such keys.
     scripts: bool,
-    /// There while a command is taken that has an idempotency key.
+    /// Set while a command with an idempotency key is being added.
     once: Option<IdempotencyEnvelope>,
-    /// The transaction that is being taken needs no log.
+    /// The transaction being added is read-only and need not go through the Raft log.
     only_reads: bool,
-    /// There while a command is taken that concerns only some of the shards.
+    /// Set while a command that is restricted to some of the shards is being added.
     part: Option<Arc<Table>>,
-    /// The newest command is about all keys. After a move all shards execute it again, so the next command waits for its reply.
+    /// The newest command covers the whole keyspace. After a slot migration it is retried on all shards, so the next
+    /// command must wait for its reply.
     pub(super) is_barrier: bool,
-    /// What replicas have answered already.
+    /// The replies already obtained by follower reads.
     pub(super) answered: FollowerReplies,
 }
 
-/// Reads of one shard that a replica may answer.
+/// The reads for one shard that a follower may answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FollowerReadPart<'b> {
     pub(super) link: usize,
@@ -98,13 +99,13 @@ struct OpenPart {
     database: DatabaseId,
     count: u32,
     commands: Vec<u8>,
-    /// Scripts are called by their SHA-1.
+    /// The part calls scripts by their SHA-1.
     by_sha: bool,
-    /// There are scripts among the commands, which only read.
+    /// The part contains read-only scripts or transactions.
     scripts: bool,
-    /// Reads that have their place in the log: see [`Part::placed`].
+    /// The reads are ordered by a position in the Raft log: see [`Part::placed`].
     placed: bool,
-    /// What they ask of a replica.
+    /// The consistency that the reads require of a follower.
     demand: ReadRequirement,
 }
 
@@ -118,8 +119,8 @@ struct OpenPartHead {
 }
 
 impl OpenPart {
-    /// Takes the newest record, which begins at `start`, out again if the part has more than `limit` bytes with it. Alone a
-    /// record stays: its link refuses it.
+    /// Removes and returns the newest record, which begins at `start`, if it makes the part exceed `limit` bytes. A
+    /// part's only record is kept, and its link refuses it.
     fn take_excess(&mut self, start: usize, limit: usize) -> Option<Vec<u8>> {
         if self.commands.len() <= limit || start == 0 {
             return None;
@@ -154,17 +155,18 @@ impl BatchBuilder {
         }
     }
 
-    /// Whether a replica may answer some of what is gathered.
+    /// Whether a follower may answer some of the collected commands.
     pub(super) fn has_follower_reads(&self) -> bool {
         self.parts.iter().any(|part| !part.of.logged && part.demand.allows_follower())
     }
 
-    /// Whether anything is read that needs no place behind a write.
+    /// Whether any part consists of reads that bypass the Raft log.
     pub(super) fn reads(&self) -> bool {
         self.parts.iter().any(|part| !part.of.logged)
     }
 
-    /// What a replica may answer, with the number of the part. Nothing else of the client is under way to these shards.
+    /// The parts that a follower may answer, with their indexes. The client has no other command in flight to these
+    /// shards.
     pub(super) fn follower_read_parts(&self) -> impl Iterator<Item = (usize, FollowerReadPart<'_>)> {
         let may_be = |part: &OpenPart| {
             !part.of.logged
@@ -179,7 +181,8 @@ impl BatchBuilder {
         })
     }
 
-    /// Has [`BatchBuilder::engine`] take a command under an idempotency key, or for the shards of this table alone.
+    /// Runs `take` so that [`BatchBuilder::engine`] adds its command with an idempotency key (`once`), or only for the
+    /// shards of a restricted table (`part`).
     pub(super) fn engine_with(
         &mut self,
         once: Option<IdempotencyEnvelope>,
@@ -195,17 +198,17 @@ impl BatchBuilder {
         &self.table
     }
 
-    /// How many bytes of commands are gathered.
+    /// Total bytes of the collected commands.
     pub(super) fn bytes(&self) -> usize {
         self.parts.iter().map(|part| part.commands.len()).sum()
     }
 
-    /// How many commands are gathered.
+    /// Number of collected commands.
     pub(super) fn commands(&self) -> usize {
         self.slots.len()
     }
 
-    /// Takes a reply that is known already.
+    /// Adds a reply that is produced locally.
     pub(super) fn answer(
         &mut self,
         command: Option<Command>,
@@ -218,7 +221,7 @@ impl BatchBuilder {
         self.slots.push(PendingReply { command, source, silent: false, capitals: 0 });
     }
 
-    /// Takes the newest reply back: it comes later.
+    /// Removes and returns the newest local reply, because it will be sent later.
     pub(super) fn take_back(&mut self) -> Vec<u8> {
         match self.slots.pop() {
             Some(PendingReply { source: ReplySource::Here(range), .. }) => self.here.split_off(range.start),
@@ -233,9 +236,10 @@ impl BatchBuilder {
         }
     }
 
-    /// Takes a command for one or more shards. `args` are the arguments without the name, `call` is the whole call.
+    /// Adds a command for one or more shards. `call` is the whole call, whose first `name` words are the command name.
     ///
-    /// [`Plan::Random`] is none of its business: who is drawn depends on answers. Nor are writes with [`Plan::All`].
+    /// [`Plan::Random`] is not handled here, because the choice of shard depends on replies. Neither are writes with
+    /// [`Plan::All`].
     pub(super) fn engine(
         &mut self,
         command: EngineCommand,
@@ -246,8 +250,9 @@ impl BatchBuilder {
         account: &Account,
     ) {
         self.is_barrier = command.spec().route.is_about_all();
-        // What says of itself that it does not write is executed like what must not.
-        let reads = command == EngineCommand::Eval && call.get(name).is_some_and(|text| says_it_reads(text));
+        // A script that declares `no-writes` is executed like EVAL_RO.
+        let reads =
+            command == EngineCommand::Eval && call.get(name).is_some_and(|text| declares_no_writes(text));
         let executed = if reads { EngineCommand::EvalRo } else { command };
         let head = wire::Head { command: executed, protocol: context.protocol, db_index: context.db_index };
         if context.remembers {
@@ -302,13 +307,13 @@ impl BatchBuilder {
         });
     }
 
-    /// The client may cache these keys, and those that scripts read.
+    /// Notes keys that the client may cache, and whether scripts may read more.
     pub(super) fn remember(&mut self, reads: Vec<Bytes>, scripts: bool) {
         self.reads.extend(reads);
         self.scripts |= scripts;
     }
 
-    /// Takes a transaction for a shard.
+    /// Adds a transaction for a shard.
     pub(super) fn exec(&mut self, link: usize, prepared: &PreparedTransaction, context: CommandContext) {
         self.is_barrier = prepared.queued.iter().any(|queued| queued.command.spec().route.is_about_all());
         if context.remembers {
@@ -342,12 +347,13 @@ impl BatchBuilder {
         let newest = self.newest[link].map(|part| &self.parts[part]);
         let behind_writes =
             newest.map_or_else(|| self.in_flight.writes(link), |newest| newest.of.logged || newest.placed);
-        // What a script reads the log tells, under the sequence of the call: of a client that caches every replica runs it.
-        // In a transaction it is no command of its own and runs with the others, or these would not be executed as one.
-        let told = context.remembers && is_script(head.command);
-        let writes = head.command.spec().is_write() && !self.only_reads || told;
-        // One that only reads is kept apart from writes, as only the leader is to run it; its place is between them. Other
-        // reads behind it stay with it.
+        // The keys that a script reads are reported through the Raft log, under the call's sequence number. So the
+        // script of a caching client is logged, and every replica runs it. Inside a transaction a script is not a
+        // separate command: it runs with the others, or the transaction would not be atomic.
+        let reports_keys = context.remembers && is_script(head.command);
+        let writes = head.command.spec().is_write() && !self.only_reads || reports_keys;
+        // A read-only script is kept apart from writes, because only the leader runs it, at its log position between
+        // them. Reads that follow it stay in its part.
         let script = (head.command.spec().route == Route::Script || self.only_reads) && !writes;
         let joins = script || newest.is_some_and(|newest| newest.placed);
         let logged = writes || behind_writes && !joins;
@@ -378,7 +384,7 @@ impl BatchBuilder {
         part
     }
 
-    /// Begins a part.
+    /// Starts a new part and returns its index.
     fn open(&mut self, of: PartRoute, database: DatabaseId, placed: bool) -> usize {
         self.parts.push(OpenPart {
             of,
@@ -395,7 +401,7 @@ impl BatchBuilder {
         part
     }
 
-    /// Sends what is gathered and starts anew. What can be answered at once is.
+    /// Sends the collected commands and starts a new batch. Parts that can be answered locally are answered at once.
     pub(super) fn send(&mut self, session: &mut Session, output: &Arc<Output>, db: &Arc<DatabaseState>) {
         if self.slots.is_empty() {
             return;
@@ -405,10 +411,10 @@ impl BatchBuilder {
         let (slots, here) = (std::mem::take(&mut self.slots), std::mem::take(&mut self.here));
         let mut parts = std::mem::take(&mut self.parts);
         self.newest.fill(None);
-        // Before anything is read.
+        // Tracking must begin before any key is read.
         let flight = session.begin_flight(std::mem::take(&mut self.reads), std::mem::take(&mut self.scripts));
         let (seen, mut answered) = (session.reads().seen(), answered.into_iter());
-        // The link has large replies wait for room.
+        // Without buffer space, skip local reads: the link applies backpressure to large replies.
         let has_room = !db.stats.pools.replies.is_crowded(output.leased_bytes()) && !output.is_behind();
         let read = |part| has_room.then(|| self.read_here(part, seen)).flatten();
         let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
@@ -421,7 +427,7 @@ impl BatchBuilder {
             return;
         }
         let pending: Vec<usize> = (0..parts.len()).filter(|part| results[*part].is_none()).collect();
-        give_places(&mut parts, &pending);
+        order_reads_before_writes(&mut parts, &pending);
         for part in &pending {
             let PartRoute { link, logged } = parts[*part].of;
             self.in_flight.begin(link, logged);
@@ -461,7 +467,7 @@ impl BatchBuilder {
         }
     }
 
-    /// The replies of a part that this process can give without a queue.
+    /// Answers a part of reads directly from this process, without queueing, if that is possible.
     fn read_here(&self, part: &OpenPart, seen: Option<&SharedPositions>) -> Option<PartResult> {
         if part.of.logged || part.placed || !self.in_flight.is_idle(part.of.link) {
             return None;
@@ -470,7 +476,7 @@ impl BatchBuilder {
         let link = self.table.link(part.of.link);
         let version = self.table.version_on(part.database, link.shard());
         let read = link.read_here(part.database, version, &part.commands, &mut replies);
-        // A script that the shard turns out not to know is looked for elsewhere first.
+        // If the shard may lack a script, use the link instead, so that the script can be fetched from another shard.
         let misses = read && part.by_sha && script_sync::may_be_missing(&replies);
         if let Some(seen) = seen.filter(|_| read) {
             seen.lock().advance(link.shard(), link.index());
@@ -478,18 +484,18 @@ impl BatchBuilder {
         (read && !misses).then(|| Ok(Bytes::from(replies)))
     }
 
-    /// A link that would get something and is full.
+    /// Returns a link that this batch needs and that is full.
     pub(super) fn full_link(&self) -> Option<Arc<Link>> {
         self.parts.iter().map(|part| self.table.link(part.of.link)).find(|link| link.is_full()).cloned()
     }
 }
 
-/// Sees to it that reads before a write of the same shard never see that write, not even if they are sent again.
-fn give_places(parts: &mut [OpenPart], pending: &[usize]) {
+/// Ensures that reads that precede a write to the same shard never see that write, even if they are retried.
+fn order_reads_before_writes(parts: &mut [OpenPart], pending: &[usize]) {
     for part in pending {
         let link = parts[*part].of.link;
         if parts[part + 1..].iter().any(|later| later.of.link == link && later.of.logged) {
-            // They go through the log too. Of those with scripts or transactions only the place does.
+            // The reads go through the Raft log too. For scripts and transactions only their position is logged.
             let part = &mut parts[*part];
             part.placed |= part.scripts;
             part.of.logged |= !part.scripts;

@@ -1,8 +1,8 @@
-//! Commands that may have to wait for another client: BLPOP and its like.
+//! Executes blocking commands such as BLPOP.
 //!
-//! The attempt goes through the log. If there was nothing, the shard has entered the client among those who wait, and
-//! says so instead of a reply. Then whichever comes first ends it: the late reply, the time-out, CLIENT UNBLOCK, or the
-//! client's going away. A time-out goes through the log too, because the client may have been served meanwhile.
+//! The attempt goes through the Raft log. If no data is available, the shard registers the client as a waiter and
+//! returns a marker instead of a reply. The wait ends with the first of: the late reply, the timeout, CLIENT UNBLOCK,
+//! or a disconnect. A timeout also goes through the log, because the client may have been served meanwhile.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use meridian_command::{
     acl::Denial,
     wire::{self, Head},
 };
-use meridian_router::{BlockedReplyFuture, BlockedReply, Link, ShardCall};
+use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall};
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
@@ -25,71 +25,71 @@ use crate::{
     tracking::keys_read,
 };
 
-/// First byte of the reply that says that the client waits.
+/// First byte of the shard's answer if it has registered the client as a waiter.
 const PARKED: u8 = 0;
-/// What the reply to a client begins with whose user may not have what it waits for.
+/// Prefix of the reply to a blocked client whose user has lost permission for the command.
 const DENIED: &[u8] = b"-NOPERM ";
-/// And what a shard answers that has ended a waiting with an error.
+/// Prefix of the shard's reply when it has ended a wait with an error.
 const UNBLOCKED: &[u8] = b"-UNBLOCKED ";
-/// First byte of the answer that the shard knows of no such waiter.
+/// First byte of the shard's answer if it has no such waiter.
 const UNKNOWN: u8 = 1;
-/// What follows the first byte: kind of the empty reply, session, sequence, time-out.
+/// Length of the fields after the first byte: kind of the empty reply, session, sequence number and timeout.
 const MARK_BYTES: usize = 25;
 
 /// A command that may block.
 #[derive(Debug)]
 pub(super) struct BlockingCall {
     link: Arc<Link>,
-    /// With which version of the slots that was chosen.
+    /// The slot version with which `link` was chosen.
     slot_version: u64,
     head: Head,
     record: Vec<u8>,
     /// The call, of which the first `name` words are the name.
     words: Vec<Vec<u8>>,
     name: usize,
-    /// What it may wait for.
+    /// The keys that the command may block on.
     keys: Vec<HeldKey>,
-    /// What the client may cache once it has the reply.
+    /// The keys that the client may cache once it has the reply.
     pub(super) reads: Vec<Bytes>,
 }
 
-/// A client that waits.
+/// A waiter that a shard has registered.
 struct ParkedWaiter {
     session: u64,
     sequence: u64,
     timeout: Option<Duration>,
-    /// What to send again should the shard lose sight of it.
+    /// The command to resend if the shard loses the waiter.
     record: Vec<u8>,
 }
 
-/// How a client has waited.
+/// How long a client was blocked, and whether CLIENT UNBLOCK ended the wait.
 #[derive(Default)]
 struct WaitOutcome {
     time: Duration,
-    /// The CLIENT UNBLOCK that wanted the end, and whether that came of it.
+    /// The channel to the CLIENT UNBLOCK that asked to end the wait, and whether that request ended it.
     unblocking: Option<oneshot::Sender<bool>>,
-    ended_so: bool,
+    ended_by_request: bool,
 }
 
 impl WaitOutcome {
-    /// Tells the CLIENT UNBLOCK, if there is one; nothing is missing if its client has gone.
+    /// Reports the outcome to the CLIENT UNBLOCK, if there is one. Its client may be gone, which is harmless.
     fn acknowledge(self) {
         if let Some(unblocking) = self.unblocking {
-            let _ = unblocking.send(self.ended_so);
+            let _ = unblocking.send(self.ended_by_request);
         }
     }
 }
 
-/// Why a client waits no more.
+/// The reason why a wait ends.
 enum WaitEnd {
     Late(BlockedReply),
     TimedOut,
     Unblocked(UnblockRequest),
-    /// Its user may not have what it waits for any more.
+    /// The client's user has lost permission for the command.
     Denied(Denial),
-    /// It has gone away.
+    /// The client has disconnected.
     Gone,
-    /// This process is going away.
+    /// This process is shutting down.
     Drained,
 }
 
@@ -114,7 +114,7 @@ impl BlockingCall {
 impl ParkedWaiter {
     fn read(reply: &[u8]) -> Option<ParkedWaiter> {
         let (mark, record) = reply.strip_prefix(&[PARKED])?.split_at_checked(MARK_BYTES)?;
-        // The first byte is what the command answers where nobody may wait.
+        // The first byte selects the empty reply for contexts that cannot block. It is not needed here.
         let (_, numbers) = mark.split_first()?;
         let word = |at: usize| numbers.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
         let timeout = Some(word(16)?).filter(|ms| *ms > 0).map(Duration::from_millis);
@@ -122,10 +122,10 @@ impl ParkedWaiter {
     }
 }
 
-/// What ends the waiting from here: the word for the shard, and the reply that comes of it.
+/// Returns the reason to send to the shard when cancelling a wait, and the resulting reply for the client.
 fn ending(how: UnblockMode, protocol: Protocol) -> (&'static [u8], Vec<u8>) {
     match how {
-        UnblockMode::TimeOut => (b"TIMEOUT", in_vain(protocol)),
+        UnblockMode::TimeOut => (b"TIMEOUT", timeout_reply(protocol)),
         UnblockMode::Error => {
             let mut error = Vec::new();
             ReplyError::UNBLOCKED.write(&mut error);
@@ -135,23 +135,24 @@ fn ending(how: UnblockMode, protocol: Protocol) -> (&'static [u8], Vec<u8>) {
     }
 }
 
-/// What a client gets that has waited in vain.
-fn in_vain(protocol: Protocol) -> Vec<u8> {
+/// The reply to a wait that has timed out.
+fn timeout_reply(protocol: Protocol) -> Vec<u8> {
     let mut bytes = Vec::new();
     ReplyWriter::new(&mut bytes, protocol).null_array();
     bytes
 }
 
 impl Connection {
-    /// Counts the keys that a client waits for, as long as the result lives.
+    /// Counts the keys that a client is blocked on, until the guards are dropped.
     fn hold(&self, blocking: &BlockingCall) -> (HeldKeysGuard, Option<HeldKeysGuard>) {
-        // What a group reads is gone when its key is.
+        // XREADGROUP is also unblocked when its key is deleted.
         let on_none = blocking.head.command == EngineCommand::Xreadgroup;
         let on_none = on_none.then(|| self.db.blocking_keys_on_none.hold(blocking.keys.clone()));
         (self.db.blocking_keys.hold(blocking.keys.clone()), on_none)
     }
 
-    /// Executes a command that may block; all before it is answered first. False if the client has gone away.
+    /// Executes a command that may block, after all earlier commands are answered. Returns false if the connection
+    /// must close.
     pub(super) async fn block(&mut self, reader: &mut impl Requests, blocking: BlockingCall) -> bool {
         let answered = self.session.finish_command();
         self.send().await;
@@ -169,7 +170,7 @@ impl Connection {
             return false;
         };
         let failed = self.db.stats.reply(&reply);
-        // Waiting for others is no work.
+        // Time spent blocked does not count as execution time.
         let took = started.elapsed().saturating_sub(waited.time);
         if reply.starts_with(DENIED) {
             self.db.stats.rejected(Some(command));
@@ -184,7 +185,7 @@ impl Connection {
         true
     }
 
-    /// The reply, whenever it comes; none if nobody is left to get it.
+    /// Sends the command and waits for its reply. `None` if the connection closes without one.
     async fn wait_for(
         &mut self,
         reader: &mut impl Requests,
@@ -196,10 +197,11 @@ impl Connection {
         let mut deadline = None;
         loop {
             let attempt = call(&self.db, self.session.id(), &blocking.link, blocking.slot_version, record);
-            let reply = self.unless_gone(reader, attempt).await?.unwrap_or_else(written);
+            let reply = self.unless_disconnected(reader, attempt).await?.unwrap_or_else(written);
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
-            // Where the database was when the command was executed, it waits.
+            // The waiter is on the shard that executed the command, which may differ from the planned one after a
+            // migration.
             let link = self.db.process.router.link_of(parked.session);
             let link = link.unwrap_or_else(|| Arc::clone(&blocking.link));
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);
@@ -234,29 +236,30 @@ impl Connection {
             };
             let cancel = cancel_record(&parked, reason);
             let cancel = call(&self.db, self.session.id(), &link, 0, cancel);
-            let reply = match self.unless_gone(reader, cancel).await? {
+            let reply = match self.unless_disconnected(reader, cancel).await? {
                 Ok(reply) => reply,
-                // The shard is told as soon as it can be that nobody waits; it may have served the client before.
+                // The cancellation is retried in the background, but the shard may already have served the client.
                 Err(_) => return Some(written(ReplyError::OUTCOME_UNKNOWN)),
             };
             awaited.settled();
-            // It may have been served meanwhile.
-            waited.ended_so = reply.first() == Some(&UNKNOWN) || reply.starts_with(UNBLOCKED) || reply == own;
-            let reply = if waited.ended_so { own } else { reply };
+            // The client may have been served before the cancellation was applied.
+            waited.ended_by_request =
+                reply.first() == Some(&UNKNOWN) || reply.starts_with(UNBLOCKED) || reply == own;
+            let reply = if waited.ended_by_request { own } else { reply };
             return Some(reply).filter(|reply| !reply.is_empty());
         }
     }
 
-    /// What the user may not do any more, of what the client waits for.
+    /// Rechecks the blocked command against the user's current rules.
     fn denial(&mut self, blocking: &BlockingCall) -> Option<Denial> {
-        // A client whose user is gone is closed by whoever has noticed that.
+        // If the user was deleted, the task that follows user changes closes the client.
         self.session.follow_users(&self.db.users);
         let words: Vec<&[u8]> = blocking.words.iter().map(Vec::as_slice).collect();
         let command = Command::Engine(blocking.head.command);
         self.session.account().rules.check(command, &words, blocking.name).err()
     }
 
-    /// Notes what is denied, and says so.
+    /// Records the denial in the ACL log and returns the error reply.
     fn deny(&mut self, blocking: &BlockingCall, denial: Denial) -> Vec<u8> {
         let mut error = Vec::new();
         let command = Command::Engine(blocking.head.command);
@@ -266,9 +269,9 @@ impl Connection {
         error
     }
 
-    /// Ends the waiting because this process is to end, which it must not before the shard knows: an element would be
-    /// handed to nobody. The client gets a reply only if it was served meanwhile; otherwise it is closed, and tries
-    /// again elsewhere.
+    /// Cancels the wait at shutdown. The shard must know before the process exits, or an element could be handed to
+    /// the dead client and lost. The client gets a reply only if it was served meanwhile; otherwise it is closed and
+    /// retries elsewhere.
     async fn leave(
         &self,
         blocking: &BlockingCall,
@@ -278,10 +281,10 @@ impl Connection {
         let cancel = cancel_record(parked, b"TIMEOUT");
         let reply = call(&self.db, self.session.id(), link, 0, cancel).await?;
         let served = !matches!(reply.first(), Some(&UNKNOWN | b'-') | None);
-        Ok(Some(reply).filter(|reply| served && *reply != in_vain(blocking.head.protocol)))
+        Ok(Some(reply).filter(|reply| served && *reply != timeout_reply(blocking.head.protocol)))
     }
 
-    /// Waits for the first thing that ends the waiting. Reads a little on meanwhile, to notice when the client goes.
+    /// Waits for the first event that ends the wait. Keeps reading input meanwhile, to detect a disconnect.
     async fn end(
         &mut self,
         reader: &mut impl Requests,
@@ -292,7 +295,7 @@ impl Connection {
         let client: Arc<Client> = Arc::clone(self.session.client());
         let drain = self.db.process.drain.clone();
         loop {
-            // As much as a client may send ahead: behind that its end would not be seen.
+            // Buffer as much as a client may send ahead, since a disconnect is not visible behind unread input.
             let reads = (reader.buffered().bytes as u64) < self.settings.request_limit();
             tokio::select! {
                 biased;

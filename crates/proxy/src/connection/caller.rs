@@ -1,5 +1,5 @@
-//! A client that hands over whole commands and takes whole replies: what listeners for other protocols than RESP are
-//! made of.
+//! An in-process client that submits whole commands and receives whole replies. Listeners for protocols other than
+//! RESP are built on it.
 
 use std::{
     net::SocketAddr,
@@ -26,31 +26,31 @@ use crate::{
     session::Session,
 };
 
-/// Bytes of replies that are kept for a caller, unless `client-output-buffer-limit` says how many.
+/// Maximum bytes of replies buffered for a caller, unless `client-output-buffer-limit` sets a limit.
 const REPLIES_MAX: usize = 256 << 20;
 
-/// Commands that are executed one after the other.
+/// A list of commands to execute in order.
 #[derive(Debug, Default)]
 pub struct Calls {
     text: Vec<u8>,
-    /// Where every word ends in `text`.
+    /// The end offset of each word in `text`.
     words: Vec<usize>,
-    /// How many words there are up to the end of every command.
+    /// The end index of each command in `words`.
     commands: Vec<usize>,
-    /// How many commands were taken.
+    /// Number of commands that the connection has consumed.
     taken: usize,
-    /// The idempotency keys of all commands, or none.
+    /// The idempotency key of each command; empty if there are none.
     keys: Vec<IdempotencyKey>,
 }
 
 impl Calls {
-    /// Adds a word to the command that has begun.
+    /// Appends a word to the current command.
     pub fn word(&mut self, word: &[u8]) {
         self.text.extend_from_slice(word);
         self.words.push(self.text.len());
     }
 
-    /// Ends the command whose words were added. A command has one word at least.
+    /// Finishes the current command, which must have at least one word.
     pub fn end(&mut self) {
         debug_assert!(self.commands.last().copied().unwrap_or(0) < self.words.len(), "a command has a name");
         self.commands.push(self.words.len());
@@ -62,31 +62,35 @@ impl Calls {
         self.end();
     }
 
-    /// Has every command executed once, however often it is sent with the same key and place. `places` are those of the
-    /// commands that were added.
+    /// Makes the commands idempotent: each runs only once, however often it is sent with the same key and position.
+    /// `places` has one position for each command added.
     ///
     /// # Errors
-    /// If the key has no or too many bytes.
-    pub fn set_idempotency_key(&mut self, key: &[u8], places: impl IntoIterator<Item = u32>) -> Result<(), ReplyError> {
+    /// Fails if the key is empty or too long.
+    pub fn set_idempotency_key(
+        &mut self,
+        key: &[u8],
+        places: impl IntoIterator<Item = u32>,
+    ) -> Result<(), ReplyError> {
         let keys = places.into_iter().map(|place| idempotency::key(key, place)).collect::<Result<_, _>>();
         self.keys = keys?;
         Ok(())
     }
 
-    /// How many commands there are.
+    /// Number of commands.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no commands.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
-    /// The words of a command.
+    /// The words of the command with this index.
     ///
     /// # Panics
-    /// If there are not so many commands.
+    /// If the index is out of range.
     pub fn words(&self, command: usize) -> impl ExactSizeIterator<Item = &[u8]> {
         let begin = command.checked_sub(1).map_or(0, |before| self.commands[before]);
         (begin..self.commands[command]).map(move |word| {
@@ -96,46 +100,46 @@ impl Calls {
     }
 }
 
-/// Why there are no replies. Commands may have been executed.
+/// The reason why a call returned no replies. Some commands may have been executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
     #[error("ERR max response size exceeded. Limit: {limit} bytes")]
     TooLarge { limit: usize },
     #[error(
-        "ERR the connection was closed by CLIENT KILL, a change of its user, or the end of the server: commands may or may \
+        "ERR the connection was closed by CLIENT KILL, a change of its user, or a server shutdown: commands may or may \
          not be applied"
     )]
     Closed,
 }
 
-/// What comes of a token.
+/// The result of authenticating with a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoginOutcome {
-    /// The client is the user that the token stands for.
+    /// The client is logged in as the token's user.
     Succeeded,
-    /// The token stands for nobody.
+    /// The token is invalid.
     Wrong,
-    /// The token is good, but its user is not let in, for this reason: there are too many connections, for example.
+    /// The token is valid, but the login was refused with this error, for example because of the connection limit.
     Refused(ReplyError),
 }
 
-/// A client without a socket of its own. It speaks RESP 2.
+/// A client without a socket of its own. Its replies are in RESP2.
 ///
-/// Dropping it is like closing a connection: what is under way is executed, and nobody gets the replies.
+/// Dropping it is like closing a connection: commands in flight are still executed, and their replies are discarded.
 pub struct Caller {
     connection: Connection,
     limit: usize,
     /// Bytes of the replies of the last call.
     replied: usize,
-    /// What it has authenticated with, and when that was looked at.
+    /// The token that it authenticated with, and the version of the users at that time.
     credentials: Option<(Vec<u8>, u64)>,
 }
 
 impl Caller {
-    /// Enters a client that has come from `peer` to `local`.
+    /// Registers a client that has connected from `peer` to `local`.
     ///
     /// # Errors
-    /// If there are as many clients as there may be.
+    /// Fails if the maximum number of clients is reached.
     pub fn new(db: &Arc<DatabaseState>, peer: SocketAddr, local: SocketAddr) -> Result<Caller, ReplyError> {
         if db.exceeds_maxclients(0) {
             return Err(ReplyError::MAX_CLIENTS);
@@ -152,12 +156,12 @@ impl Caller {
         Ok(Caller { connection, limit, replied: 0, credentials: None })
     }
 
-    /// Whether it can execute commands.
+    /// Whether the client can still execute commands.
     pub fn is_open(&self) -> bool {
         !self.connection.output.is_broken() && !self.connection.session.client().is_leaving()
     }
 
-    /// Whether its user may administrate the cluster: one of the first database that may change users.
+    /// Whether the client may administer the cluster: its user belongs to the first database and may change users.
     pub fn is_administrator(&self) -> bool {
         let call: [&[u8]; 3] = [b"ACL", b"SETUSER", b"user"];
         let account = self.connection.session.account();
@@ -166,8 +170,8 @@ impl Caller {
         self.connection.db.is_first() && self.connection.session.authenticated() && may()
     }
 
-    /// What the client is told from now on is never older than what the bearer of this token was told. What is no token, or
-    /// one of another cluster or database, changes nothing.
+    /// Adopts a session token, so that later reads are at least as recent as those of the token's issuer. An invalid
+    /// token, or one from another cluster or database, is ignored.
     pub fn follow(&mut self, token: &[u8]) {
         let scope = self.scope();
         if let Some(seen) = self.connection.session.reads().seen() {
@@ -175,15 +179,15 @@ impl Caller {
         }
     }
 
-    /// The token for [`Caller::follow`], of [`TOKEN_BYTES`](crate::TOKEN_BYTES) at most: what was answered so far is what its
-    /// bearer was told. No two are equal.
+    /// Returns a session token for [`Caller::follow`] that covers all replies so far. It has at most
+    /// [`TOKEN_BYTES`](crate::TOKEN_BYTES) bytes, and every token is unique.
     pub fn token(&mut self) -> Vec<u8> {
         let (scope, client) = (self.scope(), self.connection.session.id());
         let seen = self.connection.session.reads().seen();
         seen.map(|seen| seen.lock().token(scope, client)).unwrap_or_default()
     }
 
-    /// Reads at this level from now on; `None` is that of the database.
+    /// Sets the read consistency level; `None` selects the database's default.
     pub fn read_at(&mut self, level: Option<ReadLevel>) {
         self.connection.session.reads_mut().choose(level);
     }
@@ -192,12 +196,12 @@ impl Caller {
         self.connection.db.scope()
     }
 
-    /// An audit record of this client, without a command yet.
+    /// An audit record that identifies this client. The caller fills in the command.
     pub fn audit_event(&self) -> Event {
         audit::of(&self.connection.db, self.connection.session.client())
     }
 
-    /// The limit of commands of its database, if there is one.
+    /// The remaining command quota of the client's database, if it has one.
     pub fn allowance(&self) -> Option<QuotaAllowance> {
         self.connection.db.limiter.allowance()
     }
@@ -214,19 +218,20 @@ impl Caller {
         lease
     }
 
-    /// What is in force.
+    /// The current settings of the process.
     pub fn settings(&self) -> Arc<Settings> {
         self.connection.db.process.config.load()
     }
 
-    /// Becomes the user that a token stands for. A token that has no name in it is a password of `default`.
+    /// Logs in as the user that a token identifies. A token that contains no user name is treated as a password of
+    /// `default`.
     ///
-    /// Unlike AUTH this asks for a password even where the user needs none: web pages can have a browser send requests to
-    /// wherever their visitor can.
+    /// Unlike AUTH, this refuses users that need no password, because any web page can make its visitor's browser send
+    /// requests here.
     ///
     /// # Errors
-    /// If the client was closed before that was known, as when the user that it was until then is gone. The token may be
-    /// good all the same.
+    /// Fails if the client was closed before the result was known, for example because its previous user was deleted.
+    /// The token may still be valid.
     pub async fn authenticate(&mut self, token: &[u8]) -> Result<LoginOutcome, CallError> {
         let version = self.connection.db.users.version();
         if self.credentials.as_ref().is_some_and(|(known, then)| known == token && *then == version) {
@@ -235,7 +240,7 @@ impl Caller {
         self.credentials = None;
         let process = Arc::clone(&self.connection.db.process);
         let databases = &process.databases;
-        // A user that takes any password must not catch the tokens of one whose name begins with its own.
+        // A `nopass` user must not capture the tokens of a user whose name starts with its own.
         let is_right = |(user, password): &(Vec<u8>, Vec<u8>)| {
             let account = databases.of_user(user)?.users.load().get(user).cloned()?;
             Some(
@@ -257,7 +262,7 @@ impl Caller {
             return Ok(LoginOutcome::Wrong);
         }
         if account.is_some_and(|account| !account.rules.admits(&password) && account.rules.admits(token)) {
-            // It comes from ACL GENTOKEN, and was given to ACL SETUSER as it is.
+            // The token came from ACL GENTOKEN and was passed verbatim to ACL SETUSER as the password.
             password = token.to_vec();
         }
         let mut login = Calls::default();
@@ -274,17 +279,17 @@ impl Caller {
                 LoginOutcome::Refused(error)
             });
         }
-        // Whoever used it before may have been somebody else, and it may be in another database now.
+        // Reset the session positions: the client may have changed user and database.
         self.connection.session.reads_mut().begin();
         self.credentials = Some((token.to_vec(), self.connection.db.users.version()));
         Ok(LoginOutcome::Succeeded)
     }
 
-    /// Executes commands; their replies, one behind the other. There are fewer than commands if the connection was closed in
-    /// between, as at the end of the server: those without a reply were not executed.
+    /// Executes commands and returns their concatenated replies. If the connection was closed midway, as at shutdown,
+    /// there are fewer replies than commands, and those without a reply were not executed.
     ///
     /// # Errors
-    /// If the replies are too large or the client was killed. What was not executed by then is not.
+    /// Fails if the replies are too large or the client was killed. The remaining commands are then not executed.
     pub async fn call(&mut self, calls: &mut Calls) -> Result<Vec<u8>, CallError> {
         let client = Arc::clone(self.connection.session.client());
         self.connection.received(calls.text.len());
@@ -307,7 +312,7 @@ impl Caller {
         Ok(replies)
     }
 
-    /// Waits for messages that are no replies: of channels, or of MONITOR. `None` once there will be no more.
+    /// Waits for push messages from subscriptions or MONITOR. `None` once there will be no more.
     pub async fn messages(&mut self) -> Option<Vec<u8>> {
         let client = Arc::clone(self.connection.session.client());
         let drain = self.connection.db.process.drain.clone();
@@ -344,7 +349,7 @@ impl std::fmt::Debug for Caller {
 }
 
 impl Connection {
-    /// Executes commands and waits for their replies; whether the connection stays open.
+    /// Executes commands and waits for their replies. Returns whether the connection stays open.
     async fn answer(&mut self, calls: &mut CallerRequests<'_>) -> bool {
         let open = self.execute_all(calls).await;
         self.settle().await;
@@ -352,7 +357,7 @@ impl Connection {
     }
 }
 
-/// Commands on their way, as long as somebody can take the replies.
+/// Feeds a caller's commands to the connection, until the output breaks.
 struct CallerRequests<'c> {
     calls: &'c mut Calls,
     output: Arc<Output>,

@@ -27,21 +27,21 @@ use crate::{
     transaction::queues,
 };
 
-/// Words of a call with a late reply that are kept for the log of slow calls.
+/// Number of words of an asynchronous call that are kept for the slow log.
 pub(super) const SLOW_WORDS: usize = 64;
 
 impl Connection {
-    /// Takes over what has become of the user; whether the connection is to be closed for it.
+    /// Applies changes of the session's user. Returns whether access was revoked, so that the connection must close.
     fn is_revoked(&mut self) -> bool {
         let gone = !self.session.follow_users(&self.db.users);
         if gone {
-            tracing::info!(client = self.session.id(), "closed: its user may not stay");
+            tracing::info!(client = self.session.id(), "closed: its user's access was revoked");
             self.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
         }
         gone
     }
 
-    /// How large the next command may be.
+    /// The size limits for parsing the next command.
     fn limits(&self) -> Limits {
         Limits {
             bulk: self.settings.bulk_limit(),
@@ -50,7 +50,7 @@ impl Connection {
         }
     }
 
-    /// What the session says about the next command.
+    /// The session state that applies to the next command.
     fn context(&self) -> CommandContext {
         CommandContext {
             client: self.session.id(),
@@ -107,14 +107,14 @@ impl Connection {
         };
         let Connection { session, builder, .. } = self;
         if command != Some(Command::Proxy(ProxyCommand::ClientIdempotency)) {
-            // It was for this command, whether or not that had a use for it.
+            // An idempotency key applies to one command only, even if that command did not use it.
             drop(session.take_key());
         }
         let later = matches!(step, Step::Pending { .. } | Step::Watch(_) | Step::Exec(_) | Step::Block(_));
         if !later && !session.finish_command() {
             builder.silence();
         }
-        // What a transaction reads is looked at later.
+        // Such a transaction runs later and still needs the CLIENT CACHING state.
         if !matches!(step, Step::Exec(_)) {
             session.end_caching(command);
         }
@@ -122,7 +122,8 @@ impl Connection {
         step
     }
 
-    /// Whether a command about all keys has others before it that may yet be sent to another shard.
+    /// Whether a whole-keyspace command must wait for earlier commands, which could still be rerouted to another
+    /// shard.
     fn must_settle(&mut self, call: &AdmittedCall<'_>) -> bool {
         matches!(call.command, Command::Engine(command) if command.spec().route.is_about_all())
             && self.session.transaction().is_none()
@@ -155,12 +156,12 @@ impl Connection {
                 let step = local(handler, builder, context, command, &call.args, words);
                 match step {
                     Step::Taken => session.take_move().map_or(step, Step::Move),
-                    // A reply that is held back comes first.
+                    // A delayed reply is sent before the connection switches database.
                     _ => step,
                 }
             }
         };
-        // Behind it, as in Redis: SELECT is shown with the database that it has chosen.
+        // Shown after execution, as in Redis, so that SELECT appears with the database that it selected.
         if context.monitored && call.command.spec().is_monitored() {
             db.diagnostics.monitors.show(session.client(), session.db_index(), call.command, words);
         }
@@ -168,7 +169,7 @@ impl Connection {
     }
 }
 
-/// Messages that the client has sent to itself follow the reply.
+/// Appends the messages that the client has published to itself, after the reply.
 fn add_own_messages(session: &Session, builder: &mut BatchBuilder, context: CommandContext) {
     let own = session.take_messages();
     if !own.is_empty() {
@@ -176,7 +177,7 @@ fn add_own_messages(session: &Session, builder: &mut BatchBuilder, context: Comm
     }
 }
 
-/// Answers with an error; it is counted as such, but as a call of no command.
+/// Replies with an error. It counts in the error statistics, but not as a call of any command.
 pub(super) fn refuse(
     db: &DatabaseState,
     builder: &mut BatchBuilder,
@@ -189,7 +190,7 @@ pub(super) fn refuse(
     builder.answer(None, context, |writer| writer.raw(&reply));
 }
 
-/// Answers a call that was not let through.
+/// Replies to a call that admission has refused.
 fn answer_refusal(
     session: &mut Session,
     db: &DatabaseState,
@@ -207,7 +208,7 @@ fn answer_refusal(
     Step::Taken
 }
 
-/// Notes what a user may not do, for ACL LOG.
+/// Records a denial in the ACL log.
 pub(super) fn note_denial(
     session: &mut Session,
     db: &DatabaseState,
@@ -222,7 +223,7 @@ pub(super) fn note_denial(
     db.acl_log.add(&db.process.config.load(), session.client(), subject, 1);
 }
 
-/// Executes a command of this process.
+/// Executes a process-local command.
 fn local(
     mut handler: commands::HandlerContext<'_>,
     builder: &mut BatchBuilder,
@@ -263,7 +264,7 @@ fn local(
     Step::Pending { command: called, reply, push, words: owned(words), reads: Vec::new() }
 }
 
-/// A reply that is held back: one that is still to be made, or one that is written.
+/// Delays a reply until `late` completes. The reply is the output of `reply` if there is one, otherwise `written`.
 fn behind(
     late: Option<BoxFuture<'static, ()>>,
     reply: Option<BoxFuture<'static, Vec<u8>>>,
@@ -280,12 +281,12 @@ fn behind(
     })
 }
 
-/// The first words of a call, for the log of slow calls.
+/// Copies the first words of a call, for the slow log.
 pub(super) fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().take(SLOW_WORDS).map(|word| word.to_vec()).collect()
 }
 
-/// Notes what a connection keeps before a command that may tell it.
+/// Updates the client's buffer sizes before a command that may report them.
 fn note_buffers(session: &Session, buffered: InputFill, output: &Output, words: &[&[u8]]) {
     session.client().set_buffers(BufferSizes {
         query: buffered.bytes,

@@ -1,4 +1,5 @@
-//! SCRIPT KILL and FUNCTION KILL: they ask nodes, not shards, as a script may keep its shard from answering.
+//! SCRIPT KILL and FUNCTION KILL. They are sent to nodes rather than shards, because a running script may keep its
+//! shard from answering.
 
 use std::sync::Arc;
 
@@ -8,16 +9,16 @@ use meridian_topology::Format;
 
 use super::{Step, batch_builder::CommandContext, owned};
 
-/// From this format of the cluster on all nodes can be asked. Until then the leaders of the shards are.
+/// The first cluster format in which all nodes accept the request. Before it, the command goes to the shard leaders.
 const ASKS_NODES: Format = Format(2);
 
-/// Whether it is such a command, and all nodes can be asked.
+/// Whether the command is SCRIPT KILL or FUNCTION KILL and the cluster format allows sending it to the nodes.
 pub(super) fn is_one(command: EngineCommand, router: &Router) -> bool {
     matches!(command, EngineCommand::ScriptKill | EngineCommand::FunctionKill)
         && router.map().format >= ASKS_NODES
 }
 
-/// Takes such a command.
+/// Starts a SCRIPT KILL or FUNCTION KILL.
 pub(super) fn step(
     router: &Arc<Router>,
     context: CommandContext,
@@ -29,7 +30,7 @@ pub(super) fn step(
     Step::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
 
-/// Ends what runs without writing; the reply.
+/// Kills the running read-only scripts or functions and returns the reply.
 async fn call(router: Arc<Router>, context: CommandContext, command: EngineCommand) -> Vec<u8> {
     let ended = router.end_scripts(context.database, command == EngineCommand::FunctionKill).await;
     let mut reply = Vec::new();

@@ -1,7 +1,8 @@
-//! Transactions on a connection: queueing, WATCH, EXEC.
+//! Handles transactions on a connection: queueing, WATCH and EXEC.
 //!
-//! A transaction that only shards have to do with travels like any command. One in which commands of this process stand
-//! (SELECT, PING, PUBLISH) waits for all before it, then for the shard's reply, and then runs those in their places.
+//! A transaction with only shard commands is batched like any other command. One that contains process-local commands
+//! (SELECT, PING, PUBLISH) waits for all earlier commands, then for the shard's reply, and then runs the local
+//! commands and inserts their replies in order.
 
 use std::time::Duration;
 
@@ -66,12 +67,13 @@ pub(super) fn queue(
     session.show_transaction();
 }
 
-/// A call was refused: EXEC will be too. EXEC itself ends the transaction.
+/// Applies a refusal to the transaction state. A refused queued command makes EXEC fail, and so does a WATCH refused
+/// by a quota. A refused EXEC ends the transaction.
 pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut Refusal) {
     if refusal.command == Some(EXEC) {
         session.take_transaction();
         unwatch(session.take_watched(), db);
-        // Clients that know the cluster go where these send them.
+        // Cluster clients act on these errors, so they are passed on unchanged.
         if !matches!(refusal.error.code(), "EXECABORT" | "MOVED" | "CROSSSLOT" | "CLUSTERDOWN") {
             refusal.error = aborted_by(&refusal.error);
         }
@@ -82,7 +84,7 @@ pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut R
     }
 }
 
-/// WATCH: keys go to their shards before anything else is executed.
+/// WATCH. The keys are registered with their shards before any later command runs.
 pub(super) fn begin_watch(
     session: &mut Session,
     builder: &mut BatchBuilder,
@@ -121,11 +123,11 @@ pub(super) fn begin(
             builder.answer(Some(EXEC), context, |reply| reply.error(&error));
         }
         Ok(mut prepared) => {
-            // The log tells a client that caches which keys its scripts have read.
+            // A tracking client learns through the Raft log which keys its scripts have read.
             prepared.only_reads &= session.tracked().is_none();
             note_denied(session, db, &prepared);
             show(session, db, setting, &prepared.queued);
-            // The shard ends the watches.
+            // The shard releases the watches when it executes the transaction.
             session.take_watched();
             let doubtful = || has_doubtful_scripts(&prepared, builder.table(), db.id);
             match prepared.link {
@@ -143,7 +145,7 @@ pub(super) fn begin(
     Step::Taken
 }
 
-/// Notes what was permitted when it was queued and is no more.
+/// Records in the ACL log the commands that were allowed when queued but are denied now.
 fn note_denied(session: &Session, db: &DatabaseState, prepared: &PreparedTransaction) {
     for queued in &prepared.queued {
         let Some(denial) = queued.denied else { continue };
@@ -154,13 +156,13 @@ fn note_denied(session: &Session, db: &DatabaseState, prepared: &PreparedTransac
     }
 }
 
-/// Whether the shard may have to be told scripts before it executes the transaction: afterwards would be too late, so it is
-/// asked every time.
+/// Whether scripts may have to be copied to the shard before it executes the transaction. A retry afterwards is
+/// impossible, so the shard is checked every time.
 fn has_doubtful_scripts(prepared: &PreparedTransaction, table: &Table, database: DatabaseId) -> bool {
     !prepared.scripts.is_empty() && table.owners(database).len() > 1
 }
 
-/// Shows whoever monitors the commands of a transaction.
+/// Shows the commands of a transaction to `MONITOR` clients.
 fn show(session: &Session, db: &DatabaseState, mut setting: TransactionContext, queued: &[QueuedCommand]) {
     let monitors = &db.diagnostics.monitors;
     if !monitors.any() {
@@ -169,7 +171,7 @@ fn show(session: &Session, db: &DatabaseState, mut setting: TransactionContext, 
     for queued in queued {
         let words = queued.words();
         if let Command::Proxy(command) = queued.command {
-            setting.foresee(command, &words);
+            setting.anticipate_local_command(command, &words);
         }
         if queued.command.spec().is_monitored() {
             monitors.show(session.client(), setting.db_index, queued.command, &words);
@@ -183,7 +185,7 @@ fn setting(context: CommandContext) -> TransactionContext {
 }
 
 impl Connection {
-    /// Watches keys, once all before is answered.
+    /// Watches keys, after all earlier commands are answered.
     pub(super) async fn watch(&mut self, reader: &mut impl Requests, keys: Vec<Vec<u8>>) {
         let db = std::sync::Arc::clone(&self.db);
         let table = std::sync::Arc::clone(self.builder.table());
@@ -206,7 +208,7 @@ impl Connection {
                 Ok(()) => reply.ok(),
                 Err(error) => reply.error(error),
             }
-            // Counted before the client has its reply.
+            // Count the watched keys before the client gets its reply.
             let held = hold_watched(&watched, &db.watched_keys, &client);
             if let Err((watched, ..)) = sender.send((watched, held, outcome.is_ok())) {
                 unwatch(watched, &db);
@@ -222,7 +224,8 @@ impl Connection {
         }
     }
 
-    /// Executes a transaction with commands of this process; whether the connection stays open.
+    /// Executes a transaction that has process-local commands or needs scripts copied first. Returns whether the
+    /// connection stays open.
     pub(super) async fn exec(&mut self, reader: &mut impl Requests, prepared: PreparedTransaction) -> bool {
         let answered = self.session.finish_command();
         self.send().await;
@@ -248,15 +251,16 @@ impl Connection {
                 out.extend_from_slice(&own);
             });
         }
-        // Messages that came meanwhile were held back.
+        // Send the push messages that were held back meanwhile.
         self.output.release();
         self.session.end_caching(Some(EXEC));
-        self.forget_read_before(&prepared);
+        self.invalidate_untracked_reads(&prepared);
         open
     }
 
-    /// A transaction may turn tracking on and read keys behind that, but the shard has executed those first.
-    fn forget_read_before(&self, prepared: &PreparedTransaction) {
+    /// Invalidates the client's whole cache if the transaction contains CLIENT TRACKING. The shard runs its commands
+    /// first, so reads queued after that command were not tracked.
+    fn invalidate_untracked_reads(&self, prepared: &PreparedTransaction) {
         let turns = |queued: &QueuedCommand| queued.command == Command::Proxy(ProxyCommand::ClientTracking);
         if let Some(tracked) = self.session.tracked()
             && prepared.queued.iter().any(turns)
@@ -266,7 +270,7 @@ impl Connection {
         }
     }
 
-    /// The shard's reply; an empty array if there is nothing for a shard.
+    /// Runs the shard's part of the transaction and returns its reply, or an empty array if there is no such part.
     async fn executed_by_shard(
         &mut self,
         reader: &mut impl Requests,
@@ -299,7 +303,7 @@ impl Connection {
                 if by_sha.has_others()
                     && let Err(error) = by_sha.sync_script(&db.process.router, &db.known_scripts).await
                 {
-                    tracing::debug!(error = %error.text(), "nobody said whether they know a script");
+                    tracing::debug!(error = %error.text(), "failed to look up a script on the shards");
                 }
             }
             let version = table.version_on(db.id, link.shard());
@@ -319,14 +323,15 @@ impl Connection {
                 }
             }
         });
-        let mut reply = self.unless_gone(reader, call).await?;
+        let mut reply = self.unless_disconnected(reader, call).await?;
         script_report::extract(&mut reply, 0, &self.db, self.session.client());
         self.db.diagnostics.monitors.show_scripts();
         Some(reply)
     }
 
-    /// Puts the replies in the order of the commands, executing those of this process; and whether the connection stays
-    /// open. Whatever is no array (nil, an error) is the reply: nothing was executed.
+    /// Runs the process-local commands and merges their replies with the shard's, in command order. Also returns
+    /// whether the connection stays open. If the shard's reply is not an array (nil or an error), it is returned as is
+    /// and no local command runs.
     async fn compose(
         &mut self,
         reader: &mut impl Requests,
@@ -357,7 +362,7 @@ impl Connection {
             }
             let failed = self.db.stats.reply(&out[start..]);
             crate::admission::audit::outcome(&self.db, self.session.client(), queued.command, &out[start..]);
-            // The shard tells only what all of its commands took.
+            // Only the total time of the shard's commands is known, so it is divided evenly.
             let took = match queued.command {
                 Command::Engine(_) => share,
                 Command::Proxy(_) => started.elapsed(),
@@ -368,7 +373,7 @@ impl Connection {
         Some((out, open))
     }
 
-    /// Executes a command of this process and appends its reply; whether the connection stays open.
+    /// Executes a process-local command and appends its reply. Returns whether the connection stays open.
     async fn execute_local(
         &mut self,
         reader: &mut impl Requests,
@@ -391,13 +396,13 @@ impl Connection {
             (outcome, handler.late)
         };
         if let Some(late) = late {
-            self.unless_gone(reader, late).await?;
+            self.unless_disconnected(reader, late).await?;
         }
         match outcome {
             HandlerOutcome::Done => Some(true),
             HandlerOutcome::Close => Some(false),
             HandlerOutcome::Async(reply) | HandlerOutcome::Push(reply) => {
-                out.extend_from_slice(&self.unless_gone(reader, reply).await?);
+                out.extend_from_slice(&self.unless_disconnected(reader, reply).await?);
                 Some(true)
             }
         }

@@ -1,8 +1,8 @@
-//! Reads that a replica near this process may answer.
+//! Serves follower reads from a replica near this process.
 //!
-//! They are answered before anything else of the batch is sent, and nothing of the client is read or written meanwhile. So
-//! they see no later write of the client, and none of them shows less than one before it. What no replica can answer goes to
-//! the leaders with the rest.
+//! They are answered before the rest of the batch is sent, and no other command of the client runs meanwhile. So they
+//! never see a later write of the client, and never return older data than an earlier read. Reads that no replica can
+//! answer go to the leaders with the rest.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,21 +19,21 @@ use super::{
 };
 use crate::{DatabaseState, follower_read::level::SharedPositions};
 
-/// What is known of a batch before it is sent.
+/// The replies that follower reads have produced before a batch is sent.
 #[derive(Debug, Default)]
 pub(super) struct FollowerReplies {
-    /// When the first of its reads was begun.
+    /// When the first follower read started.
     pub(super) since: Option<Instant>,
-    /// For every part its replies, if there are some already.
+    /// Per part, its replies if a replica has answered it.
     pub(super) parts: Vec<Option<PartResult>>,
 }
 
 impl Connection {
-    /// The level of the next command.
+    /// The read consistency level of the next command.
     pub(super) fn read_level(&self) -> ReadLevel {
         let (session, db) = (&self.session, &self.db);
         let level = session.read_level(db.read_level());
-        // Whoever caches what it reads would keep an old value for ever, and whoever watches would write over a new one.
+        // A tracking client would cache a stale value forever, and a watching client would overwrite a newer one.
         let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
         match level {
             ReadLevel::Linearizable => level,
@@ -42,7 +42,7 @@ impl Connection {
         }
     }
 
-    /// Has replicas answer what they may of the commands that have gathered.
+    /// Lets replicas answer the eligible reads of the current batch.
     pub(super) async fn read_from_followers(&mut self) {
         let Some(seen) = self.session.reads().seen().cloned() else { return };
         let has_room = || !self.db.stats.pools.replies.is_crowded(self.output.leased_bytes());
@@ -72,7 +72,8 @@ impl BatchBuilder {
             let link = self.table().link(part.link);
             let slot_version = self.table().slot_version(part.database);
             let newest = db.process.router.newest_slot_version(part.database);
-            // While the database moves, its leaders know where it is. An old value is still to be had where it was.
+            // During a migration only the leaders know where the slots are. Eventual reads can still use the old
+            // shard's stale data.
             if seen.lock().moved(newest) > slot_version && !part.demand.is_eventual() {
                 continue;
             }
@@ -90,7 +91,8 @@ impl BatchBuilder {
         }
         let later = later.into_iter().map(|(at, part, wanted)| async move {
             let (link, commands) = (self.table().link(part.link), Bytes::copy_from_slice(part.commands));
-            let answer = db.process.router.read_nearest_replica(link, part.database, wanted, part.count, commands);
+            let answer =
+                db.process.router.read_nearest_replica(link, part.database, wanted, part.count, commands);
             (at, part, answer.await)
         });
         for (at, part, answer) in join_all(later).await {

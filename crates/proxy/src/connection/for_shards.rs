@@ -1,4 +1,4 @@
-//! Commands for the shards: most go into the batch that is being built, some need more than one step.
+//! Dispatches commands for the shards. Most join the current batch; some take several steps.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     DatabaseState,
-    admission::{paused::says_it_reads, redirect},
+    admission::{paused::declares_no_writes, redirect},
     idempotency::{self, IdempotencyEnvelope},
     script_sync::{self, ScriptCall},
     session::Session,
@@ -40,7 +40,7 @@ pub(super) struct ShardCommand<'a> {
     pub(super) once: Option<IdempotencyEnvelope>,
 }
 
-/// A call of a script by its SHA-1, which the shard may have to be told first.
+/// Describes an EVALSHA call, whose script may have to be copied to the shard first. `None` for other commands.
 fn by_sha<'a>(
     command: EngineCommand,
     table: &'a Table,
@@ -80,7 +80,7 @@ fn on_all_shards(
     Step::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
 
-/// Begins a call of a script that the shard may have to be told first.
+/// Begins a call of a script that may have to be copied to the shard first.
 fn script(
     session: &mut Session,
     db: &Arc<DatabaseState>,
@@ -100,13 +100,13 @@ fn script(
     if let Some(once) = once {
         once.put(&mut record, 0);
     }
-    // What a script reads that a client may cache, the log tells.
+    // A caching client learns through the Raft log which keys the script has read.
     let logged = command.spec().is_write() || context.remembers;
     session.note_write(table.link(link).shard());
     let (db, table) = (Arc::clone(db), Arc::clone(table));
     let sha = words[name].to_vec();
     let client = session.id();
-    // More than it reads, perhaps.
+    // The declared keys may be more than the script actually reads.
     let reads = if context.remembers { keys_named(command, words) } else { Vec::new() };
     let reply = Box::pin(async move {
         let by_sha = ScriptCall { table: &table, database: context.database, link, sha: &sha };
@@ -117,7 +117,7 @@ fn script(
     Step::Pending { command, reply, push: false, words, reads }
 }
 
-/// Takes a command for the shards.
+/// Plans a command for the shards, then batches or starts it.
 pub(super) fn take(
     session: &mut Session,
     db: &Arc<DatabaseState>,
@@ -127,7 +127,7 @@ pub(super) fn take(
 ) -> Step {
     let ShardCommand { command, words, name, .. } = call;
     if command.spec().route == Route::Slot
-        && redirect::finds_none(session, db, builder.table(), &words[name..])
+        && redirect::is_foreign_slot(session, db, builder.table(), &words[name..])
     {
         builder.answer(Some(Command::Engine(command)), context, |reply| match command {
             EngineCommand::ClusterCountkeysinslot => reply.integer(0),
@@ -139,7 +139,8 @@ pub(super) fn take(
         Ok(part) => part,
         Err(error) => return refused(db, builder, context, command, &error),
     };
-    let reads = || command == EngineCommand::Eval && words.get(name).is_some_and(|text| says_it_reads(text));
+    let reads =
+        || command == EngineCommand::Eval && words.get(name).is_some_and(|text| declares_no_writes(text));
     let (once, planned) = match idempotency::take(session, db, command, words, reads) {
         Ok(once) => {
             let table = part.as_ref().unwrap_or_else(|| builder.table());
@@ -148,7 +149,7 @@ pub(super) fn take(
         Err(error) => (None, Err(error)),
     };
     let planned = planned.map(|plan| match (plan, context.slot) {
-        // A script reaches the keys of its slot alone: others may go elsewhere one day.
+        // On a cluster listener a script may access only its own slot, since other slots may migrate later.
         (Plan::Within { link, .. }, Some(slot)) => {
             Plan::Within { link, slots: format!("{0}-{0}", slot.number()) }
         }
@@ -159,14 +160,16 @@ pub(super) fn take(
         session.reads().seen().and_then(|seen| Some((Arc::clone(seen), planned.as_ref().ok()?.clone())));
 
     let step = execute(session, db, builder, context, ShardCommand { once, ..call }, planned, part);
-    // Of what is in the batch it is known what its answer shows.
+    // Batched commands advance the session position when they are answered. Other commands must mark their shards
+    // here.
     if let Some((seen, plan)) = noted.filter(|_| !matches!(step, Step::Taken)) {
         seen.lock().touch_all(&plan, builder.table(), context.database);
     }
     step
 }
 
-/// Does what was planned, or puts it into the batch. `part` is the table if it is not that of all shards.
+/// Starts a planned command or adds it to the batch. `part` is the routing table if the command is restricted to some
+/// shards.
 fn execute(
     session: &mut Session,
     db: &Arc<DatabaseState>,
@@ -207,7 +210,7 @@ fn execute(
         }
         Ok(Plan::Within { link, slots })
             if by_sha(command, builder.table(), context, link, words)
-                // Under a key it is not called again by itself.
+                // A call with an idempotency key is not retried automatically, so the script must be there first.
                 .is_some_and(|by_sha| {
                     by_sha.is_in_doubt(&db.known_scripts) || call.once.is_some() && by_sha.has_others()
                 }) =>
@@ -238,7 +241,8 @@ fn refused(
     Step::Taken
 }
 
-/// Whoever may read something else than the newest from now on may have seen whatever this process was answered.
+/// A connection that switches to follower reads inherits this process's log positions, so it still sees its earlier
+/// writes.
 fn note_seen(session: &mut Session, table: &Table, context: CommandContext) {
     if context.reads != ReadLevel::Linearizable && session.reads().seen().is_none() {
         let links = table.owners(context.database).map(|link| table.link(link));

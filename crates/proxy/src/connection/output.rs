@@ -1,7 +1,7 @@
-//! What goes out to one client: batches in the order in which their commands came, and the bytes not yet on the socket.
+//! Orders and writes the output of one client: a queue of batches in command order, and a buffer of unsent bytes.
 //!
-//! Whoever completes the batch at the front writes it to the socket at once, from the task the replies arrived at. Only
-//! what the socket does not take waits for the connection's own task.
+//! The task that completes the oldest batch writes it to the socket at once. Only the bytes that the socket does not
+//! accept are left for the connection's own task.
 
 use std::{
     collections::VecDeque,
@@ -21,42 +21,42 @@ use tokio::sync::Notify;
 use super::batch::Batch;
 use crate::{state::buffer_pool::BufferLease, stats::counters::Stats, tracking::InFlightGuard};
 
-/// A buffer larger than this is given back once it is empty.
+/// A buffer larger than this is freed once it is empty.
 const KEEP_BYTES: usize = 64 << 10;
-/// What a reply may weigh before there has been one.
+/// Assumed size of a reply until the first one has been measured.
 const REPLY_BYTES_UNKNOWN: usize = 32 << 10;
 
-/// A connection that holds fewer bytes is never closed for the sake of the others of its database.
+/// A connection that buffers fewer bytes is never closed to relieve the buffers of its database.
 pub(super) const NOTABLE_BYTES: usize = 64 << 10;
 
-/// The way out to one client.
+/// The output side of one client's connection.
 #[derive(Debug)]
 pub(crate) struct Output {
     state: Mutex<OutputState>,
-    /// The connection's task should flush, or look at what has changed.
+    /// Wakes the connection's task to flush or to check the new state.
     changed: Notify,
     /// Batches that are not complete.
     unfinished: AtomicUsize,
-    /// Bytes that the socket has not taken.
+    /// Bytes not yet written to the socket.
     waiting: AtomicUsize,
-    /// Bytes that count against the buffers of the database: those that wait, are held back, or are kept.
+    /// Bytes that count against the buffers of the database: unsent, held back, or kept for a caller.
     leased: AtomicUsize,
     /// Bytes of large replies that wait in their batches for earlier ones.
     parked: AtomicUsize,
-    /// Bytes of a reply in the newest batch that went through here, on average.
+    /// Average reply size in the most recently completed batch, in bytes.
     reply_bytes: AtomicUsize,
     last_taken: Arc<LastWrite>,
     broken: AtomicBool,
-    /// The socket has taken everything, or has failed.
+    /// Notified when all bytes are written or the socket has failed.
     drained: Notify,
 }
 
-/// When the socket has last taken something. It is read without the lock: a client is described while its replies are put
-/// together, as for the log of refused calls.
+/// The time of the last write to the socket. It is read without the output lock, because a client may be described
+/// while its replies are being assembled, for example for the ACL log.
 #[derive(Debug)]
 struct LastWrite {
     created: Instant,
-    /// Milliseconds from then on, and one more; 0 if it never was.
+    /// Milliseconds since `created`, plus one; 0 if there has been no write.
     ms: AtomicU64,
 }
 
@@ -76,16 +76,16 @@ impl LastWrite {
 struct OutputState {
     queue: VecDeque<Arc<Batch>>,
     buffer: Vec<u8>,
-    /// Messages that come behind the reply under way.
+    /// Push messages that are held back until the pending reply is written.
     held: Option<Vec<u8>>,
-    /// Published messages that come behind the replies of the scripts under way.
+    /// Published messages that must follow the replies of in-flight scripts.
     behind_scripts: Vec<u8>,
-    /// How much of the buffer is on the socket.
+    /// Bytes of `buffer` already written to the socket.
     written: usize,
-    /// How many bytes the socket has taken in all.
+    /// Total bytes written to the socket.
     taken: u64,
     last_taken: Arc<LastWrite>,
-    /// Gone once the connection is over.
+    /// `None` once the connection is closed.
     way: Option<OutputSink>,
     stats: Arc<Stats>,
     lease: BufferLease,
@@ -95,7 +95,7 @@ struct OutputState {
 #[derive(Debug)]
 enum OutputSink {
     Socket(Writer),
-    /// They are kept until somebody takes them, up to so many bytes.
+    /// Replies are buffered, up to `limit` bytes, until the caller takes them.
     Kept {
         replies: Vec<u8>,
         limit: usize,
@@ -103,17 +103,17 @@ enum OutputSink {
 }
 
 impl Output {
-    /// Replies go to a socket.
+    /// Creates an output that writes to a socket.
     pub(crate) fn new(writer: Writer, stats: Arc<Stats>) -> Arc<Output> {
         Output::along(OutputSink::Socket(writer), stats)
     }
 
-    /// Replies are kept for [`Output::take`]. If more than `limit` bytes of them wait, it is broken.
+    /// Creates an output that buffers replies for [`Output::take`]. It breaks if more than `limit` bytes accumulate.
     pub(super) fn kept(limit: usize, stats: Arc<Stats>) -> Arc<Output> {
         Output::along(OutputSink::Kept { replies: Vec::new(), limit }, stats)
     }
 
-    /// What goes out from now on is counted there.
+    /// Charges the output to another database's statistics and buffers from now on.
     pub(super) fn counts_for(&self, stats: &Arc<Stats>) {
         let mut state = self.state.lock();
         (state.stats, state.lease) = (Arc::clone(stats), stats.pools.replies.lease());
@@ -153,7 +153,7 @@ impl Output {
         self.unfinished.load(Ordering::Acquire)
     }
 
-    /// How many bytes the socket has not taken.
+    /// Bytes not yet written to the socket.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.waiting.load(Ordering::Acquire)
     }
@@ -163,7 +163,7 @@ impl Output {
         self.leased.load(Ordering::Relaxed)
     }
 
-    /// Whether many replies wait for earlier ones.
+    /// Whether the replies that wait for earlier ones have reached the backpressure threshold.
     pub(super) fn is_behind(&self) -> bool {
         self.parked.load(Ordering::Relaxed) >= super::batch::AHEAD_BYTES
     }
@@ -173,29 +173,29 @@ impl Output {
         &self.parked
     }
 
-    /// How many bytes the socket has taken since the client came.
+    /// Total bytes written to the socket since the client connected.
     pub(crate) fn taken(&self) -> u64 {
         self.state.lock().taken
     }
 
-    /// When the socket has last taken something.
+    /// The time of the last write to the socket.
     pub(crate) fn last_taken(&self) -> Option<Instant> {
         self.last_taken.get()
     }
 
-    /// How heavy replies to this client are.
+    /// The recent average size of a reply to this client, in bytes.
     pub(crate) fn reply_bytes(&self) -> usize {
         self.reply_bytes.load(Ordering::Relaxed)
     }
 
-    /// From now on so many bytes are kept at most.
+    /// Changes the limit for buffered replies.
     pub(super) fn keep_at_most(&self, bytes: usize) {
         if let Some(OutputSink::Kept { limit, .. }) = &mut self.state.lock().way {
             *limit = bytes;
         }
     }
 
-    /// Takes what was kept.
+    /// Takes the buffered replies.
     pub(super) fn take(&self) -> Vec<u8> {
         let mut state = self.state.lock();
         let Some(OutputSink::Kept { replies, .. }) = &mut state.way else { return Vec::new() };
@@ -215,22 +215,22 @@ impl Output {
         self.state.lock().queue.push_back(batch);
     }
 
-    /// Writes replies that are there already, and with them their flight lands. Only when nothing is unfinished.
+    /// Writes replies that are already available, and ends their client-side caching guard. No batch may be in flight.
     pub(crate) fn write(&self, mut flight: Option<InFlightGuard>, fill: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state.lock();
         debug_assert!(state.queue.is_empty(), "replies keep the order of their commands");
         fill(&mut state.buffer);
         if let Some(flight) = &mut flight {
-            flight.touch_down(&mut state.buffer);
+            flight.finish_into(&mut state.buffer);
         }
         self.write_out(&mut state);
         drop(state);
-        // Tells others for whom the client has its messages redirected.
+        // Dropping the guard sends redirected invalidations to other clients, so it happens outside the lock.
         drop(flight);
     }
 
-    /// Sends a published message, behind the reply of a script under way: the script may have published it. Answers how many bytes
-    /// wait.
+    /// Sends a published message. If a script is in flight, the message follows its reply, since the script may have
+    /// published it. Returns the number of unsent bytes.
     pub(crate) fn publish(&self, message: &[u8]) -> usize {
         let mut state = self.state.lock();
         let at_once = state.way.is_none() || state.held.is_some();
@@ -243,7 +243,8 @@ impl Output {
         self.waiting_bytes() + state.behind_scripts.len()
     }
 
-    /// Sends a message that is no reply, at once or behind the reply under way. Answers how many bytes wait.
+    /// Sends a push message at once, or after the pending reply if messages are held back. Returns the number of
+    /// unsent bytes.
     pub(crate) fn send_message(&self, message: &[u8]) -> usize {
         let mut state = self.state.lock();
         if state.way.is_none() {
@@ -265,7 +266,7 @@ impl Output {
         drop(state);
         let waiting = self.waiting_bytes() + held;
         if waiting > 0 {
-            // For the connection's task to see how much it is.
+            // Wake the connection's task, so that it checks the output limit.
             self.changed.notify_one();
         }
         waiting
@@ -284,7 +285,7 @@ impl Output {
         self.write_out(&mut state);
     }
 
-    /// A batch has got replies: writes all that are in order, from the front on.
+    /// Called when a batch has received replies. Writes all replies that are ready, in order from the oldest batch.
     pub(crate) fn batch_done(&self) {
         let mut state = self.state.lock();
         let mut done = 0;
@@ -296,7 +297,7 @@ impl Output {
             let bytes = state.buffer.len() - before;
             self.reply_bytes.store(bytes / batch.commands().max(1), Ordering::Relaxed);
             if let Some(mut flight) = batch.take_flight() {
-                flight.touch_down(&mut state.buffer);
+                flight.finish_into(&mut state.buffer);
                 landed.push(flight);
             }
             if batch.calls_scripts() {
@@ -312,18 +313,19 @@ impl Output {
         }
         self.write_out(&mut state);
         drop(state);
-        // Tells others for whom the client has its messages redirected.
+        // Dropping the guards sends redirected invalidations to other clients, so it happens outside the lock.
         drop(landed);
         self.unfinished.fetch_sub(done, Ordering::AcqRel);
         self.changed.notify_one();
     }
 
-    /// Tries the socket, unless bytes wait already: those have to go first, and the connection's task sees to them.
+    /// Tries to write to the socket, unless earlier bytes are still unsent. Those must go first, and the connection's
+    /// task flushes them.
     fn write_out(&self, state: &mut OutputState) {
         let untouched = self.waiting.load(Ordering::Acquire) == 0;
         if untouched {
             let mut cx = Context::from_waker(Waker::noop());
-            // Not ready means that the connection's task waits for the socket instead.
+            // If the socket is not ready, the connection's task waits for it instead.
             if let Poll::Ready(Err(_)) = state.poll_flush(&mut cx) {
                 self.broken.store(true, Ordering::Release);
             }
@@ -335,7 +337,8 @@ impl Output {
         }
     }
 
-    /// Counts the bytes that are held, and drops the client if its database holds far too many. Returns those that wait.
+    /// Updates the buffer accounting, and closes the client if its database's buffers overflow. Returns the number of
+    /// unsent bytes.
     fn account(&self, state: &mut OutputState) -> usize {
         let kept = if let Some(OutputSink::Kept { replies, .. }) = &state.way { replies.len() } else { 0 };
         let held = state.held.as_ref().map_or(0, Vec::len) + state.behind_scripts.len();
@@ -359,7 +362,7 @@ impl Output {
         waiting
     }
 
-    /// Writes until the socket has everything.
+    /// Writes until no unsent bytes remain.
     pub(crate) async fn flush(&self) -> io::Result<()> {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
@@ -376,10 +379,10 @@ impl Output {
         .await
     }
 
-    /// Returns when nothing waits for the socket any more, or it has failed. Whether it has taken everything.
+    /// Waits until no unsent bytes remain or the socket has failed. Returns whether all bytes were written.
     pub(crate) async fn drained(&self) -> bool {
         loop {
-            // Told too if that comes before it is waited for.
+            // Register before checking, so that a notification in between is not lost.
             let drained = self.drained.notified();
             if self.is_broken() || self.waiting_bytes() == 0 {
                 return !self.is_broken();
@@ -388,7 +391,7 @@ impl Output {
         }
     }
 
-    /// Nothing more will be sent, and the socket is let go although replies may still be under way.
+    /// Discards all further output and releases the socket, even if replies are still in flight.
     pub(crate) fn give_up(&self) {
         self.broken.store(true, Ordering::Release);
         let mut state = self.state.lock();
@@ -399,7 +402,7 @@ impl Output {
         self.drained.notify_waiters();
     }
 
-    /// Tells the peer that nothing more comes.
+    /// Shuts down the write side of the socket.
     pub(crate) async fn shutdown(&self) {
         let closed = std::future::poll_fn(|cx| match &mut self.state.lock().way {
             Some(OutputSink::Socket(writer)) => writer.poll_shutdown(cx),
@@ -411,14 +414,14 @@ impl Output {
         }
     }
 
-    /// Returns when a batch has been written or bytes have begun to wait.
+    /// Waits until a batch has been written or unsent bytes need flushing.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
 }
 
 impl OutputState {
-    /// Writes what waits. After an error nothing does: nobody will take it any more.
+    /// Writes the unsent bytes. After an error they are discarded, since they can no longer be delivered.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = self.poll_write_all(cx);
         if let Poll::Ready(Err(_)) = &polled {
@@ -474,7 +477,7 @@ impl OutputState {
         Poll::Ready(Ok(()))
     }
 
-    /// Gives back the front of a buffer that is mostly written.
+    /// Drops the written prefix of a buffer that is mostly written.
     fn drop_written(&mut self) {
         if self.written > KEEP_BYTES && self.written > self.buffer.len() / 2 {
             self.buffer.drain(..self.written);

@@ -1,4 +1,4 @@
-//! When a client that does not read its replies is closed.
+//! Enforces `client-output-buffer-limit` on clients that do not read their replies.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use meridian_rt::clock::Instant;
 
 use crate::OutputLimit;
 
-/// Follows how long a connection has been above its soft limit.
+/// Tracks how long a connection has been above its soft limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OutputGuard {
     above_since: Option<Instant>,

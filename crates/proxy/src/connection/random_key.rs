@@ -1,4 +1,4 @@
-//! RANDOMKEY over several shards: draws a shard by its number of keys, then a key of it.
+//! RANDOMKEY across several shards: picks a shard, weighted by its number of keys, then a random key from it.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use meridian_router::{Router, ShardCall, Table};
 use meridian_rt::random;
 use meridian_topology::DatabaseId;
 
-/// Answers the reply to RANDOMKEY.
+/// Returns the reply to RANDOMKEY.
 pub(super) async fn draw(
     router: Arc<Router>,
     table: Arc<Table>,
@@ -36,7 +36,7 @@ async fn try_draw(
     for reply in futures_util::future::join_all(counts).await {
         weights.push(integer(&reply?)?);
     }
-    // A shard whose keys have all expired meanwhile has none to give: another is drawn.
+    // If all keys of the chosen shard have expired meanwhile, another shard is picked.
     while let Some(drawn) = by_weight(&weights) {
         let reply = call(router, table, links[drawn], database, head).await?;
         if !matches!(reply.get(..2), Some(b"$-" | b"_\r")) {

@@ -1,50 +1,50 @@
-//! Where the commands of a client come from.
+//! The interface through which a connection reads a client's commands, independent of the transport.
 
 use meridian_command::ReplyError;
 use meridian_resp::Limits;
 
 use crate::{DatabaseState, idempotency::IdempotencyKey, session::Session};
 
-/// The fill of an input buffer, in bytes.
+/// The used and free space of an input buffer, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct InputFill {
     pub(crate) bytes: usize,
     pub(crate) free: usize,
 }
 
-/// The requests of one client, in their order. A [`Connection`](super::Connection) takes commands from here and does not
-/// know how they came.
+/// The ordered requests of one client. A [`Connection`](super::Connection) reads commands from it without knowing the
+/// transport.
 pub(crate) trait Requests: Send {
-    /// Goes on to the next command; false if there is none yet.
+    /// Advances to the next command. Returns false if no complete one has arrived yet.
     ///
     /// # Errors
-    /// If what has come is no command. The client gets the error as its last reply.
+    /// Fails on a protocol error, which the client gets as its last reply.
     fn advance(&mut self, limits: &Limits) -> Result<bool, ReplyError>;
 
-    /// The words of the command at hand.
+    /// The words of the current command.
     fn words(&self) -> impl ExactSizeIterator<Item = &[u8]>;
 
-    /// Whether the command at hand ends the connection without an answer.
+    /// Whether the current command closes the connection without a reply.
     fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool;
 
-    /// The idempotency key of the command at hand, if it comes with one.
+    /// The idempotency key of the current command, if it has one.
     fn key(&self) -> Option<IdempotencyKey> {
         None
     }
 
-    /// Notes that [`Requests::back`] may be called once the next command is at hand.
+    /// Saves the position before the next command, so that [`Requests::back`] can return to it.
     fn mark(&mut self);
 
-    /// Goes back to before the command at hand: it will come again.
+    /// Rewinds to before the current command, which will be read again.
     fn back(&mut self);
 
-    /// Lets go of the commands that were taken.
+    /// Frees the input of the commands that have been consumed.
     fn forget(&mut self);
 
-    /// How many bytes wait to be taken, and how many more there is room for.
+    /// The number of buffered input bytes, and the free space in the buffer.
     fn buffered(&self) -> InputFill;
 
-    /// Waits for more, and answers how many bytes came; 0 if the client sends nothing more. Nothing is lost when the
-    /// future is dropped.
+    /// Waits for more input and returns the number of bytes received; 0 at the end of input. The future is
+    /// cancellation safe.
     fn more(&mut self) -> impl Future<Output = usize> + Send;
 }

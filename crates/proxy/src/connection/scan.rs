@@ -1,6 +1,6 @@
-//! SCAN over several shards: a shard that ends before the page is full leaves the rest of it to the next one.
+//! SCAN across several shards: if a shard is exhausted before the page is full, the next shard fills the rest.
 //!
-//! Otherwise a small database would begin with pages that are empty or nearly so, one for every shard.
+//! Otherwise a small database would begin with one empty or nearly empty page per shard.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,12 +18,12 @@ use meridian_topology::{DatabaseId, Slot};
 use super::{Step, batch_builder::CommandContext, owned};
 use crate::DatabaseState;
 
-/// How many keys are looked at unless told.
+/// The default for `COUNT`.
 const DEFAULT_COUNT: usize = 10;
-/// A page is sent as it is when it has taken so long: the next shards may be far away, or without a leader.
+/// A partial page is returned after this long, since the next shards may be remote or without a leader.
 const PAGE_FILL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Takes a call.
+/// Starts a SCAN call.
 pub(super) fn begin(
     db: &DatabaseState,
     table: &Arc<Table>,
@@ -43,7 +43,7 @@ pub(super) fn begin(
     Step::Pending { command, reply: Box::pin(scan.page()), push: false, words, reads: Vec::new() }
 }
 
-/// A scan under way.
+/// A SCAN call in progress.
 struct Scan {
     client: u64,
     router: Arc<Router>,
@@ -54,18 +54,18 @@ struct Scan {
     call: Vec<Vec<u8>>,
 }
 
-/// What one shard has answered.
+/// One shard's reply to SCAN.
 struct ScanPage {
     next: Vec<u8>,
-    /// The keys, as RESP, and how many elements they are.
+    /// The keys, encoded as RESP, and the number of elements.
     found: Vec<u8>,
     length: usize,
-    /// The shard has no more.
+    /// The shard's slot range is exhausted.
     ended: bool,
 }
 
 impl Scan {
-    /// The reply to the call.
+    /// Builds the reply to the call.
     async fn page(mut self) -> Vec<u8> {
         let (wanted, elements_per_key) = self.wanted();
         let until = Instant::now() + PAGE_FILL_TIMEOUT;
@@ -79,10 +79,11 @@ impl Scan {
         self.pass_over(&mut page);
         while page.ended && page.length / elements_per_key < wanted && page.next != b"0" {
             self.call[1].clone_from(&page.next);
-            // Of two counts the last one holds.
+            // If `COUNT` is given twice, the last one applies.
             let left = wanted - page.length / elements_per_key;
             self.call.extend([b"COUNT".to_vec(), left.to_string().into_bytes()]);
-            // Whoever goes on meets the error there.
+            // On an error or timeout, return the partial page. The client meets the error when it continues from the
+            // cursor.
             let Ok(Ok(more)) = tokio::time::timeout_at(until, self.ask()).await else { break };
             page.found.extend(more.found);
             page.length += more.length;
@@ -98,11 +99,11 @@ impl Scan {
         reply
     }
 
-    /// Passes over shards that the client does not see. False: there are no others.
+    /// Advances the cursor past shards that the client does not see. Returns false if no shard remains.
     fn go_on(&mut self) -> bool {
         let cursor: Option<u64> =
             std::str::from_utf8(&self.call[1]).ok().and_then(|cursor| cursor.parse().ok());
-        // In the midst of a slot, or no cursor: the shard says so.
+        // A cursor in the middle of a slot, or an invalid one, is left for the shard to handle.
         let Some(cursor) = cursor.filter(|cursor| cursor.trailing_zeros() >= CURSOR_HASH_BITS) else {
             return true;
         };
@@ -118,7 +119,7 @@ impl Scan {
         }
     }
 
-    /// The same for whoever goes on behind a page.
+    /// Advances the cursor that a page returns past shards that the client does not see.
     fn pass_over(&mut self, page: &mut ScanPage) {
         if page.next == b"0" {
             return;
@@ -127,7 +128,8 @@ impl Scan {
         page.next = if self.go_on() { self.call[1].clone() } else { b"0".to_vec() };
     }
 
-    /// How many keys the page is to have, and how many elements stand for each. The shard has checked the words.
+    /// Returns the requested number of keys, and the number of reply elements per key. The arguments are validated by
+    /// the shard.
     fn wanted(&self) -> (usize, usize) {
         let (mut count, mut elements) = (DEFAULT_COUNT, 1);
         let mut options = self.call.iter().skip(2);
@@ -145,7 +147,7 @@ impl Scan {
         (count, elements)
     }
 
-    /// Asks the shard that the cursor leads to. An error is the reply.
+    /// Fetches a page from the shard that the cursor points to. An error is returned as an encoded reply.
     async fn ask(&self) -> Result<ScanPage, Vec<u8>> {
         self.try_ask().await.map_err(|error| {
             let mut reply = Vec::new();
@@ -176,7 +178,7 @@ impl Scan {
 }
 
 impl ScanPage {
-    /// `behind` is the cursor that follows the last slot of the shard's run.
+    /// Parses a shard's reply. `behind` is the cursor that follows the last slot of the shard's slot range.
     fn read(reply: &[u8], behind: u64) -> Option<ScanPage> {
         let mut parts = elements(reply)?;
         let next = parts.next()?.split(|byte| matches!(byte, b'\r' | b'\n')).nth(2)?.to_vec();

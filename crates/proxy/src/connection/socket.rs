@@ -1,4 +1,4 @@
-//! A client that speaks RESP over a socket.
+//! Serves a client that speaks RESP over a socket.
 
 use std::{
     cell::RefCell,
@@ -27,19 +27,19 @@ use crate::{
     state::buffer_pool::BufferLease,
 };
 
-/// An input buffer larger than this is given back once it is empty: most clients say nothing most of the time.
+/// An input buffer larger than this is freed once it is empty, since most clients are idle most of the time.
 const IDLE_BUFFER_BYTES: usize = 1 << 10;
-/// With so many batches under way nothing more is read.
+/// Backpressure: reading stops while this many batches are in flight.
 const BATCHES_IN_FLIGHT_MAX: usize = 128;
-/// What a client without TLS is told where only TLS is spoken.
+/// The error for a plaintext client on a TLS-only port.
 const USE_TLS: &[u8] = b"-ERR this port speaks TLS only: connect with rediss:// or redis-cli --tls\r\n";
 
 thread_local! {
-    /// What a client sends is read into this first, so that no client needs room for what it may send.
+    /// A per-thread read buffer, so that idle clients need no input buffer of their own.
     static ARRIVING: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
 }
 
-/// Appends what has come to `input`; how much it was.
+/// Reads from the socket and appends to `input`. Returns the number of bytes read.
 async fn read(reader: &mut Reader, input: &mut Vec<u8>, wanted: usize) -> io::Result<usize> {
     if !input.is_empty() || wanted > READ_BYTES {
         if input.capacity() - input.len() < READ_BYTES {
@@ -58,12 +58,12 @@ async fn read(reader: &mut Reader, input: &mut Vec<u8>, wanted: usize) -> io::Re
     .await
 }
 
-/// The time after which a connection that is slowed looks for room again.
+/// Sleeps before a throttled connection checks for buffer space again.
 async fn pause() {
     tokio::time::sleep(Duration::from_millis(10)).await;
 }
 
-/// Waits for the next change of leaders; for ever if they are not watched.
+/// Waits for the next leader change, or forever if leaders are not watched.
 async fn next_change(leaders: Option<&mut watch::Receiver<()>>) {
     if let Some(leaders) = leaders
         && leaders.changed().await.is_ok()
@@ -73,7 +73,8 @@ async fn next_change(leaders: Option<&mut watch::Receiver<()>>) {
     std::future::pending().await
 }
 
-/// Serves the client until it leaves, is told to, or is drained. `leaders` changes with them, at a cluster listener.
+/// Serves the client until it disconnects, is killed, or is drained. On a cluster listener, `leaders` signals leader
+/// changes.
 pub(crate) async fn run(
     accepted: Accepted,
     registration: Registration,
@@ -109,14 +110,14 @@ pub(crate) async fn run(
     connection.close();
 }
 
-/// What a client sends.
+/// The input side of a client's socket.
 struct Socket {
     reader: Reader,
     parser: RequestParser,
     input: Vec<u8>,
-    /// As it was at the mark.
+    /// The parser state saved by `mark`.
     before: Option<Box<RequestParser>>,
-    /// There while a large request arrives.
+    /// Counts a large request against the buffers of the database while it arrives.
     lease: Option<BufferLease>,
     leaders: Option<watch::Receiver<()>>,
 }
@@ -133,7 +134,7 @@ impl Requests for Socket {
         self.parser.args(&self.input)
     }
 
-    /// One of HTTP, or one that is longer than clients may send.
+    /// Rejects HTTP requests, and commands that exceed the request size limit.
     fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool {
         if gate::is_http(words) {
             tracing::info!(client = session.id(), "closed: speaks HTTP");
@@ -173,7 +174,7 @@ impl Requests for Socket {
     }
 
     async fn more(&mut self) -> usize {
-        // Whoever cannot be read from sends nothing more.
+        // A read error counts as the end of input.
         read(&mut self.reader, &mut self.input, READ_BYTES).await.unwrap_or(0)
     }
 }
@@ -190,7 +191,7 @@ impl Connection {
         }
     }
 
-    /// Whether a command that is not complete yet is too long already.
+    /// Whether an incomplete command already exceeds the request size limit or the database's request buffers.
     fn exceeds_request_limit(&self, socket: &mut Socket) -> bool {
         let mut exceeded = socket.input.len() as u64 > self.settings.request_limit();
         if socket.input.len() > READ_BYTES {
@@ -206,7 +207,7 @@ impl Connection {
         exceeded
     }
 
-    /// Waits for more from the client, and sees to the output meanwhile; whether there is more.
+    /// Waits for more input while flushing the output. Returns whether there is more.
     async fn read(&mut self, socket: &mut Socket) -> bool {
         let drain = self.db.process.drain.clone();
         loop {
@@ -214,7 +215,7 @@ impl Connection {
                 return false;
             }
             let output = &self.output;
-            // A client with little to say is served even while the others of its database are slowed.
+            // A client with little traffic is served even while the others of its database are throttled.
             let is_busy = output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
             let is_slowed = is_busy && self.db.stats.pools.running.is_crowded(0);
             let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
@@ -251,7 +252,7 @@ impl Connection {
         }
     }
 
-    /// Waits for the replies under way and sends them. The client may be gone already.
+    /// Waits for the in-flight replies and sends them. The client may already be gone.
     async fn finish(&mut self) {
         self.settle().await;
         if self.output.flush().await.is_ok() {

@@ -1,7 +1,7 @@
-//! Keys that replicas have been read for.
+//! Reports a sample of the keys read from followers to the shard leaders.
 //!
-//! Which keys are evicted the leaders decide, by when and how often each was used. Of what replicas answer they would hear
-//! nothing, and evict what is read most. So they are told of a sample, outside the log.
+//! Leaders choose keys to evict by recency and frequency of access. They do not see follower reads, so without these
+//! samples they would evict the most-read keys. The samples are sent as `TOUCH` commands that bypass the Raft log.
 
 use std::{
     collections::BTreeMap,
@@ -19,13 +19,13 @@ use meridian_router::{Link, Router, ShardCall};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
-/// Keys that the leaders are told of each time, those of all shards together.
+/// Maximum number of keys per report, over all shards.
 const SAMPLE_KEYS: usize = 256;
 
-/// See the module.
+/// The keys of one database that were sampled from follower reads since the last report, by shard.
 #[derive(Debug, Default)]
 pub(crate) struct AccessSamples {
-    /// How many keys were taken since the leaders were last told.
+    /// Number of keys sampled since the last report.
     taken: AtomicUsize,
     samples: Mutex<BTreeMap<ShardId, ShardSample>>,
 }
@@ -34,12 +34,12 @@ pub(crate) struct AccessSamples {
 struct ShardSample {
     link: Arc<Link>,
     count: u32,
-    /// `TOUCH` of every key.
+    /// One encoded `TOUCH` per sampled key.
     commands: Vec<u8>,
 }
 
 impl AccessSamples {
-    /// A replica has executed these commands.
+    /// Samples the first key of each of these encoded commands, which a replica has executed.
     pub(crate) fn note(&self, link: &Arc<Link>, commands: &[u8]) {
         if self.taken.load(Ordering::Relaxed) >= SAMPLE_KEYS {
             return;
@@ -60,7 +60,7 @@ impl AccessSamples {
         }
     }
 
-    /// Tells the leaders.
+    /// Sends the samples to the shard leaders in the background and starts a new sample.
     pub(crate) fn report(&self, router: &Arc<Router>, database: DatabaseId) {
         if self.taken.load(Ordering::Relaxed) == 0 {
             return;
@@ -70,7 +70,7 @@ impl AccessSamples {
         for ShardSample { link, count, commands } in samples.into_values().filter(|sample| sample.count > 0) {
             let router = Arc::clone(router);
             tokio::spawn(async move {
-                // Of a sample that is lost the next one makes up.
+                // Errors are ignored: the next sample makes up for a lost one.
                 let _ = router.execute(&link, ShardCall::encoded(database, false, count, commands)).await;
             });
         }

@@ -1,4 +1,4 @@
-//! How often replicas near this process could answer, by the level of the reads, and how old the answers were.
+//! Counts follower reads by read level: how many a nearby replica answered, and how stale the answers were.
 
 use std::{
     sync::{
@@ -11,7 +11,7 @@ use std::{
 use super::level::ReadRequirement;
 use crate::stats::histogram::Histogram;
 
-/// The levels that let a replica answer, by their names.
+/// Names of the read levels that allow follower reads.
 const LEVELS: [&str; 3] = ["session", "bounded", "eventual"];
 
 /// Reads of one level since the process started, or since the last `CONFIG RESETSTAT`.
@@ -19,25 +19,25 @@ const LEVELS: [&str; 3] = ["session", "bounded", "eventual"];
 pub struct FollowerReadStats {
     /// The level, `session`, `bounded` or `eventual`.
     pub level: &'static str,
-    /// Those that a replica near this process answered, which may be the leader.
+    /// Reads answered by a nearby replica, which may be the leader.
     pub near: u64,
-    /// Those that had to go to the leader, because no replica was new enough.
+    /// Reads forwarded to the leader because no replica was fresh enough.
     pub forwarded: u64,
 }
 
-/// See the module.
+/// The follower read counters and the staleness histogram of one database in this process.
 #[derive(Debug, Default)]
 pub(crate) struct FollowerReadCounters {
-    /// By level: near, and forwarded.
+    /// Per level: reads answered nearby, and reads forwarded to the leader.
     reads: [[AtomicU64; 2]; LEVELS.len()],
-    /// How old the answers of replicas were, in microseconds; made with the first.
+    /// Staleness of the replicas' answers in microseconds. Allocated on first use.
     ages: OnceLock<Histogram>,
-    /// All of these ages together.
+    /// Sum of all staleness values, in microseconds.
     age_micros: AtomicU64,
 }
 
 impl FollowerReadCounters {
-    /// Counts reads that travelled together. They belong to the level that asks for most.
+    /// Counts reads that were sent together. All count towards the strictest level among them.
     pub(crate) fn add(&self, demand: ReadRequirement, reads: u32, near: bool) {
         let level = match demand {
             ReadRequirement { session: true, .. } => 0,
@@ -47,21 +47,21 @@ impl FollowerReadCounters {
         self.reads[level][usize::from(!near)].fetch_add(reads.into(), Ordering::Relaxed);
     }
 
-    /// Notes how old an answer to so many reads was.
+    /// Records the staleness of an answer to `reads` reads.
     pub(crate) fn note_age(&self, age: Duration, reads: u32) {
         let micros = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
         self.ages.get_or_init(Histogram::default).add(micros, reads.into());
         self.age_micros.fetch_add(micros.saturating_mul(reads.into()), Ordering::Relaxed);
     }
 
-    /// The sum of all ages in microseconds, and how many answers were no older than each of these ages, and older than the one
-    /// before it.
+    /// Returns the total staleness in microseconds, and non-cumulative bucket counts for the upper bounds `limits`
+    /// plus an overflow bucket. The counts are empty if nothing was ever recorded.
     pub(crate) fn ages(&self, limits: &[u64]) -> (u64, Vec<u64>) {
         let counts = self.ages.get().map(|ages| ages.between(limits)).unwrap_or_default();
         (self.age_micros.load(Ordering::Relaxed), counts)
     }
 
-    /// What was counted of each level.
+    /// The counts of each read level.
     pub(crate) fn levels(&self) -> Vec<FollowerReadStats> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let levels = LEVELS.iter().zip(&self.reads);

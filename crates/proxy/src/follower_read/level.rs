@@ -1,7 +1,8 @@
-//! How a client reads: how new that has to be, and what it has seen so far.
+//! Tracks a connection's read level and derives how fresh a replica must be to answer its reads.
 //!
-//! A level is chosen for one request, by the connection, for the user, or for the database, in this order. All but `linearizable` let a
-//! replica near this process answer. What keeps `session` true are the client's [`SessionPositions`].
+//! The level comes from the request, the connection, the user or the database, in this order of precedence. All levels
+//! but `linearizable` allow a nearby replica to answer. The guarantee of `session` rests on the client's
+//! [`SessionPositions`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,68 +13,68 @@ use parking_lot::Mutex;
 
 use crate::follower_read::session_token::SessionPositions;
 
-/// What a client has seen, shared with the replies that are on their way to it.
+/// A client's session positions, shared between its connection and its in-flight replies.
 pub(crate) type SharedPositions = Arc<Mutex<SessionPositions>>;
 
-/// Whether any replica would give the same answer as the leader, if it was as new.
+/// Whether an up-to-date follower would give the same reply as the leader.
 pub(crate) fn is_follower_readable(command: EngineCommand) -> bool {
     let spec = command.spec();
     spec.access == Access::Read
         && !spec.is_write()
         && spec.group != Group::Scripting
         && spec.route != Route::Script
-        // When a key was last used only the leader knows.
+        // Only the leader knows a key's last access time and access frequency.
         && !matches!(command, EngineCommand::ObjectIdletime | EngineCommand::ObjectFreq)
 }
 
-/// What a connection has chosen.
+/// The read level and session positions of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct SessionReads {
-    /// `None`: what is said of the user or the database.
+    /// `None`: the level of the user or the database applies.
     chosen: Option<ReadLevel>,
-    /// There since the client could read anything but the newest, or be asked how far it has seen the shards.
+    /// Set once the client can use a level other than `linearizable`, or its session token can be requested.
     seen: Option<SharedPositions>,
 }
 
 impl SessionReads {
-    /// The level of the next command, where others say `default`.
+    /// The level of the next command: the connection's choice, or else `default`.
     pub(crate) fn level(&self, default: ReadLevel) -> ReadLevel {
         self.chosen.unwrap_or(default)
     }
 
-    /// Chooses a level, or that of the database.
+    /// Sets the connection's level. `None` returns to that of the user or the database.
     pub(crate) fn choose(&mut self, level: Option<ReadLevel>) {
         self.chosen = level;
     }
 
-    /// What the client has seen, if that is noted.
+    /// The client's session positions, if they are being recorded.
     pub(crate) fn seen(&self) -> Option<&SharedPositions> {
         self.seen.as_ref()
     }
 
-    /// From now on it is noted. What was noted is forgotten.
+    /// Starts recording session positions, discarding any earlier ones.
     pub(crate) fn begin(&mut self) -> &SharedPositions {
         self.seen.insert(SharedPositions::default())
     }
 
-    /// Begins as a new connection does.
+    /// Resets to the state of a new connection.
     pub(crate) fn forget(&mut self) {
         *self = SessionReads::default();
     }
 }
 
-/// What the reads of one part ask of a replica, all together.
+/// The combined freshness requirement of the reads that a batch sends to one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReadRequirement {
-    /// Only the leader will do.
+    /// Only the leader may answer.
     newest: bool,
-    /// Nothing older than what the client has seen.
+    /// The replica must have reached the client's session position.
     pub(super) session: bool,
     pub(super) max_age: Option<Duration>,
 }
 
 impl ReadRequirement {
-    /// Adds a command of that level.
+    /// Tightens the requirement to cover a command of this level.
     pub(crate) fn add(&mut self, level: ReadLevel) {
         match level {
             ReadLevel::Linearizable => self.newest = true,
@@ -90,12 +91,12 @@ impl ReadRequirement {
         !self.newest
     }
 
-    /// Whether any state will do, however old.
+    /// Whether any staleness is acceptable.
     pub(crate) fn is_eventual(&self) -> bool {
         *self == ReadRequirement::default()
     }
 
-    /// How new a replica of the shard has to be. `None`: the leader has to answer.
+    /// How fresh a replica of the shard must be. `None`: the leader has to answer.
     pub(crate) fn of(&self, shard: ShardId, slot_version: u64, seen: &SharedPositions) -> Option<ReadBound> {
         let index = if self.session { seen.lock().of(shard)? } else { 0 };
         self.allows_follower().then_some(ReadBound { index, max_age: self.max_age, slot_version })

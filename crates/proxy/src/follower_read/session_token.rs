@@ -1,74 +1,77 @@
-//! How far a client has seen every shard. Clients over HTTP have no connection that would keep this for them: they carry it
-//! from one request to the next, as a token. Those of Redis may take it along to another connection.
+//! Tracks the log index that a client has seen on each shard, and encodes these positions as a session token.
 //!
-//! **Invariant.** What a client is answered is never older than what it has seen or written before. Leaders have applied
-//! whatever was ever answered. A replica that answers reads must have applied the client's position of that shard first.
-//! Where there is none and [`SessionPositions::has_more`], the leader has to answer. A position means a shard's log. So when the
-//! database has moved, all are forgotten: the first read after that goes to the leader.
+//! HTTP clients have no connection that could hold the positions, so they pass the token from one request to the next.
+//! Redis clients can carry it to another connection.
 //!
-//! An index is that of the shard when the reply was on its way, so it may be a few entries later than what the reply shows,
-//! and covers what this process was answered for other clients too. Never is it earlier.
+//! **Invariant.** A reply is never older than the client's earlier reads and writes. A leader has applied everything
+//! that was ever acknowledged. A follower may answer only after it has applied the log up to the client's position on
+//! that shard. If there is no position and [`SessionPositions::has_more`] is set, the leader has to answer. A position
+//! refers to one shard's log, so a slot migration of the database discards all positions, and the next read goes to
+//! the leader.
+//!
+//! A position is the shard's log index at the time the reply was sent. It may be a few entries later than the state in
+//! the reply, and also covers replies to other clients of this process. It is never earlier.
 
 use std::{sync::Arc, time::Duration};
 
 use meridian_router::{Link, Table, plan::Plan};
 use meridian_topology::{ClusterId, DatabaseId, ShardId};
 
-/// First byte of a token.
+/// Version of the token format, stored in the first byte.
 const VERSION: u8 = 1;
-/// The version of slots that have never moved.
+/// The slot version of a database whose slots have never migrated.
 const FIRST_SLOT_VERSION: u64 = 1;
-/// A token has no more bytes than this: 256 characters in base64.
+/// Maximum size of a token in bytes: 256 characters in base64.
 pub const TOKEN_BYTES: usize = 192;
 
-/// Where a token was made, and for what.
+/// The cluster and database that a token is valid for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TokenScope {
     pub(crate) cluster: ClusterId,
     pub(crate) database: DatabaseId,
-    /// The newest version of its slots that is known here.
+    /// The newest slot version of the database that this process knows.
     pub(crate) slot_version: u64,
 }
 
-/// See the module.
+/// The log index that one client has seen on each shard.
 #[derive(Debug, Default)]
 pub(crate) struct SessionPositions {
-    /// The shards that the client has had to do with last come first.
+    /// Shards and their log indexes, most recently used first.
     known: Vec<(ShardId, u64)>,
-    /// The client may have seen something of shards that are not among `known`.
+    /// The client may also have seen shards that are missing from `known`.
     has_more: bool,
-    /// Shards that it has had to do with since the last token.
+    /// Shards that the client has used and whose current index is not yet merged into `known`.
     touched: Vec<Arc<Link>>,
-    /// Tokens made so far.
+    /// Number of tokens issued so far. Wraps around.
     made: u16,
-    /// How old what it has read last was at most.
+    /// Upper bound on the staleness of the client's last read.
     age: Duration,
-    /// The version of the database's slots that `known` is about; 0: none yet.
+    /// The slot version that `known` refers to; 0: none yet.
     slot_version: u64,
 }
 
 impl SessionPositions {
-    /// A command goes where the plan says.
+    /// Records that a command is sent to the shards of `plan`.
     pub(crate) fn touch_all(&mut self, plan: &Plan, table: &Table, database: DatabaseId) {
         self.moved(table.slot_version(database));
         match plan {
             Plan::One(link) | Plan::Within { link, .. } => self.touch(table.link(*link)),
             Plan::Split(split) => split.shares.iter().for_each(|share| self.touch(table.link(share.link))),
-            // A scan may go on at the next shard, and who is drawn is not known yet.
+            // A scan may continue on the next shard, and the random shard is not chosen yet.
             Plan::All | Plan::Random | Plan::Cursor { .. } => {
                 table.owners(database).for_each(|link| self.touch(table.link(link)));
             }
         }
     }
 
-    /// A command goes to this shard.
+    /// Records that a command is sent to this shard.
     pub(crate) fn touch(&mut self, link: &Arc<Link>) {
         if !self.touched.iter().any(|known| known.shard() == link.shard()) {
             self.touched.push(Arc::clone(link));
         }
     }
 
-    /// The client may have seen all that these shards have answered to this process so far.
+    /// Assumes that the client has seen every reply that these shards have sent to this process so far.
     pub(crate) fn touch_answered<'l>(&mut self, links: impl Iterator<Item = &'l Arc<Link>>) {
         links.filter(|link| link.index() > 0).for_each(|link| self.touch(link));
     }
@@ -79,8 +82,8 @@ impl SessionPositions {
         }
     }
 
-    /// The database's slots have this version, or the client has seen a later one, which is returned. What was known of an
-    /// earlier one says nothing any more.
+    /// Advances to this slot version if it is newer, discarding the positions of the old one. Returns the newest
+    /// version that the client has seen.
     pub(crate) fn moved(&mut self, slot_version: u64) -> u64 {
         if slot_version > self.slot_version {
             if self.slot_version > 0 {
@@ -93,28 +96,28 @@ impl SessionPositions {
         self.slot_version
     }
 
-    /// How far a replica of the shard must be for the client. `None`: that is not known, and the leader has to answer.
+    /// The log index that a replica of the shard must have applied to serve this client. `None`: the index is unknown,
+    /// so the leader has to answer.
     pub(crate) fn of(&mut self, shard: ShardId) -> Option<u64> {
         self.settle();
         let known = self.known.iter().find(|(known, _)| *known == shard).map(|(_, index)| *index);
         known.or((!self.has_more).then_some(0))
     }
 
-    /// What the client reads now was the newest so short a time ago.
+    /// Records an upper bound on the staleness of the current read.
     pub(crate) fn note_age(&mut self, age: Duration) {
         self.age = age;
     }
 
-    /// See [`SessionPositions::note_age`].
+    /// The staleness last recorded by [`SessionPositions::note_age`].
     pub(crate) fn age(&self) -> Duration {
         self.age
     }
 
-    /// The token that the client is to send with its next request. No two are equal: clients take a token that stays the same
-    /// for a sign that nothing was written. `client` is its id.
+    /// Issues the token that the client should send with its next request. `client` is the client's id. Tokens always
+    /// differ, because clients take an unchanged token to mean that nothing was written.
     ///
-    /// Has the client seen more shards than there is room for, the token has those that it has had to do with last, and says
-    /// that there are others.
+    /// If not all positions fit, the token keeps the most recently used shards and sets its `has_more` flag.
     pub(crate) fn token(&mut self, scope: TokenScope, client: u64) -> Vec<u8> {
         let slot_version = self.moved(scope.slot_version);
         self.settle();
@@ -125,7 +128,7 @@ impl SessionPositions {
         token.extend((client as u32).to_le_bytes());
         token.extend(self.made.to_le_bytes());
         if slot_version > FIRST_SLOT_VERSION {
-            // No data is in the meta group: in its place stands the version.
+            // The meta group holds no keys, so its id is free to mark the slot version.
             put_varint(&mut token, u64::from(ShardId::META.0));
             put_varint(&mut token, slot_version);
         }
@@ -141,20 +144,21 @@ impl SessionPositions {
             fit += 1;
         }
         self.has_more |= fit < self.known.len();
-        // Others keep it no longer than the client does.
+        // Drop the positions that did not fit, so that this process keeps no more than the token carries.
         self.known.truncate(fit);
         token[1] = u8::from(self.has_more);
         token
     }
 
-    /// Takes over what the client has seen elsewhere. What is no token of this cluster and database says nothing.
+    /// Merges a token that the client obtained elsewhere. A malformed token, or one of another cluster or database, is
+    /// ignored.
     pub(crate) fn follow(&mut self, scope: TokenScope, token: &[u8]) {
         let token = SessionToken::parse(token).filter(|token| token.origin == origin(scope));
         let Some(SessionToken { has_more, positions: mut seen, .. }) = token else { return };
         let version = seen.extract_if(.., |(shard, _)| *shard == ShardId::META).map(|(_, version)| version);
         let version = version.max().unwrap_or(FIRST_SLOT_VERSION);
         if self.moved(version.max(scope.slot_version)) > version {
-            // The database has moved since.
+            // Slots have migrated since the token was issued, so its positions are void.
             self.has_more = true;
             return;
         }
@@ -167,7 +171,7 @@ impl SessionPositions {
         }
     }
 
-    /// The client is answered something that contains the shard's log up to here.
+    /// Records that a reply to the client reflects the shard's log up to `index`.
     pub(crate) fn advance(&mut self, shard: ShardId, index: u64) {
         if let Some((first, known)) = self.known.first_mut()
             && *first == shard
@@ -178,7 +182,7 @@ impl SessionPositions {
         let known = self.known.iter().position(|(known, _)| *known == shard);
         let before = known.map_or(0, |at| self.known.remove(at).1);
         if index == 0 && before == 0 {
-            // Its leader is of an earlier version and does not say.
+            // The leader runs an older version that does not report its index.
             self.has_more = true;
         } else {
             self.known.insert(0, (shard, index.max(before)));
@@ -186,7 +190,7 @@ impl SessionPositions {
     }
 }
 
-/// Bytes that tokens of another cluster or database do not have.
+/// The bytes that bind a token to its cluster and database.
 fn origin(scope: TokenScope) -> [u8; 8] {
     let [cluster, database] = [scope.cluster.0 as u32, scope.database.0].map(u32::to_le_bytes);
     let mut origin = [0; 8];
@@ -215,7 +219,7 @@ impl SessionToken {
         let rest = token.strip_prefix(&[VERSION])?;
         let (has_more, rest) = rest.split_first()?;
         let (origin, rest) = rest.split_first_chunk()?;
-        // The client, and which of its tokens it is.
+        // Skip the client id and the token's serial number.
         let mut rest = rest.get(6..)?;
         let mut positions = Vec::new();
         while !rest.is_empty() {
@@ -290,7 +294,7 @@ mod tests {
             positions.follow(other, &token);
         }
         for cut in 0..token.len() {
-            // Without its last bytes it says less, or nothing.
+            // A truncated token is either malformed or has no positions.
             positions.follow(SCOPE, &token[..cut]);
         }
         let later = [&[VERSION + 1][..], &token[1..]].concat();
@@ -329,11 +333,11 @@ mod tests {
         client.advance(ShardId(2), 5);
         assert_eq!(client.of(ShardId(2)), Some(5));
         let token = client.token(moved(2), 1);
-        // Elsewhere nobody has heard of it yet.
+        // Another process that has not learned of the migration yet.
         let mut other = SessionPositions::default();
         other.follow(moved(1), &token);
         assert_eq!((other.moved(1), other.of(ShardId(2)), other.of(ShardId(1))), (2, Some(5), None));
-        // And a token from before says nothing where it has.
+        // A process that knows of the migration discards the positions of an older token.
         let old = seen(&[(1, 10)]).token(moved(1), 1);
         let mut other = SessionPositions::default();
         other.follow(moved(2), &old);

@@ -1,5 +1,7 @@
-//! Who leads the slots of shard channels. A cluster listener ends a subscription when another node takes the slot over, as Redis
-//! does: the client subscribes at the new master, and would get every message twice.
+//! Watches the leaders of the slots of shard channels.
+//!
+//! Like Redis, a cluster listener ends a subscription when another node takes over the slot. Otherwise the client,
+//! which resubscribes at the new master, would get every message twice.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,19 +11,18 @@ use tokio::sync::watch;
 
 use crate::DatabaseState;
 
-/// How often the leaders are compared with those before.
+/// How often to poll for leader changes.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Changes whenever slots have moved or a shard has another leader. One task polls for all connections, until the last receiver
-/// is dropped.
+/// Returns a receiver that is notified when slots migrate or a shard's leader changes. One task polls for all
+/// connections, until the last receiver is dropped.
 pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
     let (changed, changes) = watch::channel(());
     tokio::spawn(async move {
         let mut before = None;
         while tokio::time::timeout(LEADER_POLL_INTERVAL, changed.closed()).await.is_err() {
             let version = router.version();
-            let leaders: Vec<_> =
-                router.data_links().iter().map(|link| router.remote_leader(link)).collect();
+            let leaders: Vec<_> = router.data_links().iter().map(|link| router.remote_leader(link)).collect();
             let now = Some((version, leaders));
             if now != before {
                 before = now;
@@ -32,7 +33,7 @@ pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
     changes
 }
 
-/// The other node that leads the slot of a channel, if there is one and clients reach it at a listener of this name.
+/// The leader of a channel's slot, if that is another node and has a listener of this name.
 pub(crate) fn other_leader(db: &DatabaseState, listener: &str, channel: &[u8]) -> Option<NodeId> {
     let table = db.process.router.table();
     let leader = db.process.router.remote_leader(table.link(table.owner(db.id, slot_of(channel))?))?;

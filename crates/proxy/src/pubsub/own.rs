@@ -1,4 +1,4 @@
-//! What one connection subscribes to.
+//! Tracks the pub/sub subscriptions of one connection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,14 +24,14 @@ use crate::{
 pub(crate) struct ClientSubscriptions {
     pubsub: Arc<PubSub>,
     subscriber: Arc<Subscriber>,
-    /// In the order of [`ChannelSpace`].
+    /// The subscribed names, indexed in the order of [`Space`].
     names: [BTreeSet<Bytes>; 3],
-    /// At a cluster listener: for each shard channel, the other node that led its slot when it was subscribed to.
+    /// On a cluster listener: for each shard channel, the other node that led its slot at the time of subscription.
     leaders: BTreeMap<Bytes, Option<NodeId>>,
     lease: BufferLease,
 }
 
-/// The bytes that a name counts for: the nodes keep it too.
+/// The bytes charged to the buffer pool for a subscribed name. Includes the copy that the nodes keep.
 fn weight(name: &[u8]) -> usize {
     2 * name.len() + 512
 }
@@ -59,15 +59,16 @@ impl ClientSubscriptions {
         &self.subscriber
     }
 
-    /// Makes room for names, each of which is [added](Own::add) next.
+    /// Reserves buffer space for these names. Each must then be passed to [`add`](Self::add).
     ///
     /// # Errors
-    /// If the buffers of the database are full.
+    /// Fails if the database's request buffers are full.
     pub(crate) fn reserve(&mut self, names: &Args<'_>) -> Result<(), ReplyError> {
         self.lease.grow(names.iter().map(weight).sum())
     }
 
-    /// Notes a name; whether it is new. Messages come once it is in the table.
+    /// Adds a name and returns whether it is new. Messages are delivered only once it is also in the database's
+    /// subscription table.
     pub(crate) fn add(&mut self, space: ChannelSpace, name: &Bytes) -> bool {
         let new = self.names[place(space)].insert(name.clone());
         if new {
@@ -79,17 +80,18 @@ impl ClientSubscriptions {
         new
     }
 
-    /// Notes who leads the slot of a shard channel that was added; `None`: no other node.
+    /// Records the leader of a newly added shard channel's slot. `None`: no other node leads it.
     pub(crate) fn note_leader(&mut self, name: Bytes, leader: Option<NodeId>) {
         self.leaders.insert(name, leader);
     }
 
-    /// Whether a change of leaders may end a subscription.
+    /// Whether a leader change may end one of the subscriptions.
     pub(crate) fn follows_leaders(&self) -> bool {
         !self.leaders.is_empty()
     }
 
-    /// The shard channels whose slot another node has taken over. `leader` answers as for [`ClientSubscriptions::note_leader`].
+    /// The shard channels whose slot another node has taken over. `leader` returns a channel's current leader, with
+    /// the same meaning as in [`ClientSubscriptions::note_leader`].
     pub(crate) fn moved(&self, leader: impl Fn(&[u8]) -> Option<NodeId>) -> Vec<Bytes> {
         let moved = self
             .leaders
@@ -111,12 +113,13 @@ impl ClientSubscriptions {
         }
     }
 
-    /// All names of a space.
+    /// All subscribed names of a namespace.
     pub(crate) fn names(&self, space: ChannelSpace) -> Vec<Bytes> {
         self.names[place(space)].iter().cloned().collect()
     }
 
-    /// The number that a confirmation of that space carries: shard channels are counted by themselves.
+    /// The count shown in a subscribe or unsubscribe confirmation. Shard channels are counted separately from channels
+    /// and patterns.
     pub(crate) fn shown_count(&self, space: ChannelSpace) -> usize {
         match space {
             ChannelSpace::ShardChannels => self.names[2].len(),
@@ -124,12 +127,12 @@ impl ClientSubscriptions {
         }
     }
 
-    /// How many there are.
+    /// The total number of subscriptions.
     pub(crate) fn len(&self) -> usize {
         self.names.iter().map(BTreeSet::len).sum()
     }
 
-    /// Ends all.
+    /// Ends all subscriptions.
     pub(crate) fn clear(&mut self) {
         for space in ChannelSpace::ALL {
             for name in self.names(space) {
@@ -138,7 +141,7 @@ impl ClientSubscriptions {
         }
     }
 
-    /// The messages that the client has sent to itself and not got yet.
+    /// Takes the pending messages that the client has published to itself.
     pub(crate) fn take_messages(&self) -> Vec<u8> {
         mem::take(&mut *self.subscriber.own.lock())
     }

@@ -7,27 +7,28 @@ use std::sync::{
 
 use meridian_command::ReplyError;
 
-/// The bound of a database with a smaller memory limit, in bytes.
+/// Lower limit of a pool's bound in bytes, however small the database's memory limit is.
 const BOUND_MIN: usize = 64 << 20;
-/// The bound of a database with a larger memory limit, or with none.
+/// Upper limit of a pool's bound in bytes. Also applies to a database without a memory limit.
 const BOUND_MAX: usize = 1 << 30;
 
-/// Running commands get this share of a bound: they have further copies in links, queues and the log.
+/// Divisor of the bound for in-flight commands, which have further copies in links, queues and the log.
 const RUNNING_SHARE: usize = 4;
 
 /// The buffers of one database.
 #[derive(Debug, Default)]
 pub(crate) struct BufferPools {
-    /// Replies and messages that clients have not taken yet.
+    /// Replies and messages that clients have not read yet.
     pub(crate) replies: Arc<BufferPool>,
-    /// Large requests that are arriving, queued commands, watched keys and subscribed names.
+    /// Partly received large requests, queued commands, watched keys and subscribed names.
     pub(crate) requests: Arc<BufferPool>,
-    /// Commands that were sent to shards and are not answered yet. Beyond its bound, connections stop reading.
+    /// Commands in flight to the shards. Above the bound, connections stop reading (backpressure).
     pub(crate) running: Arc<BufferPool>,
 }
 
 impl BufferPools {
-    /// Bounds all by the memory limit of their database; 0 is none. Without this call they have no bound.
+    /// Derives the bounds from the database's memory limit, where 0 means unlimited. The pools are unbounded until
+    /// this is called.
     pub(crate) fn bound_by(&self, memory_bytes: u64) {
         let limit = usize::try_from(memory_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
         for pool in [&self.replies, &self.requests] {
@@ -37,7 +38,7 @@ impl BufferPools {
     }
 }
 
-/// Bytes that connections hold, and their bound.
+/// Counts the bytes that connections hold against a bound.
 #[derive(Debug)]
 pub(crate) struct BufferPool {
     used: AtomicUsize,
@@ -55,12 +56,12 @@ impl BufferPool {
         self.bound.load(Ordering::Relaxed)
     }
 
-    /// Whether the others hold more than the bound, seen from a connection that holds `own` bytes.
+    /// Whether the other connections alone exceed the bound, given that this one holds `own` bytes.
     pub(crate) fn is_crowded(&self, own: usize) -> bool {
         self.used.load(Ordering::Relaxed).saturating_sub(own) > self.bound()
     }
 
-    /// A share of no bytes yet.
+    /// Creates an empty lease on this pool.
     pub(crate) fn lease(self: &Arc<Self>) -> BufferLease {
         BufferLease { pool: Arc::clone(self), bytes: 0 }
     }
@@ -78,7 +79,7 @@ impl BufferLease {
         self.bytes
     }
 
-    /// Counts memory that is in use already.
+    /// Sets the leased size without checking the bound, for memory that is already in use.
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes != before {
@@ -86,15 +87,15 @@ impl BufferLease {
         }
     }
 
-    /// Whether the pool holds twice its bound, and others hold more than half of that.
+    /// Whether the pool holds more than twice its bound, and the other leases alone exceed the bound.
     pub(crate) fn overflows(&self) -> bool {
         self.pool.is_crowded(self.bytes) && self.pool.used.load(Ordering::Relaxed) / 2 > self.pool.bound()
     }
 
-    /// Counts more memory if the pool has room for it.
+    /// Grows the lease by `bytes` if the pool has room.
     ///
     /// # Errors
-    /// If it has none: the lease stays as it was.
+    /// Fails if the bound would be exceeded. The lease is then unchanged.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ReplyError> {
         let bound = self.pool.bound();
         if self.pool.used.load(Ordering::Relaxed).saturating_add(bytes) > bound {
@@ -104,10 +105,11 @@ impl BufferLease {
         Ok(())
     }
 
-    /// Counts a request of which so many bytes have arrived. One request may exceed the bound, so that every value can be sent.
+    /// Accounts for a request of which `bytes` have arrived so far. A single request may exceed the bound, so that a
+    /// value of any size can be sent.
     ///
     /// # Errors
-    /// If the other connections of the database hold too much.
+    /// Fails if the database's other connections hold too much memory.
     pub fn arrived(&mut self, bytes: usize) -> Result<(), ReplyError> {
         /// Smaller requests are not counted.
         const COUNTED_BYTES_MIN: usize = 32 << 10;

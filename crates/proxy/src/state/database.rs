@@ -22,16 +22,16 @@ use crate::{
     tracking::Tracking,
 };
 
-/// What all connections to a database share.
+/// The state that all connections to a database share.
 pub struct DatabaseState {
     pub(crate) id: DatabaseId,
     pub(crate) process: Arc<ProcessState>,
     /// The name of the database.
     pub(crate) name: String,
     pub(crate) limiter: Arc<QuotaLimiter>,
-    /// How its users read unless they say so themselves.
+    /// The database's default read level.
     reads: RwLock<ReadLevel>,
-    /// What replicas were read for.
+    /// Keys sampled from follower reads, to be reported to the leaders.
     pub(crate) access_samples: AccessSamples,
 
     pub(crate) clients: ClientRegistry,
@@ -41,16 +41,16 @@ pub struct DatabaseState {
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) users: Users,
 
-    /// What clients may have cached.
+    /// Tracks the keys that clients may have cached.
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) diagnostics: Diagnostics,
     pub(crate) pause: ClientPause,
     pub(crate) acl_log: AclLog,
-    /// What clients watch.
+    /// The keys that clients WATCH.
     pub(crate) watched_keys: Arc<HeldKeys>,
-    /// What clients wait for.
+    /// The keys that clients are blocked on.
     pub(crate) blocking_keys: Arc<HeldKeys>,
-    /// Of these, those whose removal ends the wait too.
+    /// The subset of `blocking_keys` whose deletion also unblocks a client.
     pub(crate) blocking_keys_on_none: Arc<HeldKeys>,
     /// Which shards know which scripts.
     pub(crate) known_scripts: ScriptPresence,
@@ -58,10 +58,10 @@ pub struct DatabaseState {
 }
 
 impl DatabaseState {
-    /// The first database. Nobody is connected yet.
+    /// Creates the state of the default database, without connections.
     pub(crate) fn first(process: Arc<ProcessState>, cluster: Arc<dyn ClusterView>) -> DatabaseState {
         let (router, users) = (&process.router, Users::new(&process.config.load().password));
-        // Before the first client: a password that was set must not be forgotten even for a moment.
+        // Load the users before the first client connects, so that a configured password is enforced from the start.
         users.take(&router.map(), router.wall_ms());
         let stats = Arc::new(Stats::new());
         let pubsub = PubSub::new(Arc::clone(router), Arc::clone(&process.config), Arc::clone(&stats));
@@ -76,7 +76,7 @@ impl DatabaseState {
         )
     }
 
-    /// The same for another database of this process.
+    /// Creates the state of another database in the same process.
     pub(crate) fn of_database(&self, id: DatabaseId) -> DatabaseState {
         let (process, stats) = (Arc::clone(&self.process), Arc::new(Stats::new()));
         let pubsub = self.pubsub.of(id, Arc::clone(&process.config), Arc::clone(&stats));
@@ -137,17 +137,17 @@ impl DatabaseState {
         &self.process
     }
 
-    /// Whether this is the first database, whose users may administrate the process and the cluster.
+    /// Whether this is the default database, whose users may administer the process and the cluster.
     pub(crate) fn is_first(&self) -> bool {
         self.id == DatabaseId::DEFAULT
     }
 
-    /// How the users of the database read unless they say so themselves.
+    /// The read level that applies unless the user or the connection sets another.
     pub(crate) fn read_level(&self) -> ReadLevel {
         *self.reads.read()
     }
 
-    /// Puts into force what the cluster map says of the database: its limits, and how its users read.
+    /// Applies the database's limits and default read level from the cluster map.
     pub(crate) fn follow_limits(&self, map: &ClusterMap) {
         let Some(database) = map.databases.get(&self.id) else { return };
         *self.reads.write() = database.reads;
@@ -158,45 +158,46 @@ impl DatabaseState {
         }
     }
 
-    /// Lets a user in that only this process knows. False if the cluster has one of that name, which comes first.
+    /// Adds a user that exists only in this process. Returns false if the cluster has a user of that name, which takes
+    /// precedence.
     ///
     /// # Errors
-    /// If a rule is not one of `ACL SETUSER`.
-    pub fn add_own_user(&self, name: &str, rules: &[&str]) -> Result<bool, RuleError> {
+    /// Fails if a rule is not a valid `ACL SETUSER` rule.
+    pub fn add_local_user(&self, name: &str, rules: &[&str]) -> Result<bool, RuleError> {
         let rules = User::of_rules(rules.iter().map(|rule| rule.as_bytes()))?;
         Ok(self.users.add_own(name.as_bytes(), rules))
     }
 
-    /// What tokens of this database's clients are good for.
+    /// The scope of the session tokens of this database's clients.
     pub(crate) fn scope(&self) -> TokenScope {
         let slot_version = self.process.router.newest_slot_version(self.id);
         TokenScope { cluster: self.process.router.map().cluster, database: self.id, slot_version }
     }
 
-    /// Closes the connections of all databases at once, whatever they wait for, as the end of the process would.
+    /// Closes the connections of all databases at once, even blocked ones, as a process exit would.
     pub fn cut_off(&self) {
         self.clients.everybody().iter().for_each(|client| client.kill());
     }
 
-    /// Whether a client that has come from `peer` to `local` is refused for that reason.
-    pub(crate) fn keeps_out(&self, peer: IpAddr, local: IpAddr) -> bool {
-        let keeps_out = !is_same_host(peer, local)
+    /// Whether protected mode rejects a connection from `peer` to `local`. Counts the rejection if so.
+    pub(crate) fn rejects_in_protected_mode(&self, peer: IpAddr, local: IpAddr) -> bool {
+        let rejects_in_protected_mode = !is_same_host(peer, local)
             && self.users.load().default_account().rules.needs_no_password()
             && self.process.is_protected();
-        if keeps_out {
+        if rejects_in_protected_mode {
             self.stats.totals.rejected_connections.fetch_add(1, Ordering::Relaxed);
         }
-        keeps_out
+        rejects_in_protected_mode
     }
 
-    /// Whether somebody who has come from `peer` to `local`, and has to have a password, cannot have one for that reason: there
-    /// is none.
+    /// Whether protected mode requires a password of a client that connects from `peer` to `local`, while no user has
+    /// one.
     pub fn lacks_passwords(&self, peer: IpAddr, local: IpAddr) -> bool {
         !is_same_host(peer, local) && self.process.is_protected() && self.users.load().have_no_password()
     }
 
-    /// Tells administrators if clients of other machines need no password and nobody has said that it is to be so.
-    /// `is_reachable`: they can connect at all.
+    /// Warns administrators if remote clients need no password and `protected_mode` was not set explicitly.
+    /// `is_reachable`: remote clients can connect at all.
     pub(crate) fn warn_if_open(&self, is_reachable: bool) {
         let is_open = is_reachable
             && self.process.config.load().protected_mode.is_none()
@@ -210,8 +211,8 @@ impl DatabaseState {
         }
     }
 
-    /// Whether a new connection is one too many; it is counted as refused then. `connections` are those that a listener has
-    /// by its own count: with other protocols than RESP there may be connections that are no clients yet.
+    /// Whether a new connection would exceed `maxclients`. Counts the rejection if so. `connections` is the listener's
+    /// own count: with protocols other than RESP, some connections may not be registered as clients yet.
     pub fn exceeds_maxclients(&self, connections: usize) -> bool {
         let is_full = self.clients.len().max(connections) as u64 >= self.process.config.load().max_clients;
         if is_full {
@@ -262,14 +263,14 @@ impl DatabaseState {
     }
 }
 
-/// A limiter whose share of the rate is kept up to date.
+/// Creates a limiter and registers it, so that this process's share of the rate limit is kept up to date.
 fn limiter(router: &Router, database: DatabaseId) -> Arc<QuotaLimiter> {
     let limiter = Arc::new(QuotaLimiter::default());
     router.served().rates().add(database, Arc::downgrade(&limiter) as _);
     limiter
 }
 
-/// Whether both are the same machine. What comes from the address that it goes to has not left it.
+/// Whether the peer is on this machine: it is a loopback address, or equals the local address.
 fn is_same_host(peer: IpAddr, local: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || peer == local
 }

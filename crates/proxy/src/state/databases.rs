@@ -1,15 +1,16 @@
-//! The databases that this process serves.
+//! Keeps the registry of the databases that this process serves.
 //!
-//! Each has a [`DatabaseState`] of its own: its users, clients, channels, what clients cache, what was slow, and all counters. So
-//! nobody sees anything of another database, and no command has to look whose something is. The one of the first database is
-//! made with the process, those of others when a user of theirs first logs in. Until then a connection belongs to the first.
+//! Each database has its own [`DatabaseState`]: users, clients, channels, tracked keys, slow log and counters. So a
+//! client cannot see another database, and commands need no ownership checks. The state of the default database is
+//! created at startup, that of any other when one of its users first logs in. A connection belongs to the default
+//! database until it logs in to another.
 
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, OnceLock, Weak},
 };
 
-use meridian_router::{ClientCaches, DatabaseUsage, ManageError, UsageMeter, Router, local::TouchedKeys};
+use meridian_router::{ClientCaches, DatabaseUsage, ManageError, Router, UsageMeter, local::TouchedKeys};
 use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ListedDatabase, ShardId};
 use parking_lot::{Mutex, RwLock};
 
@@ -21,28 +22,28 @@ use crate::{
     tracking::Tracking,
 };
 
-/// See the module.
+/// The databases that this process serves, by id and by user name.
 #[derive(Debug, Default)]
 pub(crate) struct Databases {
     first: OnceLock<Weak<DatabaseState>>,
     others: RwLock<BTreeMap<DatabaseId, Arc<DatabaseState>>>,
-    /// The databases besides the first, by the names of their users.
+    /// Maps user names to their database, for all but the default database.
     users: RwLock<HashMap<Vec<u8>, DatabaseId>>,
 }
 
 impl Databases {
-    /// Begins with the first database.
+    /// Registers the default database.
     pub(crate) fn begin(&self, first: &Arc<DatabaseState>) {
-        // There is one first database.
+        // The default database is set only once.
         drop(self.first.set(Arc::downgrade(first)));
     }
 
-    /// The first database. `None` only while the process ends.
+    /// The default database. `None` only during shutdown.
     pub(crate) fn first(&self) -> Option<Arc<DatabaseState>> {
         self.first.get()?.upgrade()
     }
 
-    /// The database that a user belongs to.
+    /// The database that a user belongs to. Creates its state on first use.
     pub(crate) fn of_user(&self, name: &[u8]) -> Option<Arc<DatabaseState>> {
         let first = self.first()?;
         let id = self.users.read().get(name).copied();
@@ -59,22 +60,23 @@ impl Databases {
         Some(Arc::clone(db))
     }
 
-    /// All that are served, the first among them.
+    /// All databases being served, including the default one.
     pub(crate) fn all(&self) -> Vec<Arc<DatabaseState>> {
         self.first().into_iter().chain(self.others.read().values().cloned()).collect()
     }
 
-    /// The one of that number, if it is served.
+    /// The database with this id, if it is being served.
     pub(crate) fn get(&self, id: DatabaseId) -> Option<Arc<DatabaseState>> {
         if id == DatabaseId::DEFAULT { self.first() } else { self.others.read().get(&id).cloned() }
     }
 
-    /// Forgets all but the first: they hold this, and nothing of them would be freed where the process outlives its proxy.
+    /// Drops all but the default database. They refer back to this registry, and the cycle would leak them if the
+    /// process outlives its proxy.
     pub(crate) fn end(&self) {
         self.others.write().clear();
     }
 
-    /// Takes over which databases there are and whose users they have. Those that are gone are no longer served.
+    /// Updates the user index from the cluster map. Stops serving dropped databases and closes their connections.
     pub(crate) fn take(&self, map: &ClusterMap) {
         let others = || map.databases.iter().filter(|(id, _)| **id != DatabaseId::DEFAULT);
         let users = others().flat_map(|(id, database)| database.users.keys().map(|name| (name.clone(), *id)));
@@ -82,7 +84,7 @@ impl Databases {
         let is_there = |id: &DatabaseId| map.databases.get(id).is_some_and(|database| !database.dropped);
         let gone: Vec<_> = self.others.write().extract_if(.., |id, _| !is_there(id)).collect();
         for (id, db) in gone {
-            tracing::info!(database = %id, "dropped: its clients are closed");
+            tracing::info!(database = %id, "database dropped: closing its client connections");
             db.process.router.served().remove(id);
             db.clients.list().iter().for_each(|client| client.kill());
         }
@@ -90,24 +92,24 @@ impl Databases {
 }
 
 impl DatabaseState {
-    /// Makes, changes or drops a database. When this returns, every process that can be reached knows of it.
+    /// Creates, changes or drops a database. On return, every reachable process knows of the change.
     ///
     /// # Errors
-    /// If that is refused, or the cluster does not answer.
+    /// Fails if the change is rejected or the cluster does not answer.
     pub async fn change_database(&self, change: DatabaseChange) -> Result<(), ManageError> {
         self.process.router.change_database(change).await
     }
 
-    /// All databases, or the one of that name, with what they use.
+    /// Lists all databases, or the named one, with their usage.
     ///
     /// # Errors
-    /// If the cluster does not answer.
+    /// Fails if the cluster does not answer.
     pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, ManageError> {
         self.process.router.list_databases(name).await
     }
 }
 
-/// Counts for the cluster what the users of a database use here.
+/// Reports a database's usage in this process to the cluster.
 #[derive(Debug)]
 pub(crate) struct DatabaseMeter {
     database: DatabaseId,
@@ -133,7 +135,7 @@ impl UsageMeter for DatabaseMeter {
     }
 }
 
-/// Hears which keys change, for the clients of all databases.
+/// Receives key invalidations from the router and passes each to the client tracking of its database.
 #[derive(Debug)]
 pub(crate) struct InvalidationFanout {
     router: Arc<Router>,
@@ -148,7 +150,7 @@ impl InvalidationFanout {
         all
     }
 
-    /// The clients of a database are told which keys change, or no longer.
+    /// Starts forwarding invalidations to a database's `tracking`, or stops if it is `None`.
     pub(crate) fn track(&self, database: DatabaseId, tracking: Option<Arc<Tracking>>) {
         let mut trackings = self.trackings.lock();
         match tracking {

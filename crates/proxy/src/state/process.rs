@@ -19,12 +19,12 @@ use super::{
 };
 use crate::{Settings, auth::throttle::LoginThrottle, config::Config, saving::SnapshotSaver};
 
-/// Who this process is, for `INFO` and `HELLO`.
+/// The identity of this process, for `INFO` and `HELLO`.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// 40 hexadecimal digits, drawn when the process starts.
+    /// 40 random hexadecimal digits, generated at startup.
     pub run_id: String,
-    /// Where clients connect to.
+    /// The address that clients connect to.
     pub address: SocketAddr,
     /// The version of the binary.
     pub version: &'static str,
@@ -47,18 +47,18 @@ impl Identity {
 pub struct ProcessState {
     pub(crate) identity: Identity,
     pub(crate) config: Arc<Config>,
-    /// All that this process serves.
+    /// The databases that this process serves.
     pub(crate) databases: Databases,
     pub(crate) caches: Arc<InvalidationFanout>,
-    /// Failed logins to any database.
+    /// Throttles failed logins, across all databases.
     pub(crate) login_throttle: LoginThrottle,
     pub(crate) audit: Audit,
     pub(crate) router: Arc<Router>,
-    /// Cancelled when connections shall finish what is in flight and close.
+    /// Cancelled when connections should finish their in-flight commands and close.
     pub(crate) drain: CancellationToken,
     is_leaving: AtomicBool,
     pub(crate) readiness: Readiness,
-    /// Writes snapshot files of the first database.
+    /// Writes snapshot files of the default database.
     pub(crate) saving: Arc<SnapshotSaver>,
 }
 
@@ -85,7 +85,8 @@ impl ProcessState {
         })
     }
 
-    /// Tells clients of cluster listeners from now on to use other nodes. For a node that has handed its leaders over, and stops.
+    /// Starts redirecting the clients of cluster listeners to other nodes. Called on a node that has transferred its
+    /// leaderships and is shutting down.
     pub fn begin_redirecting_clients(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
@@ -105,11 +106,11 @@ impl ProcessState {
         self.config.load()
     }
 
-    /// Whether clients of other machines are refused while the user `default` needs no password.
+    /// Whether protected mode is on: remote clients are rejected while the user `default` needs no password.
     pub(crate) fn is_protected(&self) -> bool {
         self.config.load().protected_mode.unwrap_or_else(|| {
             let map = self.router.map();
-            // Without a map the cluster is being made.
+            // Epoch 0 means that there is no map yet: the cluster is still being bootstrapped.
             map.protected || map.epoch == Epoch(0)
         })
     }

@@ -1,4 +1,4 @@
-//! Whether this process can serve its clients now: for load balancers, and for those who look after it.
+//! Checks whether this process is ready to serve clients, for load balancers and operators.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,24 +8,25 @@ use tokio::sync::Mutex;
 
 use crate::ProcessState;
 
-/// How long a shard may be without a leader: another node takes over within that time, and all processes would turn their
-/// clients away meanwhile.
+/// How long a shard may lack a leader before the check fails. A failover completes within this time; without the wait,
+/// all processes would report unready during it.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause before the leaders are asked again.
+/// Delay before the leaders are probed again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// For so long an answer is given again: anybody may ask, and each time all leaders have to answer.
+/// How long a result is cached. The check is open to any caller, and each run probes all leaders.
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
-/// The last answer, and when it was found.
+/// The last result, and when it was obtained.
 #[derive(Debug, Default)]
 pub(crate) struct Readiness(Mutex<Option<(Instant, Result<(), String>)>>);
 
 impl ProcessState {
-    /// Whether this process serves clients as well as any other: it reaches the leader of every shard that has slots, but for
-    /// those that no node can serve. Taking it out of a load balancer would not help with these.
+    /// Checks that this process can serve clients as well as any other: it reaches the leader of every shard that owns
+    /// slots. Shards that are down for the whole cluster are ignored, because removing this process from a load
+    /// balancer would not help.
     ///
     /// # Errors
-    /// Says in a few words why not.
+    /// Returns a short reason if the process is not ready.
     pub async fn ready(&self) -> Result<(), String> {
         if self.drain.is_cancelled() {
             return Err("the process is stopping".to_owned());
@@ -54,7 +55,8 @@ impl ProcessState {
             let mut missing = self.router.without_leader().await;
             missing.retain(|shard| needed.contains(shard) && !map.is_abandoned(*shard));
             let is_late = Instant::now() >= deadline;
-            // Without an answer this process may be the one that is cut off.
+            // If the cluster does not answer, this process may be the partitioned one, so the shards still count as
+            // missing.
             if is_late
                 && let Ok(Ok(down)) = tokio::time::timeout(LEADER_TIMEOUT, self.router.shards_down()).await
             {

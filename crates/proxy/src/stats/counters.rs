@@ -1,8 +1,8 @@
-//! Counters of this process, for `INFO`: connections, bytes, commands, errors.
+//! Counts connections, bytes, commands and errors in this process, for `INFO`.
 //!
-//! Commands are counted per id in arrays of atomics, a part of which is made when one of its commands is first called: every
-//! database has its own, and most call few commands. A connection tallies a whole batch first ([`BatchTally`]), so that
-//! a pipeline of equal commands costs one update.
+//! Commands are counted by id in groups of atomics. A group is allocated when one of its commands is first called,
+//! because every database has its own counters and most use few commands. A connection tallies a whole batch first
+//! ([`BatchTally`]), so that a pipeline of identical commands costs one update.
 
 use std::{
     collections::BTreeMap,
@@ -22,9 +22,10 @@ use crate::{
     stats::histogram::Histogram,
 };
 
-/// Codes of errors counted by name; further ones are only in the total.
+/// Maximum number of error codes counted separately. Further codes count only towards the total.
 const ERROR_CODES_MAX: usize = 128;
-/// The codes that alerts watch. They are counted however many others scripts have invented.
+/// The codes that alerts depend on. They are always counted, even if scripts have used up the limit with their own
+/// codes.
 pub(crate) const ALERTED_CODES: [&str; 4] = ["CLUSTERDOWN", "MISCONF", "OOM", "TIMEOUT"];
 
 /// Counters of one command.
@@ -34,11 +35,11 @@ pub(crate) struct CommandCounter {
     micros: AtomicU64,
     rejected: AtomicU64,
     failed: AtomicU64,
-    /// Made at the first call.
+    /// Allocated on the first call.
     histogram: OnceLock<Histogram>,
 }
 
-/// Counters that are made together.
+/// Number of counters that are allocated together.
 const COUNTERS_PER_GROUP: usize = 8;
 
 /// The counters of commands, by their ids.
@@ -56,7 +57,7 @@ impl Counters {
         Some(&group.get_or_init(Box::default)[usize::from(id) % COUNTERS_PER_GROUP])
     }
 
-    /// The counter of a command, if one near it was ever called.
+    /// The counter of a command, if its group has been allocated.
     fn known(&self, id: u16) -> Option<&CommandCounter> {
         Some(&self.0.get(usize::from(id) / COUNTERS_PER_GROUP)?.get()?[usize::from(id) % COUNTERS_PER_GROUP])
     }
@@ -75,7 +76,7 @@ pub(crate) struct CommandCount {
     pub(crate) failed: u64,
 }
 
-/// Counters of everything else; each is only ever added to.
+/// The counters that are not per command. They only grow until `CONFIG RESETSTAT`.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) connections: AtomicU64,
@@ -86,13 +87,13 @@ pub(crate) struct Totals {
     pub(crate) reads: AtomicU64,
     pub(crate) writes: AtomicU64,
     pub(crate) error_replies: AtomicU64,
-    /// Closed because they did not read their replies.
+    /// Connections closed for exceeding the output buffer limit.
     pub(crate) output_limit_closed: AtomicU64,
-    /// Closed because they sent more than a command may be long.
+    /// Connections closed for exceeding the query buffer limit.
     pub(crate) query_limit_closed: AtomicU64,
 }
 
-/// What the cluster counts of a database. Never gets less.
+/// The usage of a database that is reported to the cluster. Never decreases.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct UsageTotals {
     pub(crate) commands: u64,
@@ -116,28 +117,28 @@ struct RateSample {
     output_bytes: u64,
 }
 
-/// All counters of a process.
+/// All counters of one database in this process.
 #[derive(Debug)]
 pub(crate) struct Stats {
     pub(crate) started: Instant,
     pub(crate) totals: Totals,
     pub(crate) pools: BufferPools,
-    /// Reads that replicas may answer.
+    /// The counters of follower reads.
     pub(crate) near: FollowerReadCounters,
     engine: Counters,
     proxy: Counters,
     errors: Mutex<BTreeMap<String, u64>>,
     sampled: Mutex<(RateSample, Rates)>,
-    /// `latency-tracking`.
+    /// The value of the setting `latency-tracking`.
     pub(crate) tracks_latency: AtomicBool,
-    /// What shards had counted at the last reset.
+    /// The shards' counters at the last reset.
     counted: Mutex<LeaderCounters>,
-    /// What was counted before it.
+    /// The usage accumulated before the last reset.
     before_reset: Mutex<UsageTotals>,
 }
 
 impl Stats {
-    /// All zero.
+    /// Creates the counters, all zero.
     pub(crate) fn new() -> Stats {
         let started = Instant::now();
         let sample = RateSample { at: started, commands: 0, input_bytes: 0, output_bytes: 0 };
@@ -170,7 +171,7 @@ impl Stats {
         }
     }
 
-    /// Counts calls that were executed; `failed` of them answered an error.
+    /// Counts executed calls, of which `failed` returned an error. `took` is their total duration.
     pub(crate) fn executed(&self, command: Command, calls: u64, took: Duration, failed: u64) {
         self.totals.commands.fetch_add(calls, Ordering::Relaxed);
         let Some(counter) = self.counter(command) else { return };
@@ -185,7 +186,7 @@ impl Stats {
         }
     }
 
-    /// Counts a call that was not let through.
+    /// Counts a call that was rejected before execution.
     pub(crate) fn rejected(&self, command: Option<Command>) {
         if let Some(counter) = command.and_then(|command| self.counter(command)) {
             counter.rejected.fetch_add(1, Ordering::Relaxed);
@@ -200,7 +201,7 @@ impl Stats {
         true
     }
 
-    /// Counts errors of a code.
+    /// Counts `count` errors with this code.
     pub(crate) fn failed(&self, code: &str, count: u64) {
         self.totals.error_replies.fetch_add(count, Ordering::Relaxed);
         let mut errors = self.errors.lock();
@@ -211,7 +212,8 @@ impl Stats {
         }
     }
 
-    /// Whether a reply says that its command was not let through, for want of memory.
+    /// Whether a reply means that the command was rejected before execution: an `OOM` error, or an `EXECABORT` with a
+    /// reason.
     pub(crate) fn is_rejection(reply: &[u8]) -> bool {
         const REFUSED: &str = ReplyError::OUT_OF_MEMORY_TEXT;
         const ABORTED: &[u8] = b"EXECABORT Transaction discarded because of: ";
@@ -236,7 +238,7 @@ impl Stats {
         counted.collect()
     }
 
-    /// How long the calls of every command took that was called.
+    /// The latency histogram of every command that has timed calls.
     pub(crate) fn histograms(&self) -> Vec<(Command, &Histogram)> {
         let engine = EngineCommand::ALL.iter().map(|command| Command::Engine(*command));
         let proxy = ProxyCommand::ALL.iter().map(|command| Command::Proxy(*command));
@@ -245,7 +247,7 @@ impl Stats {
         called.filter(|(_, histogram)| histogram.calls() > 0).collect()
     }
 
-    /// How often each code of error was answered.
+    /// The number of error replies per error code.
     pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
         self.errors.lock().clone()
     }
@@ -273,7 +275,7 @@ impl Stats {
         }
     }
 
-    /// What was counted since the process started, whatever CONFIG RESETSTAT has reset.
+    /// The usage since the process started, unaffected by CONFIG RESETSTAT.
     pub(crate) fn load(&self) -> UsageTotals {
         let before = self.before_reset.lock();
         let count = |counter: &AtomicU64, before: u64| counter.load(Ordering::Relaxed) + before;
@@ -289,8 +291,8 @@ impl Stats {
         self.sampled.lock().1
     }
 
-    /// Takes off what shards had counted at the last reset. A new leader counts from its own start: what it has counted
-    /// since is less than that.
+    /// Subtracts the shards' counters at the last reset. A new leader counts from its own start, so a counter that is
+    /// below its baseline is left as it is.
     pub(crate) fn since_reset(&self, counted: &mut LeaderCounters) {
         let before = self.counted.lock();
         let since = |now: &mut u64, before: u64| *now = now.checked_sub(before).unwrap_or(*now);
@@ -309,7 +311,7 @@ impl Stats {
         counted.script_calls.retain(|_, [calls, _]| *calls > 0);
     }
 
-    /// `CONFIG RESETSTAT`; shards go on counting from `counted`.
+    /// Implements `CONFIG RESETSTAT`. The shards' counters are not reset: `counted` becomes their new baseline.
     pub(crate) fn reset(&self, counted: LeaderCounters) {
         *self.counted.lock() = counted;
         for counter in self.engine.all().chain(self.proxy.all()) {
@@ -363,7 +365,7 @@ impl BatchTally {
         self.took += took;
     }
 
-    /// Hands over what was counted.
+    /// Adds the tally to `stats` and clears it.
     pub(crate) fn flush(&mut self, stats: &Stats) {
         let BatchTally { command, calls, failed, took } = std::mem::take(self);
         if let Some(command) = command {

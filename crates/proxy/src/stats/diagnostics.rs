@@ -1,4 +1,4 @@
-//! What commands took: the slow ones, how latency is distributed, and who watches.
+//! Feeds the slow log and the latency monitor, and redacts secret arguments for `SLOWLOG` and `MONITOR`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
 use super::{latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
 use crate::{DatabaseState, Settings, clients::Client};
 
-/// All of it.
+/// The slow log, the latency monitor and the `MONITOR` clients of one database.
 #[derive(Debug, Default)]
 pub(crate) struct Diagnostics {
     pub(crate) slow_log: SlowLog,
@@ -15,7 +15,7 @@ pub(crate) struct Diagnostics {
     pub(crate) monitors: Monitors,
 }
 
-/// Counts a call that was refused because its keys live on several shards.
+/// Counts a call that was rejected with `CROSSSLOT`, because its keys span several shards.
 pub(crate) fn note_refused(db: &DatabaseState, command: Command, error: &ReplyError) {
     if error.code() == "CROSSSLOT" {
         db.process.router.cross_slot().note(command.spec().name);
@@ -23,7 +23,8 @@ pub(crate) fn note_refused(db: &DatabaseState, command: Command, error: &ReplyEr
 }
 
 impl Diagnostics {
-    /// Whether a command that took so long is noted anywhere, so that its words are needed.
+    /// Whether a command of this duration goes into the slow log or the latency monitor, so that its arguments are
+    /// needed.
     pub(crate) fn is_slow(settings: &Settings, took: Duration) -> bool {
         let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
         let slow = settings.slow_log_slower_than >= 0 && micros >= settings.slow_log_slower_than;
@@ -31,7 +32,7 @@ impl Diagnostics {
         slow || threshold > 0 && took.as_millis() >= u128::from(threshold)
     }
 
-    /// Notes a command that took long.
+    /// Records a slow command in the slow log and the latency monitor, according to their thresholds.
     pub(crate) fn note_slow<'a>(
         &self,
         settings: &Settings,
@@ -54,22 +55,22 @@ impl Diagnostics {
     }
 }
 
-/// Where the options of MIGRATE begin.
+/// Index of the first optional argument of MIGRATE.
 const MIGRATE_OPTIONS: usize = 6;
 
-/// Which words of a command are secret.
+/// Which arguments of a command are secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Redaction {
     None,
-    /// All behind the name.
+    /// All arguments after the command name.
     All,
-    /// All behind a name of two words.
-    BehindSubcommand,
-    /// Those that follow the word AUTH.
-    BehindAuth,
-    /// Those that follow the word AUTH, one, or AUTH2, two, before any keys.
+    /// All arguments after the subcommand.
+    AfterSubcommand,
+    /// The two arguments after AUTH.
+    AfterAuth,
+    /// One argument after AUTH or two after AUTH2, unless they follow KEYS.
     OfMigrate,
-    /// Values of settings that are passwords.
+    /// The values of password settings.
     Passwords,
 }
 
@@ -78,18 +79,19 @@ impl Redaction {
         use ProxyCommand as C;
         match command {
             Command::Proxy(ProxyCommand::Auth) => Redaction::All,
-            // The name is two words.
+            // The command name and the subcommand stay visible.
             Command::Proxy(
                 C::AclSetuser | C::AclDeluser | C::AclGetuser | C::AclResttoken | C::AclGentoken,
-            ) => Redaction::BehindSubcommand,
-            Command::Proxy(ProxyCommand::Hello) => Redaction::BehindAuth,
+            ) => Redaction::AfterSubcommand,
+            Command::Proxy(ProxyCommand::Hello) => Redaction::AfterAuth,
             Command::Proxy(ProxyCommand::Migrate) => Redaction::OfMigrate,
             Command::Proxy(ProxyCommand::ConfigSet) => Redaction::Passwords,
             _ => Redaction::None,
         }
     }
 
-    /// Whether the word at `at` is secret; `before` are the words before it.
+    /// Whether the argument at index `at` is secret. `before` holds the preceding arguments, including the command
+    /// name.
     pub(crate) fn hides(self, at: usize, before: &[Vec<u8>]) -> bool {
         const PASSWORDS: [&[u8]; 5] =
             [b"masteruser", b"masterauth", b"requirepass", b"tls-key-file-pass", b"tls-client-key-file-pass"];
@@ -98,8 +100,8 @@ impl Redaction {
         match self {
             Redaction::None => false,
             Redaction::All => at > 0,
-            Redaction::BehindSubcommand => at > 1,
-            Redaction::BehindAuth => at > 1 && (is(1, b"auth") || is(2, b"auth")),
+            Redaction::AfterSubcommand => at > 1,
+            Redaction::AfterAuth => at > 1 && (is(1, b"auth") || is(2, b"auth")),
             Redaction::OfMigrate => {
                 let options = before.get(MIGRATE_OPTIONS..).unwrap_or_default();
                 let has_keys = options.iter().any(|word| word.eq_ignore_ascii_case(b"keys"));

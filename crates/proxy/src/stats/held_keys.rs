@@ -1,13 +1,13 @@
-//! How many keys clients watch or wait for, for `INFO`.
+//! Counts the distinct keys that clients watch or are blocked on, for `INFO`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-/// A key of a numbered database.
+/// The index of a logical database, and a key in it.
 pub(crate) type HeldKey = (u8, Vec<u8>);
 
-/// Keys, with the number of those who hold them.
+/// Keys, each with the number of clients that hold it.
 #[derive(Debug, Default)]
 pub(crate) struct HeldKeys(Mutex<BTreeMap<HeldKey, usize>>);
 
@@ -19,7 +19,7 @@ pub(crate) struct HeldKeysGuard {
 }
 
 impl HeldKeys {
-    /// Holds keys; one that is named several times is held once.
+    /// Holds the keys until the guard is dropped. Duplicates count once.
     pub(crate) fn hold(self: &Arc<Self>, mut keys: Vec<HeldKey>) -> HeldKeysGuard {
         keys.sort_unstable();
         keys.dedup();
@@ -31,14 +31,14 @@ impl HeldKeys {
         HeldKeysGuard { keys, held: Arc::clone(self) }
     }
 
-    /// How many keys are held by anybody.
+    /// The number of distinct keys held by any client.
     pub(crate) fn len(&self) -> usize {
         self.0.lock().len()
     }
 }
 
 impl HeldKeysGuard {
-    /// How many keys these are.
+    /// The number of distinct keys that this guard holds.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }

@@ -1,14 +1,14 @@
-//! How long calls took, counted in classes that grow with the time: 16 for every doubling.
+//! A log-linear histogram of durations, with 16 buckets per power of two.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Classes for every doubling, as a power of two.
+/// Base 2 logarithm of the number of buckets per power of two.
 const PRECISION_BITS: u32 = 4;
-/// Longer calls count as that long: over an hour.
+/// Longer durations are clamped to this one, which is over an hour.
 const MICROS_MAX: u64 = u32::MAX as u64;
 const CLASSES: usize = ((32 - PRECISION_BITS as usize) + 1) << PRECISION_BITS;
 
-/// See the module. Times are in microseconds.
+/// A lock-free histogram of durations in microseconds.
 #[derive(Debug)]
 pub(crate) struct Histogram {
     classes: Box<[AtomicU64]>,
@@ -30,7 +30,7 @@ fn class_of(micros: u64) -> usize {
     (((doublings as u64 + 1) << PRECISION_BITS) + within) as usize
 }
 
-/// The longest time of a class.
+/// The inclusive upper bound of a bucket.
 fn end_of(class: usize) -> u64 {
     let class = class as u64;
     let doublings = class >> PRECISION_BITS;
@@ -42,7 +42,7 @@ fn end_of(class: usize) -> u64 {
 }
 
 impl Histogram {
-    /// Counts calls that took so long each.
+    /// Counts `calls` calls that took `micros` each.
     pub(crate) fn add(&self, micros: u64, calls: u64) {
         self.classes[class_of(micros)].fetch_add(calls, Ordering::Relaxed);
     }
@@ -56,7 +56,8 @@ impl Histogram {
         self.counts().iter().sum()
     }
 
-    /// For 1, 2, 4, … microseconds, how many calls took no longer, up to the longest.
+    /// Cumulative counts for the bounds 1, 2, 4, … microseconds, up to the longest call. Bounds that add no calls are
+    /// omitted.
     pub(crate) fn cumulative(&self) -> Vec<(u64, u64)> {
         let counts = self.counts();
         let total: u64 = counts.iter().sum();
@@ -81,8 +82,8 @@ impl Histogram {
         steps
     }
 
-    /// How many calls took no longer than each of these times, which ascend, and longer than the one before it. The last
-    /// number is of those that took longer than all. A time is as exact as the class that it is in.
+    /// Non-cumulative counts for the ascending, inclusive upper bounds `limits`, followed by the count above the last
+    /// bound. Durations are rounded up to the end of their bucket.
     pub(crate) fn between(&self, limits: &[u64]) -> Vec<u64> {
         let mut found = vec![0; limits.len() + 1];
         for (class, count) in self.counts().into_iter().enumerate() {
@@ -91,7 +92,7 @@ impl Histogram {
         found
     }
 
-    /// The time that this share of the calls (in per cent) did not exceed.
+    /// The duration in microseconds that `percent` per cent of the calls did not exceed.
     pub(crate) fn percentile(&self, percent: f64) -> u64 {
         let counts = self.counts();
         let total: u64 = counts.iter().sum();
@@ -106,7 +107,7 @@ impl Histogram {
         0
     }
 
-    /// Forgets all.
+    /// Clears all counts.
     pub(crate) fn reset(&self) {
         self.classes.iter().for_each(|class| class.store(0, Ordering::Relaxed));
     }

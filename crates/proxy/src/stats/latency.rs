@@ -1,23 +1,23 @@
-//! Latencies above `latency-monitor-threshold`, by event, a sample a second.
+//! Records latencies that reach `latency-monitor-threshold`: per event, at most one sample per second.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use meridian_rt::clock::wall_micros;
 use parking_lot::Mutex;
 
-/// Samples that are kept of an event.
+/// Maximum number of samples kept per event.
 const SAMPLES_MAX: usize = 160;
 
 /// The samples of one event.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatencySeries {
-    /// Seconds since 1970, and milliseconds.
+    /// Pairs of Unix time in seconds and latency in milliseconds.
     pub(crate) samples: VecDeque<(u64, u64)>,
-    /// The longest ever.
+    /// The all-time maximum, in milliseconds.
     pub(crate) longest: u64,
 }
 
-/// All events.
+/// The latency samples of all events.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyMonitor {
     events: Mutex<BTreeMap<&'static str, LatencySeries>>,
@@ -47,7 +47,7 @@ impl LatencyMonitor {
         events.get(std::str::from_utf8(event).ok()?).cloned()
     }
 
-    /// Forgets the named events, or all; how many there were.
+    /// Clears the named events, or all if none is named. Returns the number of events cleared.
     pub(crate) fn reset(&self, named: &[&[u8]]) -> usize {
         let mut events = self.events.lock();
         let before = events.len();

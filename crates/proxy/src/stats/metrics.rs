@@ -1,4 +1,4 @@
-//! What this process counts, for programs that collect it. The numbers are those of `INFO`: both read the same counters.
+//! Exposes this process's counters to metrics collectors. `INFO` reads the same counters, so the numbers agree.
 
 use std::{
     collections::BTreeMap,
@@ -15,69 +15,69 @@ use crate::{
     stats::counters::ALERTED_CODES,
 };
 
-/// Calls are told apart by whether they took longer than these times, in microseconds.
+/// Upper bounds of the latency histogram buckets, in microseconds.
 pub const LATENCY_LIMITS: [u64; 17] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000, 10_000_000,
 ];
 
-/// What a process has done for the users of one database. It counts from its start, or from the last `CONFIG RESETSTAT`.
+/// The metrics of one database in this process, since the process started or since the last `CONFIG RESETSTAT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseMetrics {
     /// The name of the database.
     pub name: String,
-    /// Connections that there are now.
+    /// Currently open connections.
     pub clients: u64,
-    /// Of these, those that wait for a key or a message.
+    /// Connections that are currently blocked, waiting for a key or a message.
     pub blocked_clients: u64,
     /// Connections that were accepted.
     pub connections: u64,
     /// Connections that were refused.
     pub rejected_connections: u64,
-    /// Bytes that clients have sent.
+    /// Bytes received from clients.
     pub input_bytes: u64,
-    /// Bytes that clients were sent.
+    /// Bytes sent to clients.
     pub output_bytes: u64,
     /// The commands that were called.
     pub commands: Vec<CommandMetrics>,
-    /// Reads that a replica may answer, by their level.
-    pub near_reads: Vec<FollowerReadStats>,
-    /// Microseconds of the ages of all answers of replicas together, and how many were no older than each of [`LATENCY_LIMITS`], and
-    /// older than the one before it; the last number is of those that were older than all. Empty if there were none.
-    pub near_ages: (u64, Vec<u64>),
-    /// How often each code of error was answered, such as `WRONGTYPE`.
+    /// Follower read counts, by read level.
+    pub follower_reads: Vec<FollowerReadStats>,
+    /// The staleness of follower reads: the sum in microseconds, and non-cumulative counts per bucket of
+    /// [`LATENCY_LIMITS`] plus an overflow bucket. The counts are empty if there were no such reads.
+    pub follower_read_staleness: (u64, Vec<u64>),
+    /// The number of error replies per error code, such as `WRONGTYPE`.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// How often clients have called a command.
+/// The call counts and latencies of one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandMetrics {
-    /// Its name in small letters.
+    /// The command's name in lower case.
     pub name: String,
     /// Calls that were executed.
     pub calls: u64,
-    /// Of these, those that were answered by an error.
+    /// Executed calls that returned an error.
     pub failed: u64,
-    /// Calls that were not let through.
+    /// Calls that were rejected before execution.
     pub rejected: u64,
-    /// Microseconds that all calls took together.
+    /// Total duration of all calls, in microseconds.
     pub micros: u64,
-    /// How many calls took no longer than each of [`LATENCY_LIMITS`], and longer than the one before it; the last number is of
-    /// those that took longer than all. Empty if none was timed (`latency-tracking`).
+    /// Non-cumulative call counts per bucket of [`LATENCY_LIMITS`], plus an overflow bucket. Empty if no call was
+    /// timed (`latency-tracking`).
     pub latency: Vec<u64>,
 }
 
-/// What the operating system says of this process.
+/// The resource usage of this process, as the operating system reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ProcessMetrics {
-    /// Bytes in memory.
+    /// Resident memory in bytes.
     pub resident_bytes: u64,
-    /// Seconds of processor time.
+    /// User and system CPU time in seconds.
     pub cpu_seconds: f64,
 }
 
 impl ProcessMetrics {
-    /// Looks at the process.
+    /// Reads the current values from the operating system.
     pub fn read() -> ProcessMetrics {
         let process = ProcessStats::read();
         ProcessMetrics {
@@ -88,7 +88,7 @@ impl ProcessMetrics {
 }
 
 impl ProcessState {
-    /// What the process has done for the users of each database that it serves.
+    /// The metrics of each database that this process serves.
     pub fn metrics(&self) -> Vec<DatabaseMetrics> {
         let map = self.router.map();
         let name = |db: &DatabaseState| match map.databases.get(&db.id) {
@@ -98,12 +98,13 @@ impl ProcessState {
         self.databases.all().iter().map(|db| db.own_metrics(name(db))).collect()
     }
 
-    /// The error counters that have not counted yet and that alerts watch, as database and code. They are exported as 0,
-    /// because a rate misses what a counter has counted before its first sample. `metrics` are from [`ProcessState::metrics`].
+    /// The error counters that alerts depend on and that have not counted yet, as database and code. They are exported
+    /// as 0, because a rate misses the increments before a counter's first sample. `metrics` comes from
+    /// [`ProcessState::metrics`].
     pub fn unseen_errors(&self, metrics: &[DatabaseMetrics]) -> Vec<(String, &'static str)> {
         let seen: BTreeMap<&String, _> = metrics.iter().map(|one| (&one.name, &one.errors)).collect();
         let mut unseen = Vec::new();
-        // Also of the databases whose users have not logged in here yet.
+        // Include the databases whose users have not logged in to this process yet.
         for database in self.map().databases.values().filter(|database| !database.dropped) {
             let is_unseen =
                 |code: &&str| seen.get(&database.name).is_none_or(|errors| !errors.contains_key(*code));
@@ -136,8 +137,8 @@ impl DatabaseState {
             input_bytes: load(&totals.input_bytes),
             output_bytes: load(&totals.output_bytes),
             commands: self.command_metrics(),
-            near_reads: self.stats.near.levels(),
-            near_ages: self.stats.near.ages(&LATENCY_LIMITS),
+            follower_reads: self.stats.near.levels(),
+            follower_read_staleness: self.stats.near.ages(&LATENCY_LIMITS),
             errors: self.stats.errors(),
         }
     }

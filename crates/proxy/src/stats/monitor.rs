@@ -1,4 +1,4 @@
-//! MONITOR: connections that see every command of this process.
+//! Implements MONITOR: streams the commands that this process receives for a database to the monitoring connections.
 
 use std::{
     collections::BTreeMap,
@@ -16,16 +16,16 @@ use parking_lot::{Mutex, RwLock};
 use super::diagnostics::Redaction;
 use crate::{clients::Client, connection::Output};
 
-/// Who watches.
+/// The monitoring connections of one database.
 #[derive(Debug, Default)]
 pub(crate) struct Monitors {
     outputs: Arc<RwLock<BTreeMap<u64, Arc<Output>>>>,
     count: AtomicUsize,
-    /// What scripts have called, as lines that are still to be shown.
+    /// Formatted lines for commands called by scripts, not yet sent.
     of_scripts: Mutex<Vec<String>>,
 }
 
-/// A connection that watches; dropped, it no longer does.
+/// Keeps a connection registered as a monitor until it is dropped.
 #[derive(Debug)]
 pub(crate) struct MonitorGuard {
     outputs: Arc<RwLock<BTreeMap<u64, Arc<Output>>>>,
@@ -39,12 +39,12 @@ impl Monitors {
         MonitorGuard { outputs: Arc::clone(&self.outputs), client }
     }
 
-    /// Whether anybody has ever watched.
+    /// Whether a monitor has ever been registered.
     pub(crate) fn any(&self) -> bool {
         self.count.load(Ordering::Acquire) > 0
     }
 
-    /// Shows a command.
+    /// Sends a command to all monitors.
     pub(crate) fn show(&self, client: &Client, db_index: u8, command: Command, words: &[&[u8]]) {
         let outputs = self.outputs.read();
         if outputs.is_empty() {
@@ -56,13 +56,13 @@ impl Monitors {
         });
     }
 
-    /// Takes what a script has called. It is heard of while an output is locked, and those who watch have outputs too: so it
-    /// is shown later, by [`Monitors::show_scripts`].
+    /// Queues a command that a script has called. The caller holds an output lock, and sending would lock the
+    /// monitors' outputs, so [`Monitors::show_scripts`] sends it later.
     pub(crate) fn record_script_call(&self, db_index: u8, command: Command, words: &[&[u8]]) {
         self.of_scripts.lock().push(line(&"lua", db_index, command, words));
     }
 
-    /// Shows what scripts have called. No output may be locked.
+    /// Sends the queued script calls to all monitors. The caller must not hold an output lock.
     pub(crate) fn show_scripts(&self) {
         if !self.any() {
             return;
@@ -80,7 +80,7 @@ impl Monitors {
     }
 }
 
-/// What is shown of a command.
+/// Formats a command as a MONITOR line, with secrets redacted.
 fn line(by: &dyn Display, db_index: u8, command: Command, words: &[&[u8]]) -> String {
     let micros = wall_micros();
     let mut line = String::from("+");
@@ -103,7 +103,7 @@ fn line(by: &dyn Display, db_index: u8, command: Command, words: &[&[u8]]) -> St
     line
 }
 
-/// A word in quotes, what is not printable escaped.
+/// Appends an argument in quotes, escaping non-printable bytes.
 fn quote(word: &[u8], out: &mut String) {
     out.push('"');
     for byte in word {

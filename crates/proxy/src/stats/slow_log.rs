@@ -1,4 +1,4 @@
-//! The calls that took long, as `SLOWLOG` shows them: those of this process' clients.
+//! Keeps the slow commands of this process's clients, for `SLOWLOG`.
 
 use std::collections::VecDeque;
 
@@ -8,15 +8,15 @@ use parking_lot::Mutex;
 use super::diagnostics::Redaction;
 use crate::clients::Client;
 
-/// Words of a call that are kept, and bytes of a word.
+/// Maximum number of arguments kept per entry, and of bytes per argument.
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
 
-/// One call.
+/// One slow command.
 #[derive(Clone, Debug)]
 pub(crate) struct SlowLogEntry {
     pub(crate) id: u64,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(crate) at: u64,
     pub(crate) micros: i64,
     pub(crate) words: Vec<Vec<u8>>,
@@ -24,7 +24,7 @@ pub(crate) struct SlowLogEntry {
     pub(crate) name: Vec<u8>,
 }
 
-/// The newest calls, the newest first.
+/// The most recent slow commands, newest first.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog {
     entries: Mutex<SlowLogEntries>,
@@ -60,7 +60,7 @@ impl SlowLog {
         log.entries.truncate(usize::try_from(length).unwrap_or(usize::MAX));
     }
 
-    /// The newest calls, `count` of them at most.
+    /// Up to `count` entries, newest first.
     pub(crate) fn newest(&self, count: usize) -> Vec<SlowLogEntry> {
         self.entries.lock().entries.iter().take(count).cloned().collect()
     }
@@ -74,7 +74,7 @@ impl SlowLog {
     }
 }
 
-/// The words as they are kept: not too many, not too long, and no secrets.
+/// Limits the number and length of the arguments for storage, and redacts secrets.
 fn trimmed<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>, hidden: Redaction) -> Vec<Vec<u8>> {
     let count = words.len();
     let shown = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
@@ -117,7 +117,7 @@ mod tests {
             |line, hidden| String::from_utf8(trimmed(words(line), hidden).join(&b' ')).expect("a text");
         assert_eq!(shown("auth a b", Redaction::All), "auth (redacted) (redacted)");
         assert_eq!(
-            shown("hello 3 AUTH u p SETNAME x", Redaction::BehindAuth),
+            shown("hello 3 AUTH u p SETNAME x", Redaction::AfterAuth),
             "hello 3 AUTH (redacted) (redacted) SETNAME x"
         );
         assert_eq!(

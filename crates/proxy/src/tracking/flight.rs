@@ -1,4 +1,5 @@
-//! Commands of a client between the moment before they are sent and that when their replies are put out.
+//! Tracks a client's batches from just before they are sent until their replies are written, so that invalidations can
+//! be repeated after stale replies.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -7,7 +8,7 @@ use meridian_command::ReplyWriter;
 
 use super::{TrackedClient, Tracking, message};
 
-/// What a client must no longer use.
+/// The cached keys that a client must discard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Invalidation {
     Keys(Vec<Bytes>),
@@ -26,14 +27,14 @@ impl Invalidation {
     }
 }
 
-/// See the module.
+/// The keys that one in-flight batch reads, and the invalidations to send after its replies.
 #[derive(Debug)]
 pub(super) struct InFlightReads {
     pub(super) number: u64,
     reads: BTreeSet<Bytes>,
-    /// Keys that scripts read are added once the shard tells them.
+    /// The batch calls scripts. Their keys are added when the shard reports them.
     scripts: bool,
-    /// What is told behind the replies.
+    /// The invalidations to send after the replies.
     after: Vec<Invalidation>,
 }
 
@@ -46,7 +47,7 @@ impl InFlightReads {
         self.reads.contains(key)
     }
 
-    /// Adds keys that a script has read; whether any may be.
+    /// Adds keys that a script has read, if the batch calls scripts. Returns whether it does.
     pub(super) fn add_reads(&mut self, keys: &[Bytes]) -> bool {
         if self.scripts {
             self.reads.extend(keys.iter().cloned());
@@ -54,7 +55,7 @@ impl InFlightReads {
         self.scripts
     }
 
-    /// What of that the replies under way may hold.
+    /// The part of an invalidation that affects this batch's replies, if any.
     pub(super) fn part_of(&self, invalid: &Invalidation) -> Option<Invalidation> {
         match invalid {
             Invalidation::All => (self.scripts || !self.reads.is_empty()).then_some(Invalidation::All),
@@ -76,12 +77,12 @@ impl InFlightReads {
     }
 }
 
-/// A flight under way; dropped, it has landed, and the client is told what became invalid meanwhile.
+/// Marks a batch as in flight. Dropping it ends the flight and sends the invalidations that were deferred until then.
 pub(crate) struct InFlightGuard {
     tracking: Arc<Tracking>,
     tracked: Arc<TrackedClient>,
     number: u64,
-    /// What is to be told, once the flight has touched down.
+    /// The invalidations still to send. Set by `finish_into`.
     after: Option<Vec<Invalidation>>,
 }
 
@@ -90,12 +91,13 @@ impl InFlightGuard {
         InFlightGuard { tracking, tracked, number, after: None }
     }
 
-    /// The replies stand in the buffer. To be called while nothing else can get there: what is told from now on comes
-    /// behind them, and need not be told again.
+    /// Ends the flight once the replies are in `buffer`. The caller must have exclusive access to the buffer, so that
+    /// any later invalidation follows the replies and need not be repeated.
     ///
-    /// What became invalid meanwhile, by the client's own commands too, joins the replies in the buffer: a client that has
-    /// read the reply to a write must not find the old value in its cache because the message comes a moment later.
-    pub(crate) fn touch_down(&mut self, buffer: &mut Vec<u8>) {
+    /// Unless the client redirects its messages, the deferred invalidations, including those of its own writes, are
+    /// appended to the same buffer. Otherwise a client could read the reply to a write and still find the old value in
+    /// its cache.
+    pub(crate) fn finish_into(&mut self, buffer: &mut Vec<u8>) {
         let tracked = &self.tracked;
         let after = self.after.get_or_insert_with(|| tracked.end_flight(self.number));
         if tracked.client().redirect() <= 0 {
@@ -108,7 +110,7 @@ impl InFlightGuard {
 
 impl fmt::Debug for InFlightGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Flying").field("number", &self.number).finish_non_exhaustive()
+        f.debug_struct("InFlightGuard").field("number", &self.number).finish_non_exhaustive()
     }
 }
 

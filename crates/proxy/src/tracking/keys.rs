@@ -1,4 +1,4 @@
-//! Which clients have read which keys.
+//! Maps each tracked key to the clients that have read it.
 
 use std::collections::HashMap;
 
@@ -6,31 +6,31 @@ use bytes::Bytes;
 use meridian_rt::random;
 use smallvec::SmallVec;
 
-/// The clients that have read a key; mostly one.
+/// The ids of the clients that have read a key; usually one.
 pub(super) type KeyReaders = SmallVec<[u64; 2]>;
 
-/// See the module. Numbered databases are not told apart, as in Redis.
+/// The tracking table. As in Redis, it does not distinguish logical databases.
 #[derive(Debug, Default)]
 pub(super) struct TrackedKeys {
     readers: HashMap<Bytes, TrackedKey>,
-    /// The keys, to draw one of them.
-    drawn_from: Vec<Bytes>,
+    /// All keys, for picking a random one to evict.
+    eviction_candidates: Vec<Bytes>,
     items: usize,
 }
 
 #[derive(Debug)]
 struct TrackedKey {
     clients: KeyReaders,
-    /// Where the key stands among those to draw from.
+    /// The key's index in `eviction_candidates`.
     at: usize,
 }
 
 impl TrackedKeys {
     pub(super) fn len(&self) -> usize {
-        self.drawn_from.len()
+        self.eviction_candidates.len()
     }
 
-    /// Pairs of a key and a client.
+    /// The number of (key, client) pairs.
     pub(super) fn items(&self) -> usize {
         self.items
     }
@@ -43,17 +43,18 @@ impl TrackedKeys {
             }
             return;
         }
-        let entry = TrackedKey { clients: SmallVec::from_slice(&[client]), at: self.drawn_from.len() };
+        let entry =
+            TrackedKey { clients: SmallVec::from_slice(&[client]), at: self.eviction_candidates.len() };
         self.readers.insert(key.clone(), entry);
-        self.drawn_from.push(key.clone());
+        self.eviction_candidates.push(key.clone());
         self.items += 1;
     }
 
-    /// Forgets a key; who has read it.
+    /// Removes a key and returns its readers.
     pub(super) fn remove(&mut self, key: &Bytes) -> Option<KeyReaders> {
         let TrackedKey { clients, at } = self.readers.remove(key)?;
-        self.drawn_from.swap_remove(at);
-        if let Some(moved) = self.drawn_from.get(at)
+        self.eviction_candidates.swap_remove(at);
+        if let Some(moved) = self.eviction_candidates.get(at)
             && let Some(entry) = self.readers.get_mut(moved)
         {
             entry.at = at;
@@ -62,14 +63,14 @@ impl TrackedKeys {
         Some(clients)
     }
 
-    /// Forgets one key, whichever, if there are more than `most`.
+    /// Removes a random key if there are more than `most`, and returns it with its readers.
     pub(super) fn evict(&mut self, most: u64) -> Option<(Bytes, KeyReaders)> {
         let count = self.len() as u64;
         if count <= most {
             return None;
         }
         let at = usize::try_from(random::next_u64() % count).ok()?;
-        let key = self.drawn_from.get(at)?.clone();
+        let key = self.eviction_candidates.get(at)?.clone();
         let readers = self.remove(&key)?;
         Some((key, readers))
     }

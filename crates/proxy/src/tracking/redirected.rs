@@ -1,7 +1,8 @@
-//! What clients of other processes are told for a client here that has its messages redirected to them.
+//! Delivers invalidation messages to a REDIRECT target that is connected to another process.
 //!
-//! A message is kept until the other process has it. What becomes invalid meanwhile travels in the next one, and once a
-//! message may be lost everything counts as invalid: the other client never keeps an old value for want of a message.
+//! Delivery is retried until that process acknowledges it. Invalidations that arrive in the meantime are merged into
+//! the next message. If a message may have been lost, the next one invalidates everything, so a lost message never
+//! leaves a stale value in the cache.
 
 use std::{
     collections::BTreeSet,
@@ -17,19 +18,19 @@ use meridian_rt::{Backoff, clock::Instant};
 use super::{TrackedClient, Tracking, flight::Invalidation, message};
 use crate::clients::{Client, ClientFlags};
 
-/// More bytes of keys than this are told as everything.
+/// Pending keys beyond this many bytes are replaced by an invalidation of everything.
 const KEYS_BYTES_MAX: usize = 1 << 20;
-/// Pause before a process is looked for again: first, and at most.
+/// Initial and maximum backoff between attempts to reach the target's process.
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// After so long without the process the client is told that its messages go nowhere.
+/// How long the target's process may be unreachable before the client gets `tracking-redir-broken`.
 const BROKEN_REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is still to be told for one client.
+/// The pending invalidations of one client, for its redirect target.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     waiting: PendingInvalidation,
-    /// Somebody sends what is in it.
+    /// A task is draining the outbox.
     is_sent: bool,
 }
 
@@ -45,7 +46,7 @@ enum PendingInvalidation {
 }
 
 impl Outbox {
-    /// Adds what has become invalid; whether somebody has to begin to send.
+    /// Merges an invalidation into the pending one. Returns true if the caller must start a sender task.
     fn add(&mut self, invalid: &Invalidation) -> bool {
         let (mut keys, mut bytes) = match mem::take(&mut self.waiting) {
             PendingInvalidation::Nothing => (BTreeSet::new(), 0),
@@ -67,7 +68,7 @@ impl Outbox {
         !mem::replace(&mut self.is_sent, true)
     }
 
-    /// What is to be sent next; with none the sending is over.
+    /// Takes the next invalidation to send. After `None` the sender task must end.
     fn take(&mut self) -> Option<Invalidation> {
         match mem::take(&mut self.waiting) {
             PendingInvalidation::Nothing => {
@@ -81,14 +82,15 @@ impl Outbox {
 }
 
 impl Tracking {
-    /// Has a client of another process told.
+    /// Queues an invalidation for a redirect target in another process.
     pub(super) fn deliver_remote(&self, tracked: &Arc<TrackedClient>, invalid: &Invalidation) {
         if tracked.outbox().add(invalid) {
             tokio::spawn(send(Weak::clone(&self.this), Arc::clone(tracked)));
         }
     }
 
-    /// Tells a client of this process for one of another: these keys are invalid, or all. Whether it can be told.
+    /// Delivers an invalidation from another process to its redirect target in this one. `keys` is `None` for all
+    /// keys. Returns false if the target is gone or closing.
     pub(crate) fn deliver_redirected(&self, client: &Arc<Client>, keys: Option<Vec<Bytes>>) -> bool {
         let Some(output) = client.output().filter(|_| !client.is_leaving()) else { return false };
         let mut bytes = Vec::new();
@@ -114,7 +116,7 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<TrackedClient>) {
         let target =
             u64::try_from(redirect).ok().filter(|id| *id > 0 && !tracking.registry.has_given_out(*id));
         let Some(target) = target else {
-            // The client has chosen otherwise meanwhile.
+            // The client has changed its redirect target in the meantime.
             if tracked.is_on() {
                 tracking.deliver(&tracked, &invalid);
             }
@@ -131,19 +133,20 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<TrackedClient>) {
             QueryOutcome::NoSuchProcess | QueryOutcome::Unknown => {
                 tracked.outbox().add(&Invalidation::All);
                 let since = *silence.since.get_or_insert_with(Instant::now);
-                let is_told = client.flags().contains(ClientFlags::BROKEN_REDIRECT);
-                if since.elapsed() >= BROKEN_REDIRECT_TIMEOUT && !is_told && client.redirect() == redirect {
+                let is_notified = client.flags().contains(ClientFlags::BROKEN_REDIRECT);
+                if since.elapsed() >= BROKEN_REDIRECT_TIMEOUT && !is_notified && client.redirect() == redirect
+                {
                     tracking.report_broken_redirect(&tracked, redirect);
                 }
                 drop(tracking);
-                // Whether the time is over or the client has chosen another one: it is tried again.
+                // Retry after the backoff, or as soon as the client changes its redirect target.
                 drop(tokio::time::timeout(silence.backoff.next_delay(), tracked.chosen()).await);
             }
         }
     }
 }
 
-/// For how long the process of a client was not reached.
+/// The retry state for a redirect target: since when its process is unreachable, and the backoff.
 struct RedirectRetry {
     redirect: i64,
     since: Option<Instant>,

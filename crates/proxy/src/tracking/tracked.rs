@@ -1,4 +1,4 @@
-//! A client that is told which keys change.
+//! Holds the tracking state of one client: its mode, prefixes and in-flight batches.
 
 use std::{
     collections::BTreeSet,
@@ -25,37 +25,37 @@ use crate::{
 };
 
 bitflags! {
-    /// How a client is told.
+    /// The options of CLIENT TRACKING.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(crate) struct TrackingMode: u32 {
         const ON = 1 << 0;
-        /// Of all keys with certain prefixes, read or not.
+        /// Invalidate all keys with the given prefixes, whether the client has read them or not.
         const BCAST = 1 << 1;
-        /// Only of keys that are read behind CLIENT CACHING YES.
+        /// Track only keys that are read right after CLIENT CACHING YES.
         const OPTIN = 1 << 2;
-        /// Not of keys that are read behind CLIENT CACHING NO.
+        /// Do not track keys that are read right after CLIENT CACHING NO.
         const OPTOUT = 1 << 3;
-        /// Not of its own changes.
+        /// Send no invalidations for the client's own writes.
         const NOLOOP = 1 << 4;
-        /// CLIENT CACHING was called, for the next command.
+        /// CLIENT CACHING was called and applies to the next command.
         const CACHING = 1 << 5;
     }
 }
 
-/// See the module.
+/// The tracking state of one client, shared between its connection and the tasks that send invalidations.
 #[derive(Debug)]
 pub(crate) struct TrackedClient {
     client: Arc<Client>,
     output: Arc<Output>,
     mode: AtomicU32,
     prefixes: Mutex<BTreeSet<Bytes>>,
-    /// Oldest first.
+    /// The in-flight batches, oldest first.
     flights: Mutex<InFlightQueue>,
-    /// It has read nothing since it was last told that everything may have changed.
+    /// The client has read nothing since its whole cache was last invalidated.
     clean: AtomicBool,
-    /// For the client of another process to which its messages go.
+    /// Pending invalidations for a redirect target in another process.
     outbox: Mutex<Outbox>,
-    /// It has chosen where its messages go.
+    /// Notified when the redirect target is set or cleared.
     chosen: Notify,
 }
 
@@ -91,7 +91,7 @@ impl TrackedClient {
         self.outbox.lock()
     }
 
-    /// Returns when the client may have chosen anew where its messages go.
+    /// Waits until the redirect target may have changed.
     pub(super) async fn chosen(&self) {
         self.chosen.notified().await;
     }
@@ -114,7 +114,7 @@ impl TrackedClient {
         self.chosen.notify_one();
     }
 
-    /// As if it had never been told anything; the prefixes that it had.
+    /// Turns tracking off and returns the prefixes that the client had.
     pub(super) fn clear(&self) -> BTreeSet<Bytes> {
         self.mode.store(0, Ordering::Release);
         self.client.set_redirect(-1);
@@ -125,7 +125,7 @@ impl TrackedClient {
         mem::take(&mut *self.prefixes.lock())
     }
 
-    /// CLIENT CACHING, and its end.
+    /// Sets or clears the CLIENT CACHING flag.
     pub(crate) fn set_caching(&self, caching: bool) {
         if caching {
             self.mode.fetch_or(TrackingMode::CACHING.bits(), Ordering::AcqRel);
@@ -134,7 +134,7 @@ impl TrackedClient {
         }
     }
 
-    /// Whether what the next command reads may be cached.
+    /// Whether the client may cache the keys that the next command reads.
     pub(crate) fn remembers(&self) -> bool {
         let mode = self.mode();
         let caching = mode.contains(TrackingMode::CACHING);
@@ -151,7 +151,8 @@ impl TrackedClient {
         self.prefixes.lock().iter().cloned().collect()
     }
 
-    /// What it was before. With `BCAST` it never is: others may read for it.
+    /// Sets the `clean` flag and returns its previous value. A `BCAST` client never counts as clean, because other
+    /// connections may fill its cache.
     pub(super) fn set_clean(&self, clean: bool) -> bool {
         self.clean.swap(clean, Ordering::AcqRel) && !self.mode().contains(TrackingMode::BCAST)
     }
@@ -164,19 +165,20 @@ impl TrackedClient {
         number
     }
 
-    /// What is to be told now that the replies are put out.
+    /// Ends a batch's flight and returns the invalidations to send after its replies.
     pub(super) fn end_flight(&self, number: u64) -> Vec<Invalidation> {
         let mut flights = self.flights.lock();
         let at = flights.in_flight.iter().position(|flight| flight.number == number);
         at.map(|at| flights.in_flight.remove(at).land()).unwrap_or_default()
     }
 
-    /// Whether replies under way may hold the key.
+    /// Whether an in-flight batch reads the key.
     pub(super) fn is_reading(&self, key: &Bytes) -> bool {
         self.flights.lock().in_flight.iter().any(|flight| flight.is_reading(key))
     }
 
-    /// Adds keys that a script has read to what replies under way may hold; whether the client may cache them.
+    /// Adds keys that a script has read to the in-flight batches that call scripts. Returns whether there are any, in
+    /// which case the client may cache the keys.
     pub(super) fn add_reads(&self, keys: &[Bytes]) -> bool {
         let mut any = false;
         for flight in &mut self.flights.lock().in_flight {
@@ -185,7 +187,8 @@ impl TrackedClient {
         any
     }
 
-    /// Tells it behind the newest replies under way; whether there are any.
+    /// Defers an invalidation until after the replies of the newest in-flight batch. Returns false if none is in
+    /// flight.
     pub(super) fn defer_invalidation(&self, invalid: &Invalidation) -> bool {
         let mut flights = self.flights.lock();
         let Some(newest) = flights.in_flight.last_mut() else { return false };
@@ -193,7 +196,7 @@ impl TrackedClient {
         true
     }
 
-    /// Tells it behind those replies under way that may hold any of it.
+    /// Schedules a repeat of an invalidation after each in-flight batch that it affects.
     pub(super) fn repeat_invalidation(&self, invalid: &Invalidation) {
         for flight in &mut self.flights.lock().in_flight {
             if let Some(part) = flight.part_of(invalid) {
@@ -203,7 +206,7 @@ impl TrackedClient {
     }
 }
 
-/// A connection's tracking; over when it is dropped.
+/// Owns a connection's tracking state, and turns tracking off when dropped.
 #[derive(Debug)]
 pub(crate) struct TrackingGuard {
     tracking: Arc<Tracking>,
@@ -219,7 +222,7 @@ impl TrackingGuard {
         &self.tracked
     }
 
-    /// Commands are about to be sent.
+    /// Registers a batch that is about to be sent as in flight.
     pub(crate) fn begin(&self, reads: Vec<Bytes>, scripts: bool) -> Option<InFlightGuard> {
         self.tracking.begin(&self.tracked, reads, scripts)
     }

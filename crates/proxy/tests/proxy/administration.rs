@@ -1,4 +1,4 @@
-//! What clients of Redis' cluster and administrators are told.
+//! Tests the replies to cluster and administration commands.
 
 use meridian_proxy::{AdvertisedTopology, Settings};
 use meridian_resp::Value;
@@ -9,15 +9,16 @@ const OWN: &str = "0000000000000000000000000000000000000001";
 const OTHER: &str = "0000000000000000000000000000000000000002";
 const LOST: &str = "0000000000000000000000000000000000000004";
 
-fn telling(told_topology: AdvertisedTopology) -> Settings {
-    Settings { told_topology, ..Settings::default() }
+fn telling(advertised_topology: AdvertisedTopology) -> Settings {
+    Settings { advertised_topology, ..Settings::default() }
 }
 
 fn node(host: &str, id: &str) -> String {
     format!("*4\r\n$8\r\n{host}\r\n:7000\r\n$40\r\n{id}\r\n*0\r\n")
 }
 
-/// Where commands of all slots are taken, there is one master: who asks every master counts each key once.
+/// A listener that accepts commands for all slots shows one master, so a client that queries every master counts each
+/// key once.
 #[tokio::test]
 async fn one_server_is_one_master_to_clients_of_a_cluster() {
     let running = Running::start(Settings::default()).await;
@@ -52,7 +53,7 @@ async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
     let running = Running::start(telling(AdvertisedTopology::Leaders)).await;
     let mut peer = running.connect().await;
     let (other, own) = (node("10.0.0.2", OTHER), node("10.0.0.1", OWN));
-    // Nobody can reach the leader of the second shard, so the first of those who follow stands for it.
+    // The second shard's leader has no client address, so its first follower is shown as the master.
     let slots = format!(
         "*3\r\n*3\r\n:0\r\n:8000\r\n{other}*3\r\n:8001\r\n:16382\r\n{own}*3\r\n:16383\r\n:16383\r\n{other}"
     );
@@ -69,7 +70,7 @@ async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
     );
     let Value::Array(shards) = peer.value("CLUSTER SHARDS").await else { panic!("an array") };
     assert_eq!(shards.len(), 2);
-    // CLUSTER SLOTS leaves it out.
+    // CLUSTER SHARDS includes the failed node, which CLUSTER SLOTS omits.
     let shards = peer.call("CLUSTER SHARDS").await.expect("a reply");
     let health = |health: &str| {
         let shown = format!("health\r\n${}\r\n{health}\r\n", health.len());

@@ -1,11 +1,11 @@
-//! Channels over real sockets, each reply beside what Redis answers.
+//! Tests pub/sub over real sockets, comparing each reply with that of Redis.
 
 use meridian_proxy::Settings;
 
 use crate::{memory::Running, oracle::Oracle};
 
-/// What subscriber and publisher do by turns: `s` and `p` lines are calls, a number says how many more replies the
-/// subscriber reads.
+/// A dialogue: `s` lines are calls of the subscriber, `p` lines calls of the publisher, and a number is how many more
+/// replies the subscriber reads.
 const TURNS: &[&str] = &[
     "s SUBSCRIBE a",
     "s SUBSCRIBE a",

@@ -1,4 +1,4 @@
-//! Replies that must equal Redis' to the byte, and names of fields that must be Redis'.
+//! Tests that replies equal those of Redis byte for byte, and that field names match.
 
 use std::collections::BTreeSet;
 
@@ -380,7 +380,7 @@ async fn samples_of_replies_are_those_of_redis() {
     let oracle = Oracle::start().await;
     let running = Running::start(Settings::default()).await;
     let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
-    // The reply names the server.
+    // The replies are not compared, because they name the server.
     assert!(theirs.call("HELLO 3").await.is_some() && ours.call("HELLO 3").await.is_some());
     for kind in [
         "string", "integer", "double", "null", "array", "set", "map", "attrib", "bignum", "verbatim", "true",
@@ -436,20 +436,21 @@ async fn fields_of_a_client_are_those_of_redis_in_their_order() {
         fields.collect()
     };
     let mut expected = names(&oracle.connect().await.text("CLIENT INFO").await);
-    // Since 7.4.
+    // Added in Redis 7.4.
     let multi = expected.iter().position(|name| name == "multi").expect("shown");
     expected.insert(multi + 1, "watch".to_owned());
-    // Since 7.2.
+    // Added in Redis 7.2.
     expected.extend(["lib-name".to_owned(), "lib-ver".to_owned()]);
     assert_eq!(names(&running.connect().await.text("CLIENT INFO").await), expected);
 }
 
-/// Dashboards look for fields by their names. Later versions have more, which are here too.
+/// Dashboards look up fields by name. meridian also has the fields of later Redis versions, so extra fields are
+/// allowed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn info_has_every_field_of_a_redis_in_its_order() {
     let oracle = Oracle::start().await;
     let running = Running::start(Settings::default()).await;
-    // Some are shown only then.
+    // Redis shows some fields only with AOF enabled.
     assert_eq!(oracle.connect().await.text("CONFIG SET appendonly yes").await, "OK");
     let fields = |text: String| -> Vec<String> {
         let lines = text.lines().filter(|line| !line.is_empty());
@@ -471,12 +472,12 @@ async fn info_has_every_field_of_a_redis_in_its_order() {
     }
 }
 
-/// Tools ask for settings by name, and take one that is missing for a server that they do not know.
+/// Tools query settings by name, and treat a missing one as a sign of an unknown server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn config_get_knows_every_name_of_a_redis() {
     let oracle = Oracle::start().await;
     let Value::Array(theirs) = oracle.connect().await.value("CONFIG GET *").await else { panic!("an array") };
-    // It is written by the tables that CONFIG GET answers from.
+    // The page is generated from the same tables that CONFIG GET uses.
     let page = settings_page();
     let ours: BTreeSet<&str> =
         page.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter)).collect();

@@ -1,4 +1,4 @@
-//! Replicas in memory, and a server in front of them.
+//! Provides in-memory mock replicas, and a proxy server in front of them.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use meridian_proxy::{
 };
 use meridian_router::{
     Router, RouterOptions, UsersChanged,
-    local::{Batch, Outcome, LocalReadReply, Replica, Replicas, TouchedKeys, Tracker},
+    local::{Batch, LocalReadReply, Outcome, Replica, Replicas, TouchedKeys, Tracker},
     pubsub::Hub,
 };
 use meridian_topology::{
@@ -37,26 +37,27 @@ use crate::peer::Peer;
 
 const NODE: NodeId = NodeId(1);
 
-/// Values by numbered database and key.
+/// Values by logical database and key.
 type Keys = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
-/// What a shard does with commands that go through its log.
+/// How a mock shard treats commands that go through its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Well,
-    /// Nobody leads it.
+    /// The shard has no leader.
     Leaderless,
-    /// It loses its leader when it is given this command.
+    /// The shard loses its leader when it receives this command.
     LeaderlessAt(EngineCommand),
-    /// Its leader's disk is full.
+    /// The leader's disk is full.
     DiskFull,
-    /// It refuses what needs memory.
+    /// The shard answers with `OOM` errors.
     MemoryFull,
-    /// It takes commands and never answers.
+    /// The shard accepts commands and never answers.
     Silent,
 }
 
-/// A few commands over a map; batches run one after the other. A GET of `gate` waits for a permit of the gate.
+/// A mock replica that implements a few commands on a map and runs batches one at a time. A GET of the key `gate`
+/// blocks until the gate semaphore has a permit.
 #[derive(Debug)]
 struct Memory {
     health: Arc<Mutex<Health>>,
@@ -68,7 +69,7 @@ struct Memory {
 }
 
 type Trackers = Arc<Mutex<Vec<Arc<dyn Tracker>>>>;
-/// The batches that had to queue: whether every replica is to execute them, and their commands.
+/// The batches that were enqueued: whether every replica would execute each, and its commands.
 type Queued = Arc<Mutex<Vec<(bool, Vec<EngineCommand>)>>>;
 
 impl Memory {
@@ -91,7 +92,7 @@ impl Memory {
         *self.health.lock().expect("nobody panics")
     }
 
-    /// Whether it takes a batch; what becomes of it if not.
+    /// Returns the shard's health if it accepts the batch, or else the outcome that rejects it.
     fn admit(&self, batch: &Batch) -> Result<Health, Outcome> {
         let health = self.health();
         match health {
@@ -109,13 +110,13 @@ impl Memory {
     }
 }
 
-/// Tells who tracks what somebody did.
+/// Reports a change to all trackers.
 fn tell(trackers: &Trackers, touched: &TouchedKeys) {
     let all = trackers.lock().expect("nobody panics").clone();
     all.iter().for_each(|tracker| tracker.touched(std::slice::from_ref(touched)));
 }
 
-/// The keys that a SET of the batch changes.
+/// The keys that the batch's SET commands change.
 fn changed(batch: &Batch) -> Vec<TouchedKeys> {
     let records = records(&batch.commands);
     let sets = (batch.first_sequence..).zip(&records);
@@ -189,7 +190,7 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
                 keys.retain(|(db_index, _), _| *db_index != head.db_index);
                 reply.ok();
             }
-            // Only of 0 and 1.
+            // Supports only databases 0 and 1.
             EngineCommand::Swapdb => {
                 let all = std::mem::take(keys).into_iter();
                 keys.extend(all.map(|((db_index, key), value)| ((1 - db_index, key), value)));
@@ -197,7 +198,7 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
             }
             EngineCommand::WatchKeys => reply.integer(1),
             EngineCommand::UnwatchKeys | EngineCommand::Setting => reply.ok(),
-            // Nothing that is watched ever changes here.
+            // The mock ignores WATCH conditions: watched keys never change in these tests.
             EngineCommand::ExecuteAll => {
                 let mut nested = Vec::new();
                 execute_records(keys, &args[1], &mut nested);
@@ -275,7 +276,7 @@ impl Replicas for All {
     }
 }
 
-/// The map is its to change.
+/// A mock cluster view, which applies user changes directly to the map.
 struct View(watch::Sender<Arc<ClusterMap>>);
 
 impl ClusterView for View {
@@ -376,7 +377,7 @@ impl ClusterView for View {
     ) -> BoxFuture<'static, u64> {
         Box::pin(async move {
             if wanted > 2 {
-                // Nobody else will ever have it.
+                // The mock never has more than two replicas that acknowledge.
                 let more = std::future::pending::<()>();
                 match timeout {
                     Some(timeout) => drop(tokio::time::timeout(timeout, more).await),
@@ -404,7 +405,7 @@ impl Running {
         Running::with_shards(settings, 1, Duration::from_secs(60)).await
     }
 
-    /// So many shards, whose commands get an error after `deadline`.
+    /// Starts a server with `count` shards, whose commands time out after `deadline`.
     pub(crate) async fn with_shards(settings: Settings, count: u32, deadline: Duration) -> Running {
         let gate = Arc::new(Semaphore::new(0));
         let shards: Vec<ShardId> = (1..=count).map(ShardId).collect();
@@ -435,39 +436,39 @@ impl Running {
         Running { address, gate, trackers, queued, health, drain, task }
     }
 
-    /// What the shard does from now on; the first is 0.
+    /// Sets the health of a shard. Shards are indexed from 0.
     pub(crate) fn set_health(&self, shard: usize, health: Health) {
         *self.health[shard].lock().expect("nobody panics") = health;
     }
 
-    /// What the shard does now.
+    /// The current health of a shard.
     pub(crate) fn health(&self, shard: usize) -> Health {
         *self.health[shard].lock().expect("nobody panics")
     }
 
-    /// What has queued at the first shard since this was last asked: see [`Queued`].
+    /// Takes the batches enqueued at the first shard since the last call. See [`Queued`].
     pub(crate) fn take_queued(&self) -> Vec<(bool, Vec<EngineCommand>)> {
         std::mem::take(&mut *self.queued.lock().expect("nobody panics"))
     }
 
-    /// Somebody elsewhere has changed a key.
+    /// Simulates a change of a key by a client of another process.
     pub(crate) fn touch(&self, key: &'static str) {
         let changed = vec![Bytes::from_static(key.as_bytes())];
         tell(&self.trackers, &TouchedKeys { changed, ..TouchedKeys::default() });
     }
 
-    /// A shard has flushed.
+    /// Simulates a flush of the first shard.
     pub(crate) fn flush(&self) {
         tell(&self.trackers, &TouchedKeys { flushed: true, ..TouchedKeys::default() });
     }
 
-    /// The leader tells no more.
+    /// Simulates the end of the leader's invalidation stream.
     pub(crate) fn end_tracking(&self) {
         let all = std::mem::take(&mut *self.trackers.lock().expect("nobody panics"));
         all.iter().for_each(|tracker| tracker.ended());
     }
 
-    /// How many hear of changes.
+    /// The number of trackers subscribed to the first shard.
     pub(crate) fn tracker_count(&self) -> usize {
         self.trackers.lock().expect("nobody panics").len()
     }

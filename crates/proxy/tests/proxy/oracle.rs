@@ -1,4 +1,4 @@
-//! A real Redis on a socket of its own.
+//! Runs a real Redis on a private Unix socket, as the reference for replies.
 
 use std::{
     process::{Child, Command, Stdio},
@@ -54,7 +54,7 @@ impl Oracle {
 
 impl Drop for Oracle {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

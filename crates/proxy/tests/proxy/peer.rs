@@ -5,7 +5,7 @@ use std::time::Duration;
 use meridian_resp::{Value, decode, reply_length, write_command};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Nothing a test waits for takes longer.
+/// Timeout for every read.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Peer<S> {
@@ -19,7 +19,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
     }
 
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
-        // The other side may have closed; what is read next tells.
+        // The server may have closed the connection, which the next read will show.
         drop(self.stream.write_all(bytes).await);
     }
 
@@ -38,7 +38,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
         }
     }
 
-    /// Sends a line as a command, its words as they are, and reads the reply.
+    /// Splits a line at spaces, sends it as a command, and reads the reply.
     pub(crate) async fn call(&mut self, line: &str) -> Option<Vec<u8>> {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut bytes = Vec::new();
@@ -47,23 +47,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
         self.reply().await
     }
 
-    /// As [`Peer::call`], decoded.
+    /// Like [`Peer::call`], but decodes the reply.
     pub(crate) async fn value(&mut self, line: &str) -> Value {
         let reply = self.call(line).await.expect("a reply");
         decode(&reply.into()).expect("RESP").expect("complete").0
     }
 
-    /// As [`Peer::call`], the text of a string reply.
+    /// Like [`Peer::call`], but returns the text of a string reply.
     pub(crate) async fn text(&mut self, line: &str) -> String {
         self.value(line).await.as_str().expect("a text").to_owned()
     }
 
-    /// What has arrived together with the last reply, behind it.
+    /// The bytes that were read along with the last reply and follow it.
     pub(crate) fn arrived(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// Says that nothing more comes, and reads until the other side closes too.
+    /// Shuts down the write side and reads until the server closes the connection.
     pub(crate) async fn rest(&mut self) -> Vec<u8> {
         // The other side may have closed already.
         drop(self.stream.shutdown().await);

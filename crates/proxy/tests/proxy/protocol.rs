@@ -1,11 +1,11 @@
-//! The same bytes to this proxy and to Redis: the same replies, however broken the bytes are.
+//! Sends the same byte streams, valid or malformed, to the proxy and to Redis, and expects the same replies.
 
 use meridian_proxy::Settings;
 use meridian_rt::random;
 
 use crate::{memory::Running, oracle::Oracle};
 
-/// Pieces that streams are made of. No zero bytes: C's string functions make Redis stop at them.
+/// The pieces that streams are built from. None has a zero byte, at which Redis's C string functions would stop.
 const PIECES: &[&str] = &[
     "*1\r\n$4\r\nPING\r\n",
     "*2\r\n$4\r\nPING\r\n$5\r\nhowdy\r\n",
@@ -39,7 +39,7 @@ fn stream() -> Vec<u8> {
     let below = |limit: usize| (random::next_u64() % limit as u64) as usize;
     let mut bytes = Vec::new();
     for _ in 0..1 + below(6) {
-        // The first pieces are whole commands; broken ones end the stream.
+        // Prefer the first nine pieces, which are complete commands, because a malformed one ends the stream.
         let known = if below(4) == 0 { PIECES.len() } else { 9 };
         bytes.extend_from_slice(PIECES[below(known)].as_bytes());
     }

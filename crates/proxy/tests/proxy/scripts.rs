@@ -1,4 +1,4 @@
-//! Which scripts every replica runs, and which the leader alone.
+//! Tests which scripts run on every replica and which on the leader only.
 
 use meridian_command::EngineCommand as C;
 use meridian_proxy::Settings;
@@ -29,7 +29,7 @@ async fn scripts_that_only_read_are_kept_apart_from_the_writes_around_them() {
     let lines =
         ["SET k 1", "EVAL_RO x 0", "GET k", "SET k 2", reads, "EVAL x 0", "FCALL_RO f 0", "GET k", "SET k 3"];
     let replies = pipeline(&mut client, &lines).await;
-    // The shards of these tests know no scripts.
+    // The mock shards do not implement scripts, so only the GET replies are checked.
     assert_eq!((&replies[2][..], &replies[7][..]), (&b"$1\r\n1\r\n"[..], &b"$1\r\n2\r\n"[..]));
     let (all, leader) = (true, false);
     assert_eq!(
@@ -44,7 +44,7 @@ async fn scripts_that_only_read_are_kept_apart_from_the_writes_around_them() {
             (all, vec![C::Set]),
         ]
     );
-    // Where nothing else is under way a read needs no place.
+    // With no write in flight, reads are answered at once and not enqueued.
     pipeline(&mut client, &["EVAL_RO x 0", "GET k"]).await;
     assert_eq!(running.take_queued(), []);
 }

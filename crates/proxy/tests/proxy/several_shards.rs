@@ -1,4 +1,4 @@
-//! Commands of several shards, some of which cannot execute their part: the reply says what was applied.
+//! Tests multi-shard commands when some shards cannot execute their part: the reply must say which parts were applied.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::{
 };
 
 const SHARDS: usize = 3;
-/// What a command has before it gets an error. Long enough for a busy machine to answer what can be answered.
+/// The command timeout. Long enough for healthy shards to answer on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(2);
-/// Keys of all shards.
+/// An MSET with keys on every shard.
 const MSET: &str = "MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8";
 
-/// Has shards lose their leader, and the proxy notice.
+/// Makes shards leaderless, and waits until the proxy has noticed.
 async fn lose_leaders(running: &Running, client: &mut Peer<TcpStream>, shards: std::ops::Range<usize>) {
     shards.for_each(|shard| running.set_health(shard, Health::Leaderless));
     error(client, "DBSIZE").await;
@@ -92,7 +92,7 @@ async fn a_command_for_all_shards_is_not_begun_while_one_of_them_cannot() {
 #[tokio::test]
 async fn a_command_for_all_shards_waits_for_a_leader() {
     let (running, mut client) = start().await;
-    // By a DBSIZE in its log a shard shows that it takes writes.
+    // The proxy first sends a DBSIZE through each shard's log, to check that the shard accepts writes.
     running.set_health(0, Health::LeaderlessAt(EngineCommand::Dbsize));
     client.send(b"FLUSHDB\r\nDBSIZE\r\n").await;
     while running.health(0) != Health::Leaderless {
@@ -128,7 +128,7 @@ async fn exec_says_why_a_transaction_over_shards_is_refused() {
         }
         error(&mut client, "EXEC").await
     };
-    // The text that many client libraries show alone.
+    // Many client libraries show only the reply to EXEC, so it must give the reason.
     let apart = refused("SET b 1").await;
     let reason =
         "-EXECABORT Transaction discarded because of: CROSSSLOT Keys of a transaction live on several shards";

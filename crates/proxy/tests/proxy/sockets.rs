@@ -1,4 +1,4 @@
-//! Connections from accept to close.
+//! Tests the life cycle of connections, from accept to close.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ async fn silent_clients_are_closed() {
 #[tokio::test]
 async fn who_takes_a_reply_or_waits_for_one_is_not_idle() {
     let running = Running::start(Settings { timeout_seconds: 1, ..Settings::default() }).await;
-    // More than the buffers of both sockets hold, for most of three seconds.
+    // Larger than both socket buffers, so sending the reply takes most of three seconds.
     let value = "x".repeat(30 << 20);
     running.connect().await.call(&format!("SET large {value}")).await;
     let mut monitor = running.connect().await;
@@ -186,7 +186,7 @@ async fn a_client_that_lets_replies_pile_up_is_closed() {
     let mut peer = running.connect().await;
     let value = "x".repeat(1000);
     assert_eq!(peer.text(&format!("SET k {value}")).await, "OK");
-    // Far more than the buffers of both sockets take while nobody reads.
+    // Far more than both socket buffers hold while the client does not read.
     let count = 30_000;
     peer.send(&b"GET k\r\n".repeat(count)).await;
     let mut watcher = running.connect().await;
@@ -199,7 +199,7 @@ async fn a_client_that_lets_replies_pile_up_is_closed() {
 async fn a_pipeline_that_is_written_whole_before_it_is_read_is_answered() {
     let running = start().await;
     let mut peer = running.connect().await;
-    // Commands and replies are each more than the buffers of both sockets take.
+    // The commands and the replies each exceed both socket buffers.
     let (value, count) = ("x".repeat(10_000), 4000);
     let pipeline = format!("ECHO {value}\r\n").repeat(count);
     let sent = peer.send(pipeline.as_bytes());

@@ -1,4 +1,4 @@
-//! Client-side caching where a test decides when a change is heard of and when a reply comes.
+//! Tests client-side caching with control over the timing of invalidations and replies.
 
 use meridian_proxy::Settings;
 use meridian_resp::{Value, decode};
@@ -66,7 +66,7 @@ async fn so_is_the_loss_of_a_leader_and_none_is_told_twice_to_who_has_read_nothi
     }
     running.end_tracking();
     running.gate.add_permits(3);
-    // The gate's read is sent again to the new leader.
+    // The blocked read of `gate` is retried on the new leader.
     let mut replies = vec![next(&mut client).await];
     while replies.last() != Some(&all_invalid()) || replies.len() < 3 {
         replies.push(next(&mut client).await);
@@ -87,7 +87,8 @@ async fn own_changes_come_behind_the_reply_or_not_at_all() {
     quiet.value("GET k").await;
     assert_eq!(quiet.text("SET k 2").await, "OK");
     assert_eq!(quiet.text("PING").await, "PONG");
-    // Its own change has ended it, as in Redis; a read behind the change in one go has not.
+    // As in Redis, the client's own write ends the tracking of the key. A read pipelined after the write keeps it
+    // tracked.
     quiet.send(b"SET k 3\r\nGET k\r\n").await;
     assert_eq!(next(&mut quiet).await.as_str(), Some("OK"));
     assert_eq!(next(&mut quiet).await.as_str(), Some("3"));
@@ -102,7 +103,7 @@ async fn own_changes_arrive_with_the_reply() {
     for number in 0..100 {
         client.value("GET k").await;
         assert_eq!(client.text(&format!("SET k {number}")).await, "OK");
-        // In the same piece: whoever has read the reply can read the message.
+        // The invalidation arrives in the same read as the reply, so the client has it before its next cache lookup.
         assert!(client.arrived().starts_with(b">2\r\n$10\r\ninvalidate\r\n"), "{number}");
         assert_eq!(next(&mut client).await, invalid("k"));
     }

@@ -1,4 +1,4 @@
-//! Users: what is refused to them, when, and where that is written down.
+//! Tests ACL users: which calls are denied, when rule changes take effect, and how denials are logged.
 
 use meridian_proxy::Settings;
 use meridian_resp::Value;
@@ -124,7 +124,7 @@ async fn the_password_is_that_of_the_default_user() {
         ],
     )
     .await;
-    // Only its hash is known.
+    // After ACL SETUSER only the password's hash is known.
     let Value::Array(shown) = peer.value("CONFIG GET requirepass").await else { panic!("an array") };
     assert!(shown[1].as_str().is_some_and(|hash| hash.starts_with('#') && hash.len() == 65), "{shown:?}");
     says(

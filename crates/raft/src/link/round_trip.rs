@@ -1,30 +1,30 @@
-//! How long a message to a peer and the answer to it take.
+//! Estimates the round-trip time to a peer.
 //!
-//! A peer answers when it has work done or a little later, so single measurements are too long. The shortest of the last
-//! ones is the way.
+//! A peer responds only when it has finished some work, or a little later, so single samples overestimate. The minimum
+//! of the recent samples is taken as the network's round trip.
 
 use std::{collections::VecDeque, time::Duration};
 
 use meridian_rt::clock::Instant;
 
-/// So many measurements are looked at, one at a time at most.
+/// The number of recent samples kept. Only one message is timed at a time.
 const ROUND_TRIP_SAMPLES: usize = 16;
 
-/// See the module.
+/// The recent round-trip samples of one link.
 #[derive(Debug, Default)]
 pub(super) struct RoundTripEstimator {
-    /// The message whose receipt is waited for, and when it left.
+    /// The sequence number and send time of the message being timed.
     waits: Option<(u64, Instant)>,
     samples: VecDeque<Duration>,
 }
 
 impl RoundTripEstimator {
-    /// A message leaves.
+    /// Notes that a message is sent, and times it unless another is being timed.
     pub(super) fn sent(&mut self, sequence: u64, now: Instant) {
         self.waits.get_or_insert((sequence, now));
     }
 
-    /// The peer says that it has all messages up to this one.
+    /// Notes that the peer has confirmed all messages up to `sequence`.
     pub(super) fn received(&mut self, sequence: u64, now: Instant) {
         if let Some((_, at)) = self.waits.take_if(|(waits, _)| *waits <= sequence) {
             self.samples.truncate(ROUND_TRIP_SAMPLES - 1);
@@ -32,7 +32,7 @@ impl RoundTripEstimator {
         }
     }
 
-    /// `None` before the first answer.
+    /// The estimate; `None` before the first sample.
     pub(super) fn get(&self) -> Option<Duration> {
         self.samples.iter().min().copied()
     }

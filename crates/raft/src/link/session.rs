@@ -1,7 +1,7 @@
-//! One leader's stream of requests for one shard to one follower, over the link of the two nodes.
+//! Streams one leader's append requests for one shard to one follower, over the link between the two nodes.
 //!
-//! openraft hands in a stream of requests and wants a stream of results. A [`ReplicationSession`] is that stream of results: it
-//! polls the requests and the answers in the same task, and has none of its own.
+//! openraft passes in a stream of requests and expects a stream of results. A [`ReplicationSession`] is that stream of
+//! results: it polls requests and responses in the caller's task and spawns none of its own.
 
 use std::{
     collections::VecDeque,
@@ -29,9 +29,9 @@ use crate::{
     wire,
 };
 
-/// Requests under way at most.
+/// The limit on requests in flight.
 const WINDOW_REQUESTS: usize = 256;
-/// Bytes under way at most, but for a single request that is larger.
+/// No further request is sent while this many bytes are in flight. The last one may exceed it.
 const WINDOW_BYTES: usize = 8 << 20;
 
 /// A request that was not answered yet.
@@ -42,7 +42,7 @@ struct InFlightAppend {
     last: Option<LogId>,
     bytes: usize,
     sent_at: Moment,
-    /// The lease that it asks for.
+    /// The lease that the request asks for.
     lease: Duration,
 }
 
@@ -64,20 +64,20 @@ pub(crate) struct ReplicationSession<S> {
     peer: Arc<RaftPeer>,
     lease: Arc<LeaderLease>,
     shard: u32,
-    /// Says what lease the followers are asked for.
+    /// Provides the lease length to request from the follower.
     timeouts: Arc<AdaptiveTimeouts>,
     heartbeat: bool,
     /// `None` after the last request.
     requests: Option<S>,
-    /// Made with the first request: openraft waits, after an error, before it hands that out.
+    /// Attached with the first request, which openraft releases only after its backoff.
     attached: Option<AttachedLink>,
     pending: VecDeque<InFlightAppend>,
     pending_bytes: usize,
     sequence: u64,
     ended: bool,
-    /// When entries have last left.
+    /// When entries were last sent.
     last_entries_at: Option<Instant>,
-    /// While entries are held back.
+    /// Wakes the session when entries that are held back are due.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
@@ -121,7 +121,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         self.attached.as_ref()
     }
 
-    /// Sends a request. False: the link is down.
+    /// Sends a request. Returns false if the link is down.
     fn send(&mut self, request: AppendRequest) -> bool {
         let (shard, lease_ms, heartbeat) = (self.shard, self.timeouts.timing().lease_ms(), self.heartbeat);
         let sequence = self.sequence + 1;
@@ -130,7 +130,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         };
         let is_commit_only = !heartbeat && sequence > 1 && request.entries.is_empty();
         if is_commit_only && !attached.link.is_read(shard) {
-            // Nobody waits for this follower to apply what it has: the next entries tell it, or the next heartbeat.
+            // This follower serves no reads, so the commit index can wait for the next entries or heartbeat.
             return true;
         }
         let urgency = match (heartbeat, sequence, request.entries.is_empty()) {
@@ -168,7 +168,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         true
     }
 
-    /// Whether new entries wait, because a majority does not need this follower ([`crate::deferred_replication`]).
+    /// Whether new entries are held back because the quorum does not need this follower
+    /// ([`crate::deferred_replication`]).
     fn is_held_back(&mut self, cx: &mut Context<'_>) -> bool {
         let deferral = &self.timeouts.deferral;
         let Some(last) = self.last_entries_at.filter(|_| deferral.is_on()) else { return false };
@@ -187,7 +188,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         false
     }
 
-    /// Everything up to the request that was answered is done with. Gives that one, if it was under way.
+    /// Removes all requests up to `sequence` from the window. Returns that request, if it was in flight.
     fn settle(&mut self, sequence: u64) -> Option<InFlightAppend> {
         let mut settled = None;
         while self.pending.front().is_some_and(|pending| pending.sequence <= sequence) {
@@ -199,7 +200,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
 
     fn answered(&mut self, answer: &pb::AppendAnswer) -> Option<Result<AppendResult, RpcError>> {
         let status = answer.status();
-        // An older one's answer may come late: a newer one has spoken for it.
+        // A late response to an older request is ignored: a newer response has covered it.
         let settled = self.settle(answer.sequence)?;
         match status {
             pb::AppendStatus::Ok => {
@@ -254,7 +255,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Stream for ReplicationSession<S> {
                 }
             }
         }
-        // Answers speak for all earlier requests too: of several, only the newest counts.
+        // Responses are cumulative, so only the newest result is returned.
         let mut newest = None;
         while let Some(attached) = &mut session.attached {
             match attached.answers.poll_recv(cx) {

@@ -1,8 +1,8 @@
-//! Puts what the shards have to say to one peer into messages.
+//! Batches the append requests of all shards for one peer into messages.
 //!
-//! Whatever has gathered while the last message was under way goes into the next, up to about a MiB. A large request
-//! travels in pieces, one per message, so that it keeps no other shard waiting; heartbeats go first. Requests that
-//! only tell how far the leader has committed wait a moment: the next entries may make them superfluous.
+//! Requests that accumulate while one message is being sent go into the next, up to about 1 MiB. A large request is
+//! split into pieces, one per message, so that it blocks no other shard; heartbeats go first. Requests that carry only
+//! the commit index wait briefly, since the next entries may make them redundant.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,39 +19,39 @@ use tokio_util::sync::CancellationToken;
 use super::{PeerLink, PeerLinks};
 use crate::{host::OpenReplicas, rollback_detector::RollbackDetector, staleness};
 
-/// What a message holds at most, beside heartbeats and one piece.
+/// A message takes no further requests once its entries reach this size. Heartbeats do not count.
 const BATCH_BYTES: usize = 1 << 20;
-/// Of a request larger than this, each message takes so much.
+/// A larger request is split into pieces of this size.
 const PIECE_BYTES: usize = 256 << 10;
-/// Requests taken in one go.
+/// The most requests taken from the queue at once.
 const BATCH_REQUESTS: usize = 4096;
-/// How long a request that only tells the commit may wait. It is sent where the follower answers reads: a client may have written
-/// here and read there.
+/// How long a commit-only request may wait. Such requests go to followers that serve reads, where a client may read
+/// its write right away.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
-/// How often a peer is told how much every node is known to have: so that two of three nodes know it of the third.
+/// How often a peer is sent all known durability marks, so that two of three nodes know the mark of the third.
 const MARKS_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the others may run first, where several shards have something to say: everything that one sync of the log
-/// has woken gets into one message. Each time costs a look at all sockets, so a single shard's request leaves at once.
+/// How often the writer yields before it builds a message while several shards are active, so that all requests
+/// released by one log sync share it. Each yield polls all sockets, so a single shard's request is sent at once.
 const BATCH_YIELDS_MAX: usize = 3;
 
-/// How a request may be treated.
+/// The scheduling class of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AppendUrgency {
-    /// A heartbeat: before everything else.
+    /// A heartbeat: sent before everything else.
     First,
     InOrder,
-    /// Tells only the commit: may wait, and is dropped when the session has something newer to say.
+    /// Carries only the commit index: may wait, and is dropped when the session has a newer request.
     Commit,
 }
 
-/// A request on its way out.
+/// A request that is queued for sending.
 #[derive(Debug)]
 pub(super) struct OutgoingAppend {
     pub(super) request: pb::AppendRequest,
     pub(super) urgency: AppendUrgency,
     /// Bytes of the entries.
     pub(super) bytes: usize,
-    /// A piece of it was sent.
+    /// Whether a piece of the request has been sent.
     pub(super) started: bool,
 }
 
@@ -62,10 +62,10 @@ pub(super) struct LinkWriter {
     envelope: Option<pb::Envelope>,
     rollback_detector: Arc<RollbackDetector>,
     groups: Arc<OpenReplicas>,
-    /// When the peer was last told what this node has heard of others.
+    /// When the durability marks were last sent to the peer.
     marks_sent_at: Option<Instant>,
     sequence: u64,
-    /// The last question that was answered.
+    /// The last staleness query that was answered.
     answered: u64,
     taken: Vec<OutgoingAppend>,
     batcher: AppendBatcher,
@@ -104,7 +104,7 @@ impl LinkWriter {
     }
 
     async fn next(&mut self) -> Option<pb::AppendBatch> {
-        // The first message says who we are, even if there is nothing to replicate yet.
+        // The first message identifies this node, even if there is nothing to replicate yet.
         if let Some(envelope) = self.envelope.take() {
             return Some(self.number(pb::AppendBatch { envelope: Some(envelope), ..Default::default() }));
         }
@@ -143,7 +143,8 @@ impl LinkWriter {
         }
     }
 
-    /// Answers the newest question of the peer: for the shards that the batch is about, and those that are read there.
+    /// Adds the answer to the peer's newest staleness query, for the shards in the batch and those that serve follower
+    /// reads there.
     fn report_reached(&mut self, batch: pb::AppendBatch) -> pb::AppendBatch {
         let asked = self.link.asked();
         if asked == 0 {
@@ -156,7 +157,7 @@ impl LinkWriter {
         pb::AppendBatch { asked, reached, ..batch }
     }
 
-    /// What this node has heard of all, if it is time to tell.
+    /// The durability marks of all known nodes, if they are due to be sent.
     fn marks(&mut self, now: Instant) -> Vec<pb::Mark> {
         if self.marks_sent_at.is_some_and(|marks_sent_at| now < marks_sent_at + MARKS_INTERVAL) {
             return Vec::new();
@@ -172,7 +173,7 @@ impl LinkWriter {
         pb::AppendBatch { sequence: self.sequence, ..batch }
     }
 
-    /// Waits for something to send. False: the link is at its end.
+    /// Waits for something to send. Returns false if the link has ended.
     async fn wait(&mut self) -> bool {
         let due = self.batcher.due;
         let due = async {
@@ -191,12 +192,12 @@ impl LinkWriter {
     }
 }
 
-/// Decides what goes into which message. Pure.
+/// Assigns queued requests to messages. Pure.
 #[derive(Default)]
 struct AppendBatcher {
     first: Vec<pb::AppendRequest>,
     in_order: VecDeque<OutgoingAppend>,
-    /// Commits that wait, by session.
+    /// The commit-only requests that are waiting, by session.
     held: BTreeMap<u64, pb::AppendRequest>,
     due: Option<Instant>,
 }
@@ -217,7 +218,7 @@ impl AppendBatcher {
                 self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
             }
             AppendUrgency::InOrder => {
-                // What the held one tells, this one tells too.
+                // This request carries the commit index too, so the held one is redundant.
                 self.held.remove(&session);
                 self.in_order.push_back(outgoing);
             }
@@ -241,7 +242,7 @@ impl AppendBatcher {
         }
         let mut batch = std::mem::take(&mut self.first);
         let mut bytes = 0;
-        // Sessions that have something left to send before what follows of them.
+        // Sessions with an unfinished large request, behind which their later requests must wait.
         let mut blocked = BTreeSet::new();
         // Sessions whose large request ends in this message.
         let mut ended = BTreeSet::new();
@@ -256,7 +257,7 @@ impl AppendBatcher {
             if outgoing.bytes <= PIECE_BYTES {
                 bytes += outgoing.bytes;
                 if outgoing.started {
-                    // The last piece: what follows must not be taken for a part of the same request.
+                    // The last piece: later requests must not be merged into it.
                     ended.insert(outgoing.request.session);
                     batch.push(outgoing.request);
                 } else if ended.contains(&outgoing.request.session) {
@@ -279,9 +280,10 @@ impl AppendBatcher {
     }
 }
 
-/// Makes one request of two of the same session where the second goes on where the first ends.
+/// Merges a request into the previous one of its session if their entries are consecutive; otherwise appends it to the
+/// batch.
 fn merge_or_push(batch: &mut Vec<pb::AppendRequest>, request: pb::AppendRequest) {
-    // Requests of one session that gather are next to each other, or nearly.
+    // Queued requests of one session are usually adjacent, or nearly.
     const MERGE_WINDOW: usize = 4;
     let start = batch.len().saturating_sub(MERGE_WINDOW);
     if let Some(earlier) = batch[start..].iter_mut().rev().find(|earlier| earlier.session == request.session)
@@ -331,7 +333,7 @@ fn cut(outgoing: &mut OutgoingAppend) -> pb::AppendRequest {
     }
 }
 
-/// About what an entry takes on the wire.
+/// The approximate size of an entry on the wire.
 pub(super) fn entry_bytes(entry: &pb::Entry) -> usize {
     const ENTRY_OVERHEAD_BYTES: usize = 32;
     entry.data.len() + ENTRY_OVERHEAD_BYTES

@@ -1,4 +1,4 @@
-//! Puts requests together again that came in pieces.
+//! Reassembles append requests that were sent in pieces.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use meridian_proto::raft as pb;
 
 use crate::wire::MalformedMessage;
 
-/// Bytes of unfinished requests of one peer. A client may write 1 GB at once, and leaders of several shards may send such
-/// entries at a time; more than this is no entry but a fault.
+/// The limit on the bytes of one peer's incomplete requests. A client may write 1 GB at once, and several shards may
+/// replicate such entries concurrently; more than this indicates a fault.
 const UNFINISHED_BYTES_MAX: usize = 8 << 30;
 
-/// A request whose end has not arrived.
+/// A request whose last piece has not arrived.
 struct PartialAppend {
     request: pb::AppendRequest,
-    /// Data of an entry whose end has not arrived; the entry is the last of `request`.
+    /// The data so far of an incomplete entry, which is the last one in `request`.
     data: Option<BytesMut>,
     bytes: usize,
 }
@@ -27,7 +27,7 @@ pub(crate) struct AppendAssembler {
 }
 
 impl AppendAssembler {
-    /// Takes a request or a piece of one; gives the request when it is whole.
+    /// Adds a request or a piece of one. Returns the request once it is complete.
     pub(crate) fn add(
         &mut self,
         piece: pb::AppendRequest,
@@ -45,7 +45,8 @@ impl AppendAssembler {
             }
             Some(mut started) => {
                 self.bytes -= started.bytes;
-                // A session that was replaced by a new life of the same link starts anew; this one went on.
+                // A reconnect starts with a new assembler, so within one link the pieces must continue the same
+                // request.
                 if started.request.sequence != piece.sequence {
                     return Err(MalformedMessage("a piece of another request"));
                 }

@@ -1,7 +1,7 @@
 //! The receiving end of a link: one task for all shards of a peer.
 //!
-//! Requests are handed to the replicas in the order in which they came; answers go back as they are ready, all that
-//! one sync of the log has made ready in one message.
+//! Requests are passed to the replicas in order of arrival. Responses are sent as they become ready, batched so that
+//! all those released by one log sync share a message.
 
 use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
@@ -16,9 +16,9 @@ use tonic::{Status, Streaming};
 use super::{AppendAssembler, ServiceContext};
 use crate::{replica::RaftReplica, staleness::StalenessProbes, types::AppendRequest, wire};
 
-/// The peer hears after so long that its messages arrive, if there is no answer to tell it.
+/// If no response has confirmed the receipt of a message by this time, an empty one does.
 const RECEIPT_DELAY: Duration = Duration::from_millis(100);
-/// How often the others may run first, while more answers are due; see the sending side.
+/// How often to yield while more responses are pending, so that they share a message, as the sender does.
 const BATCH_YIELDS_MAX: usize = 3;
 
 type AppendFuture = Pin<Box<dyn Future<Output = pb::AppendAnswer> + Send>>;
@@ -29,21 +29,21 @@ struct InboundLink {
     assembler: AppendAssembler,
     answering: FuturesUnordered<AppendFuture>,
     ready: Vec<pb::AppendAnswer>,
-    /// The peer, once it has said who it is.
+    /// The peer's id, from the envelope of its first message.
     peer: Option<u64>,
-    /// The newest format that its build reads.
+    /// The newest format that the peer can read.
     peer_format: Format,
-    /// Shards of which a request could not be read: said once.
+    /// Shards for which an unreadable request has already been logged.
     unreadable: BTreeSet<u32>,
     /// Changes when a node may have been removed.
     removals: watch::Receiver<u64>,
     received: u64,
-    /// When the peer must be told what was received.
+    /// When a receipt must be sent to the peer.
     receipt_due_at: Option<Instant>,
     questions: StalenessProbes,
 }
 
-/// Deals with the batches of a peer; the stream is its answers.
+/// Processes the batches of a peer and returns the stream of responses.
 pub(super) fn answers(
     shared: Arc<ServiceContext>,
     batches: Streaming<pb::AppendBatch>,
@@ -94,7 +94,7 @@ impl InboundLink {
                 }
                 batch = self.batches.next() => match batch {
                     Some(Ok(batch)) => self.take(batch)?,
-                    // The peer has gone, or its stream broke: it will come again.
+                    // The peer has closed the stream or the connection broke; it will reconnect.
                     Some(Err(_)) | None => return Ok(None),
                 },
                 Some(answer) = self.answering.next(), if !self.answering.is_empty() => {
@@ -137,9 +137,9 @@ impl InboundLink {
         self.received = batch.sequence;
         self.receipt_due_at.get_or_insert_with(|| Instant::now() + RECEIPT_DELAY);
         for mark in &batch.marks {
-            // Of a third node it says nothing against the sender.
+            // The rollback of a third node is no reason to reject the sender.
             if !self.shared.rollback_detector.observe(mark) && mark.node == self.shared.node.0 {
-                return Err(Status::failed_precondition("this node has lost what it had confirmed"));
+                return Err(Status::failed_precondition("this node has lost acknowledged data"));
             }
         }
         self.questions.answered(batch.asked, &batch.reached, &self.shared.groups);
@@ -156,7 +156,7 @@ impl InboundLink {
         let lease = Duration::from_millis(request.lease_ms);
         let append = match wire::append_from_wire(request) {
             Ok(append) => append,
-            // The other shards go on.
+            // Fail only this request, so that the other shards continue.
             Err(error) => {
                 if self.unreadable.insert(shard) {
                     let (theirs, ours) = (self.peer_format, Format::NEWEST);
@@ -166,7 +166,7 @@ impl InboundLink {
                 return;
             }
         };
-        let Some(replica) = self.shared.groups.get(shard).filter(|replica| replica.takes_part()) else {
+        let Some(replica) = self.shared.groups.get(shard).filter(|replica| replica.is_participating()) else {
             self.ready.push(answer(session, sequence, pb::AppendStatus::Unavailable));
             return;
         };
@@ -178,7 +178,7 @@ impl InboundLink {
         let polled = {
             let _turn = replica.pre_vote.turn.lock();
             replica.grant_lease(term, lease);
-            // The first poll hands the request to the replica: in the order of arrival.
+            // The first poll enqueues the request, which preserves the order of arrival.
             answering.as_mut().poll(&mut context)
         };
         match polled {
@@ -214,7 +214,7 @@ async fn answer_append(
             vote: Some(wire::vote_to_wire(&vote)),
             ..answer(session, sequence, pb::AppendStatus::HigherVote)
         },
-        // Never said by this version of openraft to a request that it took as a whole.
+        // This version of openraft never returns it for a request that it accepted whole.
         Ok(AppendEntriesResponse::PartialSuccess(_)) => {
             answer(session, sequence, pb::AppendStatus::Unavailable)
         }

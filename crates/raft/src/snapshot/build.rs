@@ -1,4 +1,4 @@
-//! Writes a snapshot while entries go on being applied.
+//! Writes a snapshot while entries continue to be applied.
 
 use std::io;
 
@@ -16,11 +16,11 @@ use crate::{
     types::{Snapshot, SnapshotMeta},
 };
 
-/// A snapshot that was begun.
+/// A snapshot that has been started and is yet to be written.
 pub(crate) struct SnapshotBuilder {
     store: SnapshotStore,
     meta: SnapshotMeta,
-    /// The newest one when it was begun.
+    /// The id of the newest snapshot when this one was started.
     newest: Option<u128>,
     /// Taken once. The lock is never contended: it only makes the type `Sync`, which openraft wants.
     source: Mutex<Option<Box<dyn SnapshotSource>>>,
@@ -31,10 +31,10 @@ impl SnapshotBuilder {
         SnapshotBuilder { newest: store.newest(), store, meta, source: Mutex::new(Some(source)) }
     }
 
-    /// Writes the snapshot and answers the newest one, which may be another that was received meanwhile.
+    /// Writes the snapshot and returns the newest one, which may be another that was received meanwhile.
     ///
-    /// What cannot be written leaves the replica as it is: its log grows until the next attempt. An error would stop it, and
-    /// with it the others, which write theirs at the same time.
+    /// A write failure is only logged, and the log grows until the next attempt. Returning an error would stop this
+    /// replica, and probably the others too, since they write their snapshots at the same time.
     pub(crate) async fn build(&mut self) -> Snapshot {
         if let Err(error) = self.write().await {
             tracing::error!(shard = self.store.group, %error, "no snapshot could be written: the log goes on growing");
@@ -69,12 +69,12 @@ impl SnapshotBuilder {
     }
 }
 
-/// Gathers chunks into blocks of even size: what is written, checked and sent in one go.
+/// Packs chunks into blocks of equal size, the unit of writing, checksumming and sending.
 #[derive(Default)]
 struct BlockWriter(BytesMut);
 
 impl BlockWriter {
-    /// Writes the next chunk. False: there was none, and all is written.
+    /// Writes the next chunk. Returns false when none is left and everything is written.
     fn write(&mut self, writer: &mut SnapshotWriter, source: &mut dyn SnapshotSource) -> io::Result<bool> {
         let next = source.next_chunk();
         if let Some(chunk) = &next {

@@ -1,7 +1,7 @@
-//! Chunks in a stream of bytes: each is preceded by its length.
+//! Frames snapshot chunks in a byte stream: each is prefixed with its length.
 //!
-//! A value is in one chunk, however large it is. The length has four bytes; if these are [`LONG_LENGTH_MARKER`], eight more follow that
-//! hold it.
+//! A value is always in one chunk, however large. The length has four bytes; if they are [`LONG_LENGTH_MARKER`], the
+//! next eight hold the real length.
 
 use std::io;
 
@@ -11,7 +11,7 @@ const LENGTH_BYTES: usize = 4;
 const LONG_LENGTH_MARKER: u32 = u32::MAX;
 const LONG_LENGTH_BYTES: usize = 8;
 
-/// Appends what stands before a chunk.
+/// Appends the length prefix of a chunk.
 pub(super) fn put_head(out: &mut BytesMut, chunk: &[u8]) {
     match u32::try_from(chunk.len()) {
         Ok(length) if length != LONG_LENGTH_MARKER => out.put_u32_le(length),
@@ -22,7 +22,7 @@ pub(super) fn put_head(out: &mut BytesMut, chunk: &[u8]) {
     }
 }
 
-/// The chunks in a stream of blocks.
+/// Reads the chunks from a stream of blocks.
 pub(super) struct ChunkReader<I> {
     blocks: I,
     buffer: BytesMut,
@@ -34,7 +34,7 @@ impl<I: Iterator<Item = io::Result<Bytes>>> ChunkReader<I> {
         ChunkReader { blocks, buffer: BytesMut::new(), failed: false }
     }
 
-    /// Gathers at least so many bytes, as they come. False: the stream ends before.
+    /// Buffers at least `count` bytes, allocating only as they arrive. Returns false if the stream ends first.
     fn gather(&mut self, count: usize) -> io::Result<bool> {
         while self.buffer.len() < count {
             match self.blocks.next() {

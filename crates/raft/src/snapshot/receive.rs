@@ -1,4 +1,4 @@
-//! Receives a snapshot into a file that outlives a broken connection, and installs it when it is whole.
+//! Receives a snapshot into a file that survives a broken connection, and installs it once it is complete.
 
 use std::io::ErrorKind;
 
@@ -18,13 +18,13 @@ fn disk(error: std::io::Error) -> Status {
     Status::unavailable(format!("the disk failed: {error}"))
 }
 
-/// Refuses what openraft would take for a proof of corruption.
+/// Validates an offer, rejecting any that openraft would treat as proof of corruption.
 fn checked(offer: &pb::SnapshotOffer) -> Result<(Vote, SnapshotMeta), Status> {
     let vote = wire::vote_from_wire(offer.vote)?;
     let meta = wire::snapshot_meta_from_wire(&offer.meta)?;
     let last = meta.last_log_id.as_ref().ok_or_else(|| Status::invalid_argument("an empty snapshot"))?;
     if !vote.is_committed() || wire::term_of(last) > vote.leader_id.term {
-        return Err(Status::invalid_argument("a snapshot that its sender cannot have"));
+        return Err(Status::invalid_argument("a snapshot that does not match its sender's vote"));
     }
     Ok((vote, meta))
 }
@@ -38,13 +38,13 @@ fn resume(replica: &RaftReplica, offer: &pb::SnapshotOffer) -> Result<SnapshotWr
     })
 }
 
-/// How much of an offered snapshot is here already.
+/// The number of bytes of an offered snapshot that were already received.
 pub(crate) fn offered(replica: &RaftReplica, offer: &pb::SnapshotOffer) -> Result<u64, Status> {
     checked(offer)?;
     Ok(resume(replica, offer)?.bytes())
 }
 
-/// Receives the rest of a snapshot and installs it; gives this replica's vote.
+/// Receives the rest of a snapshot and installs it. Returns this replica's vote.
 pub(crate) async fn receive(
     replica: &RaftReplica,
     offer: pb::SnapshotOffer,
@@ -74,7 +74,7 @@ pub(crate) async fn receive(
     if writer.bytes() != offer.length {
         return Err(Status::data_loss("the snapshot ended early"));
     }
-    // A full disk refuses it here: later that would stop the replica.
+    // Seal now, so that a full disk fails the transfer; during installation it would stop the replica.
     let (writer, sealed) = offload(move || {
         let sealed = writer.seal();
         (writer, sealed)

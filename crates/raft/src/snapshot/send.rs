@@ -1,4 +1,4 @@
-//! Sends a snapshot to another node, going on where an earlier attempt broke off, not faster than allowed.
+//! Sends a snapshot to another node at a limited rate, resuming an interrupted transfer.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     wire,
 };
 
-/// How long the receiver may take to say how much it has.
+/// The timeout for the receiver's response to an offer.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends a snapshot and waits until it is installed.
 pub(crate) async fn send(
@@ -106,7 +106,8 @@ impl SnapshotTransfer {
         Some(chunk)
     }
 
-    /// The next block of the file, or none at its end. After an error the receiver misses the rest and says so.
+    /// The next block of the file; `None` at its end or on an error. The receiver then reports the snapshot as
+    /// incomplete.
     async fn read(&mut self) -> Option<Bytes> {
         let mut blocks = self.blocks.take()?;
         let (blocks, block) = offload(move || {
@@ -128,7 +129,7 @@ impl SnapshotTransfer {
     }
 }
 
-/// The state in memory is whole, so the replica can write its snapshot again.
+/// Requests a new snapshot if the file is corrupt: the state in memory is still intact.
 fn replace_if_damaged(progress: &ApplyProgress, error: &io::Error) {
     if error.kind() == io::ErrorKind::InvalidData {
         progress.shorten_log();

@@ -1,4 +1,4 @@
-//! Where a shard's snapshots are.
+//! Gives access to one shard's snapshot files.
 
 use std::{
     io,
@@ -26,12 +26,12 @@ pub(crate) struct SnapshotStore {
     length: Arc<AtomicU64>,
 }
 
-/// A snapshot in openraft's hands.
+/// The snapshot data that is passed through openraft.
 pub(crate) enum SnapshotHandle {
     /// Finished: survives a restart.
     Kept(SnapshotFile),
-    /// Received in full, and not the replica's newest until openraft has agreed to it: it may contradict entries that
-    /// must be cut off first.
+    /// Fully received, but not the replica's newest until openraft accepts it: conflicting entries may have to be
+    /// truncated first.
     Received(SnapshotWriter),
     /// There is none yet: the first could not be written.
     Nothing,
@@ -52,12 +52,12 @@ impl SnapshotStore {
         Ok(Some(Snapshot { meta, snapshot: SnapshotHandle::Kept(file) }))
     }
 
-    /// The shard's number.
+    /// The shard id.
     pub(crate) fn group(&self) -> u32 {
         self.group
     }
 
-    /// Which snapshot is the newest.
+    /// The id of the newest snapshot.
     pub(super) fn newest(&self) -> Option<u128> {
         self.snapshots.latest(self.group).map(|latest| latest.id())
     }

@@ -1,4 +1,4 @@
-//! Who leads, and what is lost when a leader is: nothing.
+//! Tests elections, failover and leadership transfer, and that none of them loses a write.
 
 use std::time::{Duration, Instant};
 
@@ -163,7 +163,7 @@ async fn a_leader_without_followers_neither_reads_nor_writes() {
         cluster.kill(node).await;
     }
     until("the lease to end", || (!group.can_read()).then_some(())).await;
-    // It takes proposals until it steps down, and what becomes of those may never be known.
+    // The leader accepts proposals until it steps down, and their outcome may never be known.
     let (sender, mut outcomes) = tokio::sync::mpsc::unbounded_channel();
     until("writes to be refused", || {
         let sender = sender.clone();
@@ -185,10 +185,10 @@ async fn a_deposed_leader_is_never_read_from() {
         let groups: Vec<_> = (1..=3).map(|node| cluster.group(node, 1)).collect();
         let old = cluster.group(deposed, 1);
         cluster.isolate(deposed);
-        let lost = propose(&old, entry(99, b"lost from sight"));
+        let lost = propose(&old, entry(99, b"by the deposed leader"));
         let elected = async {
             until("another leader", || {
-                // The old one is asked after the new one: its lease can only have ended in the meantime.
+                // Check the old leader after the new one: its lease can only have expired in between.
                 let new = groups
                     .iter()
                     .find(|group| group.status().leader != Some(NodeId(deposed)) && group.can_read());
@@ -205,13 +205,13 @@ async fn a_deposed_leader_is_never_read_from() {
         assert!(propose(&new, entry(round, b"by the new one")).await.is_ok());
         assert!(!old.can_read());
         cluster.heal();
-        // The lost one may have got out before the node was cut off: then it counts.
+        // The proposal with the unknown outcome may have been replicated before the partition, and then it counts.
         let count = cluster.write(1, entry(round, b"healed")).await;
         cluster.converged(1, count).await;
     }
 }
 
-/// The vote before the vote: raft thesis, section 9.6.
+/// Pre-vote: Raft thesis, section 9.6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_cut_off_does_not_unseat_the_leader() {
     let mut cluster = Cluster::of_three([1]).await;
@@ -220,7 +220,7 @@ async fn a_node_that_was_cut_off_does_not_unseat_the_leader() {
     let term = cluster.group(leader, 1).status().term;
     let away = leader % 3 + 1;
     cluster.isolate(away);
-    // Time for several elections, none of which the others must hear of: they go on.
+    // Long enough for several election attempts, none of which may disturb the other nodes.
     let (start, mut count) = (Instant::now(), 1);
     while start.elapsed() < cluster.timing.election_max * 5 {
         count = cluster.write(1, entry(1, b"meanwhile")).await;
@@ -258,7 +258,7 @@ async fn a_node_that_moves_is_found_again() {
     cluster.write(1, entry(1, b"while away")).await;
     cluster.forget(follower);
     cluster.write(1, entry(2, b"unknown")).await;
-    // At another port.
+    // The node restarts on another port.
     cluster.start(follower).await;
     cluster.converged(1, 2).await;
 }

@@ -1,4 +1,4 @@
-//! Starts, stops and loses nodes.
+//! The test cluster: starts, stops, kills and partitions nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,12 +21,12 @@ use tokio::{
 
 use crate::ledger::{Ledger, State};
 
-/// What a node's directory holds.
+/// The subdirectories of a node's data directory.
 const PARTS: [&str; 2] = ["log", "snapshots"];
 
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The addresses that one node knows: tests change them, and cut a node off by taking them away.
+/// One node's address book. Tests partition a node by removing addresses.
 pub(crate) struct Book {
     addresses: Mutex<BTreeMap<NodeId, String>>,
     version: watch::Sender<u64>,
@@ -59,7 +59,7 @@ struct Node {
 pub(crate) struct Cluster {
     addresses: BTreeMap<NodeId, String>,
     books: BTreeMap<u64, Arc<Book>>,
-    /// Who is not known to whom.
+    /// Partitions: the first node of a pair has no address for the second.
     cut: BTreeSet<(u64, u64)>,
     nodes: BTreeMap<u64, Node>,
     directory: tempfile::TempDir,
@@ -68,14 +68,14 @@ pub(crate) struct Cluster {
     pub(crate) snapshot_log_bytes: u64,
     pub(crate) snapshot_bytes_per_second: u64,
     pub(crate) skipped: BTreeSet<(ShardId, u64)>,
-    /// Nodes that hear the others over a line of so many bytes a second, once they are started.
+    /// Nodes whose inbound bandwidth is limited to this many bytes per second, from their next start.
     pub(crate) slow: BTreeMap<u64, u32>,
-    /// For nodes that are started from now on.
+    /// How long a snapshot restore takes on nodes that are started from now on.
     pub(crate) restore_takes: Duration,
 }
 
 impl Cluster {
-    /// A cluster without nodes whose nodes hold `shards`.
+    /// A cluster with no nodes yet. Every node started later opens `shards`.
     pub(crate) fn new(shards: impl IntoIterator<Item = u32>) -> Self {
         Cluster {
             addresses: BTreeMap::new(),
@@ -93,7 +93,7 @@ impl Cluster {
         }
     }
 
-    /// Nodes 1, 2 and 3 with all shards started.
+    /// Nodes 1, 2 and 3 with all shards bootstrapped.
     pub(crate) async fn of_three(shards: impl IntoIterator<Item = u32>) -> Self {
         let mut cluster = Cluster::new(shards);
         cluster.start_three().await;
@@ -107,7 +107,7 @@ impl Cluster {
         self.bootstrap([1, 2, 3]).await;
     }
 
-    /// Starts every shard on one of its voters, each time another one.
+    /// Bootstraps every shard, rotating over the voters, and waits for the leaders.
     pub(crate) async fn bootstrap(&self, voters: impl IntoIterator<Item = u64>) {
         let voters: BTreeSet<NodeId> = voters.into_iter().map(NodeId).collect();
         for shard in &self.shards {
@@ -119,7 +119,7 @@ impl Cluster {
         }
     }
 
-    /// Where a node has its data.
+    /// A node's data directory.
     pub(crate) fn directory(&self, node: u64) -> PathBuf {
         self.directory.path().join(node.to_string())
     }
@@ -141,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// Makes these the voters of a shard, and waits until all of them have the whole log.
+    /// Changes the voters of a shard to these, once all of them have caught up.
     pub(crate) async fn change_voters(&self, shard: u32, voters: impl IntoIterator<Item = u64>) {
         let voters: BTreeSet<NodeId> = voters.into_iter().map(NodeId).collect();
         let group = self.group(self.leader(shard).await, shard);
@@ -169,7 +169,7 @@ impl Cluster {
         copy
     }
 
-    /// Puts a copy in the place of a node's directory.
+    /// Replaces a node's directory with a copy.
     pub(crate) fn restore(&self, node: u64, copy: &tempfile::TempDir) {
         for part in PARTS {
             std::fs::remove_dir_all(self.directory(node).join(part)).unwrap();
@@ -177,7 +177,7 @@ impl Cluster {
         }
     }
 
-    /// Lets nothing through between a node and the others.
+    /// Partitions a node from all others.
     pub(crate) fn isolate(&mut self, node: u64) {
         for other in (1..=9).filter(|other| *other != node) {
             self.cut.extend([(node, other), (other, node)]);
@@ -196,7 +196,7 @@ impl Cluster {
         self.spread_addresses();
     }
 
-    /// Starts a node, new or as it was left.
+    /// Starts a node, with its existing data if it has any.
     pub(crate) async fn start(&mut self, node: u64) {
         let (log, snapshots) = self.open(node);
         let new = || Arc::new(Book { addresses: Mutex::default(), version: watch::Sender::new(0) });
@@ -227,7 +227,7 @@ impl Cluster {
         self.nodes.insert(node, Node { host, log, server, ledgers });
     }
 
-    /// Stops a node without a word.
+    /// Stops a node without leadership transfers, like a crash.
     pub(crate) async fn kill(&mut self, node: u64) {
         let node = self.nodes.remove(&node).unwrap();
         node.server.abort();
@@ -235,7 +235,7 @@ impl Cluster {
         node.log.close().await.unwrap();
     }
 
-    /// Stops a node as an operator would.
+    /// Stops a node gracefully.
     pub(crate) async fn shut_down(&mut self, node: u64) {
         let node = self.nodes.remove(&node).unwrap();
         node.host.shutdown().await;
@@ -264,12 +264,12 @@ impl Cluster {
         self.nodes.keys().find(leads).copied()
     }
 
-    /// The node that leads a shard and can be read from.
+    /// Waits for a leader of the shard that can serve reads.
     pub(crate) async fn leader(&self, shard: u32) -> u64 {
         until("a leader", || self.leading(shard)).await
     }
 
-    /// Proposes until somebody has applied it; gives the ledger's count.
+    /// Proposes a payload, retrying until a leader has applied it. Returns the ledger's count.
     pub(crate) async fn write(&self, shard: u32, payload: Bytes) -> u64 {
         loop {
             let leader = self.leader(shard).await;
@@ -281,7 +281,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all running nodes have the same state of a shard, and gives it.
+    /// Waits until all running nodes have the same state of a shard with `count` writes, and returns it.
     pub(crate) async fn converged(&self, shard: u32, count: u64) -> State {
         until("equal replicas", || {
             let mut states = self.nodes.keys().map(|node| self.ledger(*node, shard).state());
@@ -292,7 +292,7 @@ impl Cluster {
     }
 }
 
-/// A line to `to` that carries so many bytes a second, and takes no more; gives its address.
+/// Starts a proxy to `to` that forwards `bytes_per_second` and applies backpressure. Returns its address.
 fn slow_line(to: String, bytes_per_second: u32) -> String {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(16 << 10).unwrap();
@@ -332,7 +332,7 @@ pub(crate) async fn propose(group: &Group, payload: Bytes) -> Result<Reply, Prop
     receiver.await.expect("an outcome is always reported")
 }
 
-/// Waits until `condition` gives something.
+/// Polls `condition` until it returns a value. Panics on timeout.
 pub(crate) async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {

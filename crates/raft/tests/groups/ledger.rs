@@ -29,13 +29,13 @@ pub(crate) struct Ledger {
     pub(crate) restores: AtomicBool,
 }
 
-/// The value of an entry that nobody waits for.
+/// The value of an entry whose sync may be delayed, because no client waits for it.
 pub(crate) const PATIENT: &[u8] = b"patient";
 
 /// The value of an entry that cannot be applied.
 pub(crate) const FATAL: &[u8] = b"fatal";
 
-/// A payload that belongs to a key.
+/// Builds the payload that sets `key` to `value`.
 pub(crate) fn entry(key: u64, value: &[u8]) -> Bytes {
     [&key.to_le_bytes()[..], value].concat().into()
 }

@@ -1,4 +1,5 @@
-//! Groups of three nodes in one process: real gRPC over loopback, real logs and snapshots in temporary directories.
+//! Integration tests of Raft groups with several nodes in one process: real gRPC over loopback, and real logs and
+//! snapshots in temporary directories.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 

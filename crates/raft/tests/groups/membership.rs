@@ -1,4 +1,4 @@
-//! Replicas come and go.
+//! Tests membership changes: adding, promoting and removing replicas.
 
 use meridian_raft::MembershipError;
 use meridian_topology::{NodeId, ShardId};

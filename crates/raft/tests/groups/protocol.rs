@@ -1,4 +1,4 @@
-//! What a node makes of messages that come from anywhere.
+//! Tests how a node handles hand-built Raft messages, including invalid ones.
 
 use bytes::Bytes;
 use meridian_proto::raft::{self as pb, raft_service_client::RaftServiceClient};
@@ -116,7 +116,7 @@ async fn a_replica_that_was_removed_and_came_back_elects_nobody_who_knows_less_t
     }
     let known = cluster.group(1, 1).status();
     cluster.host(1).close(ShardId(1), true).await.unwrap();
-    // What it voted since then does not make it forget.
+    // Votes cast since the removal do not erase the tombstone's position.
     for (term, index, granted) in
         [(7, known.last_index - 1, false), (8, known.last_index, true), (9, known.last_index - 1, false)]
     {
@@ -173,7 +173,7 @@ async fn a_stream_that_makes_no_sense_is_ended() {
     );
     let mut answers = client.replicate(requests).await.unwrap().into_inner();
     let answers = answers.message().await.unwrap().unwrap().answers;
-    // A request that cannot be read is the affair of its shard only.
+    // An unreadable request fails only its own shard, not the stream.
     assert_eq!(answers.len(), 2);
     assert!(answers.iter().all(|answer| answer.status() == pb::AppendStatus::Unavailable));
     assert_eq!(cluster.group(1, 1).status().last_index, 0);

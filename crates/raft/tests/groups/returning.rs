@@ -1,4 +1,4 @@
-//! Nodes that come back: to a group that has gone on without them, with an older disk, with other times.
+//! Tests nodes that come back: after removal from their group, with a rolled-back disk, or with different timeouts.
 
 use std::time::Duration;
 
@@ -13,13 +13,14 @@ use crate::{
     ledger::{FATAL, entry},
 };
 
-/// Waits until the replica could have elected itself several times.
+/// Waits until the replica has skipped several elections.
 async fn held_back(replica: &Group) {
     let before = replica.status().held_back;
     until("the replica to be held back", || (replica.status().held_back > before + 3).then_some(())).await;
 }
 
-/// Node 1 founded the shard, has left it, and hears of it again: as yet only the first entry, by which it votes alone.
+/// Node 1 bootstrapped the shard, was removed, and rejoins. So far it has only the first entry, in which it is the
+/// sole voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that_the_log_begins_with() {
     let mut cluster = Cluster::new([1]);
@@ -62,7 +63,7 @@ async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that
     let answer = answers.message().await.unwrap().unwrap().answers.remove(0);
     assert_eq!(answer.status(), pb::AppendStatus::Ok);
     until("the old list of voters", || (returned.status().voters == [NodeId(1)].into()).then_some(())).await;
-    // It would elect itself at once, and after a restart too.
+    // Without the tombstone it would elect itself at once, and after a restart too.
     held_back(&returned).await;
     assert_eq!((returned.status().role, returned.can_read()), (Role::Follower, false));
     cluster.kill(1).await;
@@ -70,7 +71,7 @@ async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that
     let returned = cluster.group(1, 1);
     held_back(&returned).await;
     assert_eq!((returned.status().role, returned.can_read()), (Role::Follower, false));
-    // Once it has caught up with the others it is as good as they are.
+    // Once it has caught up, it is a normal voter again.
     cluster.heal();
     cluster.change_voters(1, [1, 2, 3]).await;
     let count = cluster.write(1, entry(3, b"together")).await;
@@ -78,7 +79,7 @@ async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that
     assert_eq!((count, cluster.converged(1, 3).await.count), (3, 3));
 }
 
-/// A machine that was set back to a copy of its disk has forgotten what it had confirmed since.
+/// A machine restored from a copy of its disk has lost the entries that it acknowledged since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_an_older_disk_elects_nobody_and_is_built_anew() {
     let mut cluster = Cluster::of_three([1, 2]).await;
@@ -91,7 +92,7 @@ async fn a_node_with_an_older_disk_elects_nobody_and_is_built_anew() {
         cluster.write(1, entry(count, b"confirmed later")).await;
     }
     cluster.converged(1, 20).await;
-    // Both others have to know what node 3 has, not only the one that leads.
+    // Both other nodes must know node 3's durable position, not only the leader.
     let confirmed = cluster.host(3).durable(NodeId(3));
     until("the others to know what node 3 has", || {
         (1..=2).all(|node| cluster.host(node).durable(NodeId(3)) >= confirmed).then_some(())
@@ -99,17 +100,17 @@ async fn a_node_with_an_older_disk_elects_nobody_and_is_built_anew() {
     .await;
     cluster.kill(3).await;
     cluster.restore(3, &copy);
-    // Only one of those is left that have the writes: the restored node must not help another to lead without them.
+    // The restored node lacks the later writes, and must not help to elect a leader without them.
     cluster.start(3).await;
     let restored = cluster.group(3, 1);
     until("the loss to be noticed", || restored.status().forgetful.then_some(())).await;
-    // It may have stood before it was told; nobody votes for it.
+    // It may have started an election before it detected the rollback, but gets no votes.
     assert_ne!(restored.status().role, Role::Leader);
     cluster.kill(3).await;
     cluster.start(3).await;
     assert!(cluster.group(3, 1).status().forgetful, "over a restart too");
     let count = cluster.write(1, entry(21, b"without it")).await;
-    // Voted out, removed and placed again, it starts from nothing.
+    // After it is removed from the group and added again, it starts empty.
     for shard in [1, 2] {
         cluster.change_voters(shard, [1, 2]).await;
         cluster.host(3).close(ShardId(shard), true).await.unwrap();
@@ -123,7 +124,7 @@ async fn a_node_with_an_older_disk_elects_nobody_and_is_built_anew() {
     cluster.converged(1, count + 1).await;
 }
 
-/// The leader counts on the lease that it asked for, whatever the followers would grant by their own settings.
+/// Followers grant the lease that the leader requests, regardless of their own settings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_other_times_grant_the_lease_that_the_leader_counts_on() {
     let mut cluster = Cluster::new([1]);
@@ -141,7 +142,7 @@ async fn nodes_with_other_times_grant_the_lease_that_the_leader_counts_on() {
         .await;
     }
     if cluster.leader(1).await != leader {
-        // A slow machine has elected somebody else: nothing can be learned from this run, and nothing is wrong.
+        // On a slow machine another leader may have been elected: the run is inconclusive, not a failure.
         return;
     }
     let old = cluster.group(leader, 1);
@@ -155,7 +156,7 @@ async fn nodes_with_other_times_grant_the_lease_that_the_leader_counts_on() {
     .await;
 }
 
-/// A bug in a command would end all replicas at the same entry, and again after every start.
+/// A bug in a command would stop all replicas at the same entry, and again after every restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_cannot_be_applied_ends_the_replicas_until_it_is_skipped() {
     let mut cluster = Cluster::of_three([1]).await;
@@ -165,7 +166,8 @@ async fn an_entry_that_cannot_be_applied_ends_the_replicas_until_it_is_skipped()
     assert_eq!(propose(&leader, entry(2, FATAL)).await.err(), Some(ProposeError::Unknown));
     assert!(!leader.can_read(), "half an entry is not to be read");
     for node in 1..=3 {
-        let why = tokio::time::timeout(WAIT_TIMEOUT, cluster.group(node, 1).stopped()).await.unwrap().unwrap();
+        let why =
+            tokio::time::timeout(WAIT_TIMEOUT, cluster.group(node, 1).stopped()).await.unwrap().unwrap();
         assert!(why.contains(&format!("entry {index} cannot be applied: no ledger can apply this")), "{why}");
         assert_eq!(cluster.group(node, 1).status().role, Role::Stopped);
     }
@@ -192,7 +194,7 @@ async fn snapshots_of_a_removed_replica_do_not_outlive_it() {
     until("a snapshot", || (group.status().snapshot > 0).then_some(())).await;
     let last = group.status();
     cluster.kill(1).await;
-    // What a removal writes first.
+    // Write only the first record of a removal.
     let (log, snapshots) = cluster.open(1);
     let tombstone = pb::SavedVote {
         term: last.term,
@@ -216,7 +218,7 @@ async fn snapshots_of_a_removed_replica_do_not_outlive_it() {
     assert_eq!(cluster.open(1).1.groups(), [0_u32; 0]);
 }
 
-/// Node 9 has bootstrapped the shard, got the votes of the others, and was lost before it had sent an entry.
+/// Node 9 bootstrapped the shard, won the votes of the others, and failed before it sent an entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_of_a_lost_first_candidate_elect_another_leader() {
     let mut cluster = Cluster::new([1]);
@@ -259,7 +261,7 @@ async fn a_survivor_that_missed_elections_goes_on_in_a_later_term() {
         cluster.kill(node).await;
     }
     let (log, _) = cluster.open(1);
-    meridian_raft::go_on_alone(&log, ShardId(1), NodeId(1), 500, None).await.unwrap();
+    meridian_raft::force_single_voter(&log, ShardId(1), NodeId(1), 500, None).await.unwrap();
     log.close().await.unwrap();
     drop(log);
     cluster.start(1).await;

@@ -1,4 +1,4 @@
-//! Logs stay short, and who is too far behind gets a snapshot.
+//! Tests log compaction, and catching up lagging replicas from snapshots.
 
 use std::{
     sync::atomic::Ordering,
@@ -116,7 +116,7 @@ async fn a_new_replica_that_has_a_snapshot_restores_until_it_says_otherwise() {
     assert_eq!(*cluster.ledger(NEW.0, 1).restored.lock(), 1);
 }
 
-/// Of two voters that are left, one restores a snapshot. The other needs its vote.
+/// One of the two remaining voters is restoring a snapshot, and the other needs its vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_restores_a_snapshot_votes_and_does_not_lead() {
     const RESTORE: Duration = Duration::from_secs(6);

@@ -1,4 +1,4 @@
-//! How far away nodes are, and which replicas are left alone for a while.
+//! Tracks round-trip times to nodes, and the replicas that follower reads skip during a cooldown.
 
 use std::{
     collections::BTreeMap,
@@ -10,25 +10,25 @@ use meridian_rt::clock::Instant;
 use meridian_topology::{NodeId, ShardId};
 use parking_lot::Mutex;
 
-/// Distances are measured again after so long, while somebody reads.
+/// A round-trip time older than this is measured again at the next follower read.
 const DISTANCE_TTL: Duration = Duration::from_secs(10);
-/// Whoever does not answer for so long cannot be reached.
+/// A node that does not respond to a probe within this time counts as unreachable.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The round-trip time to each node, and the end of each replica's cooldown.
 #[derive(Debug, Default)]
 pub(crate) struct Distances {
     nodes: Mutex<BTreeMap<NodeId, Distance>>,
     resting: Mutex<BTreeMap<(NodeId, ShardId), Instant>>,
-    /// Whether there is any of them.
+    /// Whether `resting` has entries, so that reads usually need not lock it.
     any_rests: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Distance {
-    /// When it was measured, or that was begun.
+    /// When the last measurement started.
     at: Instant,
-    /// `None`: it has not answered.
+    /// `None` if the node has not responded.
     round_trip: Option<Duration>,
 }
 
@@ -38,7 +38,8 @@ impl Distances {
         self.nodes.lock().get(&node)?.round_trip
     }
 
-    /// Whether the distance to one of the nodes is to be measured. Whoever is told so has to do it.
+    /// Whether the round-trip time to any of the nodes is missing or stale. On `true` they are all marked as fresh, so
+    /// the caller must measure them.
     pub(super) fn are_old(&self, nodes: &[NodeId]) -> bool {
         let (now, mut known) = (Instant::now(), self.nodes.lock());
         let is_old = |node: &NodeId| known.get(node).is_none_or(|distance| now > distance.at + DISTANCE_TTL);
@@ -51,24 +52,24 @@ impl Distances {
         true
     }
 
-    /// A node has answered after so long, or not.
+    /// Records a measurement; `None` if the node did not respond.
     pub(super) fn measured(&self, node: NodeId, round_trip: Option<Duration>) {
         let mut known = self.nodes.lock();
         let distance = known.entry(node).or_insert(Distance { at: Instant::now(), round_trip: None });
         distance.round_trip = match (distance.round_trip, round_trip) {
-            // One answer that was held up says little.
+            // Smooth increases: one delayed response says little.
             (Some(before), Some(now)) if now > before => Some((before * 3 + now) / 4),
             (_, now) => now,
         };
     }
 
-    /// Leaves a replica alone for a while.
+    /// Starts a cooldown of `pause` for a replica.
     pub(super) fn rest(&self, node: NodeId, shard: ShardId, pause: Duration) {
         self.resting.lock().insert((node, shard), Instant::now() + pause);
         self.any_rests.store(true, Ordering::Release);
     }
 
-    /// Whether a replica is left alone.
+    /// Whether a replica is in its cooldown.
     pub(super) fn rests(&self, node: NodeId, shard: ShardId) -> bool {
         if !self.any_rests.load(Ordering::Acquire) {
             return false;

@@ -1,9 +1,9 @@
-//! Blocked clients: asks the leader for the late replies to their commands.
+//! Polls the leader for the late replies to blocked commands, such as BLPOP.
 //!
-//! A question is asked again of every new leader. Questions have tickets of their own; an answer to an earlier one is
-//! ignored. What has arrived, or is wanted no more, is told to the shard after a second, or at once when a client has gone.
-//! As long as somebody waits, the shard is told something now and then: a link that has nothing else to send would not
-//! notice that another node leads.
+//! Pending polls are resent to every new leader. Each send has its own ticket, and responses to older tickets are
+//! ignored. Replies that have arrived or are no longer needed are acknowledged to the shard after a second, or at once
+//! when a client has disconnected. While any client is blocked, the link also sends a periodic keepalive: an otherwise
+//! idle link would not notice a leader change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,34 +15,35 @@ use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
 use super::{Link, LinkState, LinkTarget, Part, WaitFor, Waiter};
-use crate::local::{Outcome, OutcomeSink, BatchTicket};
+use crate::local::{BatchTicket, Outcome, OutcomeSink};
 
-/// Marks the tickets of questions.
+/// The bit that marks the tickets of polls.
 pub(super) const TICKET: u64 = 1 << 62;
-/// How often a link with questions sends something.
+/// How often a link with pending polls sends a keepalive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
-/// The shard is told however long it has no leader, before anything that is sent later.
+/// Timeout of an acknowledgement. It is long, so that the acknowledgement survives a period without a leader and still
+/// precedes later commands.
 const ACK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// How long the shard may not know that a reply has arrived.
+/// How long the acknowledgement of a reply may be delayed.
 const ACK_DELAY: Duration = Duration::from_secs(1);
-/// Or until so many have.
+/// Acknowledgements are sent without that delay once this many have accumulated.
 const ACK_BATCH_MAX: usize = 256;
-/// First byte of the reply to a command whose client waits.
+/// The first byte of a reply which says that the command has blocked.
 const PARKED: u8 = 0;
 
 /// Session and sequence of a command.
 type CommandOrigin = (u64, u64);
 
-/// What became of a command that had to wait.
+/// The outcome of a command that has blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BlockedReply {
-    /// The reply.
+    /// The command's reply.
     Reply(Bytes),
-    /// The shard has lost sight of it without serving it: it may be sent again.
+    /// The shard no longer knows the blocked command and has not served it, so it is safe to resend.
     Lost,
 }
 
-/// A question that has no answer yet.
+/// An unanswered poll for a late reply.
 #[derive(Debug)]
 struct PendingPoll {
     ticket: u64,
@@ -55,10 +56,11 @@ pub(super) struct BlockedPolls {
     asked: BTreeMap<CommandOrigin, PendingPoll>,
     tickets: BTreeMap<u64, CommandOrigin>,
     next: u64,
-    /// Late replies that have arrived, or are wanted no more.
+    /// Blocked commands still to be acknowledged: their replies have arrived or are no longer needed.
     done: Vec<CommandOrigin>,
     acked_at: Instant,
-    /// Somebody waits in the shard whose client has gone: what is pushed next would be for nobody.
+    /// Acknowledge without delay: the shard has a blocked command whose client has gone, and an element served to it
+    /// would be lost.
     hurries: bool,
 }
 
@@ -74,7 +76,8 @@ impl BlockedPolls {
         }
     }
 
-    /// A reply came after its client had got an error. If it says that the client waits: it does not.
+    /// Handles a reply that arrived after its client had gone or had received an error. If the command has blocked,
+    /// schedules its cancellation.
     pub(super) fn came_too_late(&mut self, replies: &[u8]) {
         if let Some(rest) = replies.get(4..).and_then(|reply| reply.strip_prefix(&[PARKED]))
             && let Some((session, rest)) = rest.get(1..).and_then(|rest| rest.split_first_chunk())
@@ -101,12 +104,12 @@ impl BlockedPolls {
         Some(asked.sender)
     }
 
-    /// The client that waits under a command; 0 if none does.
+    /// The client that is blocked on a command; 0 for none.
     pub(super) fn client(&self, session: u64, sequence: u64) -> u64 {
         self.asked.get(&(session, sequence)).map_or(0, |asked| asked.client)
     }
 
-    /// The record that tells the shard, if it is time.
+    /// The record with the pending acknowledgements, if it or a keepalive is due.
     fn due(&mut self, now: Instant, at_once: bool) -> Option<Bytes> {
         let since = now.saturating_duration_since(self.acked_at);
         let due = at_once
@@ -124,7 +127,7 @@ impl BlockedPolls {
     }
 }
 
-/// The record of a command that tells which replies have arrived.
+/// Encodes the command that acknowledges late replies.
 fn record(done: &[u8]) -> Vec<u8> {
     let head = wire::Head { command: EngineCommand::RenewWaiters, protocol: Protocol::Resp2, db_index: 0 };
     let mut record = Vec::new();
@@ -132,12 +135,13 @@ fn record(done: &[u8]) -> Vec<u8> {
     record
 }
 
-/// So many commands that do nothing.
+/// Encodes `count` no-op commands.
 pub(super) fn nothing(count: u32) -> Bytes {
     record(&[]).repeat(count as usize).into()
 }
 
-/// A question for a late reply. Dropped before it is answered, it tells the shard that nobody waits any more.
+/// A poll for the late reply to a blocked command. Dropping it before the reply arrives cancels the command on the
+/// shard.
 #[derive(Debug)]
 pub struct BlockedReplyFuture {
     link: Arc<Link>,
@@ -147,7 +151,7 @@ pub struct BlockedReplyFuture {
 }
 
 impl BlockedReplyFuture {
-    /// Waits for the reply. Once it is here the shard may forget it.
+    /// Waits for the reply, and then schedules its acknowledgement so that the shard can discard it.
     pub async fn reply(&mut self) -> BlockedReply {
         let late = (&mut self.answer).await.unwrap_or(BlockedReply::Lost);
         self.over = true;
@@ -157,7 +161,7 @@ impl BlockedReplyFuture {
         late
     }
 
-    /// Nobody waits any more, and the shard knows: it was told by a command.
+    /// Ends the poll without notifying the shard, because a command has already unblocked the client there.
     pub fn settled(mut self) {
         self.over = true;
         drop(self.link.state.lock().waiting.remove(self.origin));
@@ -180,14 +184,14 @@ impl Drop for BlockedReplyFuture {
 }
 
 impl Link {
-    /// Asks for the late reply to a command whose client waits.
+    /// Starts a poll for the late reply to a blocked command.
     pub fn await_reply(self: &Arc<Self>, client: u64, session: u64, sequence: u64) -> BlockedReplyFuture {
         let origin = (session, sequence);
         let (sender, answer) = oneshot::channel();
         {
             let mut state = self.state.lock();
             if state.waiting.asked.is_empty() {
-                // It was entered just now, and need not be renewed for a while.
+                // The shard has just registered the blocked client, so no keepalive is needed for a while.
                 state.waiting.acked_at = Instant::now();
             }
             state.waiting.asked.insert(origin, PendingPoll { ticket: 0, client, sender });
@@ -196,7 +200,7 @@ impl Link {
         BlockedReplyFuture { link: Arc::clone(self), origin, answer, over: false }
     }
 
-    /// Asks a new leader everything that has no answer.
+    /// Resends all pending polls to a new leader.
     pub(super) fn ask_again(&self, state: &mut LinkState) {
         let origins: Vec<CommandOrigin> = state.waiting.asked.keys().copied().collect();
         for origin in origins {
@@ -235,14 +239,14 @@ impl Link {
         }
     }
 
-    /// Takes the answer to a question.
+    /// Handles the response to a poll.
     pub(super) fn settle_waiting(&self, state: &mut LinkState, ticket: u64, outcome: Outcome) {
         let Some(origin) = state.waiting.tickets.get(&ticket).copied() else { return };
         let late = match outcome {
             Outcome::Done(reply) => BlockedReply::Reply(reply),
             Outcome::WaiterUnknown | Outcome::Malformed | Outcome::Overtaken => BlockedReply::Lost,
             Outcome::NotLeader(hint) => return self.search(state, hint),
-            // Nothing is asked of a database.
+            // A poll names no database, so a redirect is unexpected here.
             Outcome::Moved(_)
             | Outcome::Unknown
             | Outcome::Gap
@@ -253,12 +257,12 @@ impl Link {
             }
         };
         if let Some(sender) = state.waiting.remove(origin) {
-            // Whoever asked may have gone away.
+            // The receiver may have been dropped.
             drop(sender.send(late));
         }
     }
 
-    /// Tells the shard which replies have arrived, if it is time.
+    /// Sends the pending acknowledgements or a keepalive, if due.
     pub(super) fn send_acks_if_due(&self, now: Instant) {
         let record = self.state.lock().waiting.due(now, false);
         self.tell(record);
@@ -280,7 +284,7 @@ impl Link {
     }
 }
 
-/// Nobody waits for the answer.
+/// A waiter that discards the replies and only logs errors.
 #[derive(Debug)]
 struct DiscardReply;
 
@@ -289,7 +293,7 @@ impl WaitFor for DiscardReply {
 
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         if let Err(error) = result {
-            tracing::debug!(error = %error.text(), "a shard was not told who waits");
+            tracing::debug!(error = %error.text(), "failed to send acknowledgements of blocked commands to a shard");
         }
     }
 }

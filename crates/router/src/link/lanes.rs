@@ -1,12 +1,14 @@
-//! Keeps the order of each client although the shard may defer commands.
+//! Preserves the command order of each client although the shard may defer commands.
 //!
-//! A shard defers the end of a part when a budget is used up, and with it all later writes of that client. Three rules keep
-//! the client's order:
+//! A shard defers the end of a part when a budget is exhausted, and with it all later writes of that client. Each
+//! client has a *lane*, in which three rules preserve its order:
 //!
-//! - A write is held until the client's earlier reads are answered: a read that is sent again must not see it.
-//! - The answer to a read counts only after the answers to all earlier parts: it may have passed a deferred write.
-//! - After a deferral the link takes back all parts of the client, and one task sends them in slices ([`super::slices`]).
-//!   The deferred part holds back the watermark until then, so the shard executes nothing behind it.
+//! - A write is held until the client's earlier reads are answered: a read that is resent must not see it.
+//! - The reply to a read is accepted only after all earlier parts are answered: the read may have overtaken a deferred
+//!   write.
+//! - After a deferral the link takes back all parts of the client, and one task resends them in slices
+//!   ([`super::slices`]). Until then the deferred part holds back the watermark, so the shard executes none of the
+//!   client's later writes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,26 +19,27 @@ use smallvec::SmallVec;
 
 use super::{CompletedParts, Link, LinkState, Part, QueuedPart, slices};
 
-/// Longer replies to reads are dropped, and read again later, while their client has no room for them.
+/// Replies to reads that exceed this many bytes are dropped while their client applies backpressure. The reads are
+/// repeated later.
 const LARGE_REPLIES: usize = 64 << 10;
 
-/// The clients that have parts under way.
+/// The lanes of the clients that have parts in flight.
 #[derive(Default)]
 pub(super) struct Lanes {
     by_client: BTreeMap<u64, Lane>,
-    /// Clients whose parked answers or held parts may go on.
+    /// Clients whose parked replies or held parts may be able to proceed.
     stirred: Vec<u64>,
 }
 
 #[derive(Default)]
 struct Lane {
-    /// Tickets of its unresolved items, in order.
+    /// The tickets of the client's unresolved items, in order.
     open: SmallVec<[u64; 4]>,
-    /// How many of them are reads outside the log.
+    /// How many of those items are reads that bypass the log.
     reads: usize,
-    /// Parts that wait for their turn.
+    /// Parts not queued yet, because they must wait for earlier ones.
     held: VecDeque<Part>,
-    /// Held parts time out no earlier than this: the shard has answered the client meanwhile.
+    /// Held parts time out no earlier than this. It is extended whenever the shard answers the client.
     deadline: Option<Instant>,
     mode: LaneMode,
 }
@@ -45,9 +48,9 @@ struct Lane {
 enum LaneMode {
     #[default]
     Flowing,
-    /// Its first item was deferred; the answers to its other writes are awaited.
+    /// The lane's first item was deferred, and the replies to its other writes are outstanding.
     Stalled,
-    /// A task sends its parts.
+    /// A task sends the lane's parts in slices.
     Sliced,
 }
 
@@ -77,7 +80,7 @@ impl QueuedPart {
         self.client != 0 && !self.is_slice
     }
 
-    /// Whether the rest of it, or all, has to be sent again.
+    /// Whether some or all of the item's commands have to be resent.
     fn is_unfinished(&self, replies: &[u8]) -> bool {
         let has_room = || self.waiter.as_ref().is_none_or(|waiter| waiter.target.has_room(waiter.part));
         deferred::find(replies).is_some() || !self.logged && replies.len() > LARGE_REPLIES && !has_room()
@@ -114,12 +117,12 @@ impl LinkState {
         }
     }
 
-    /// Has [`Link::advance`] look at a client.
+    /// Schedules a client for the next [`Link::advance`].
     pub(super) fn stir(&mut self, client: u64) {
         self.lanes.stirred.push(client);
     }
 
-    /// Answers the held parts that have run out of time.
+    /// Fails the held parts whose deadline has passed.
     pub(super) fn expire_held(&mut self, now: Instant, answers: &mut CompletedParts) {
         for (client, lane) in &mut self.lanes.by_client {
             if lane.mode == LaneMode::Sliced || lane.deadline.is_some_and(|deadline| deadline > now) {
@@ -137,7 +140,8 @@ impl LinkState {
         self.lanes.by_client.get_mut(&client)?.held.pop_front()
     }
 
-    /// Ends the slicing. `rest` goes first; `deadline` is given if the shard has answered lately.
+    /// Ends the slicing. `rest` is sent first. `deadline` extends the timeout of held parts, and is given if the shard
+    /// has answered recently.
     pub(super) fn resume(&mut self, client: u64, rest: Option<Part>, deadline: Option<Instant>) {
         let Some(lane) = self.lanes.by_client.get_mut(&client) else { return };
         rest.into_iter().for_each(|rest| lane.held.push_front(rest));
@@ -149,7 +153,8 @@ impl LinkState {
         usize::try_from(ticket - self.first_ticket).expect("an open item is in the queue")
     }
 
-    /// Hands out the parked answers at the front of a lane. Returns the index of a deferred item that stops them.
+    /// Delivers the parked replies at the front of a lane. Returns the index of the deferred item at which it stopped,
+    /// if any.
     fn unpark(&mut self, client: u64, answers: &mut CompletedParts) -> Option<usize> {
         loop {
             let index = self.index_of_ticket(*self.lanes.by_client.get(&client)?.open.first()?);
@@ -202,7 +207,7 @@ impl LinkState {
 }
 
 impl Link {
-    /// Hands out the replies to an item, or parks them until its turn.
+    /// Delivers the replies to an item, or parks them until the client's earlier items are answered.
     pub(super) fn take_replies(
         &self,
         state: &mut LinkState,
@@ -224,7 +229,7 @@ impl Link {
         state.resolve(index, Ok(replies), answers);
     }
 
-    /// Lets the clients go on whose items have been answered. Ends every change of the state.
+    /// Advances the lanes whose items have been answered. Must be called at the end of every state change.
     pub(super) fn advance(&self, state: &mut LinkState, answers: &mut CompletedParts) {
         while let Some(client) = state.lanes.stirred.pop() {
             let deferred = state.unpark(client, answers);

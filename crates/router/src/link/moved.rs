@@ -1,24 +1,24 @@
-//! Parts that the shard sends away because slots of their database have moved.
+//! Forwards parts that the shard has redirected because slots of their database have migrated.
 
 use meridian_topology::{ShardId, SlotOwner};
 
 use super::{Link, LinkState, Part};
 
 impl Link {
-    /// Whether this is the link's session, or was before.
+    /// Whether `session` is the link's current or previous session.
     pub(crate) fn has_session(&self, session: u64) -> bool {
         let state = self.state.lock();
         state.session == session || state.last_session == session
     }
 
-    /// Whether nothing waits for the shard.
+    /// Whether the link has no queued or held parts.
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.state.lock();
         state.items.is_empty() && state.lanes.is_empty()
     }
 
-    /// The shard has not executed an item, and never will: it goes where its slots are. The items of one client do so in the
-    /// order in which they were sent, so it waits for those before it that may still be answered here.
+    /// Marks an item as redirected: the shard has not executed it and never will. A client's items are forwarded in
+    /// their original order, so this one waits for earlier items that this shard may still answer.
     pub(super) fn send_away(&self, state: &mut LinkState, index: usize, place: SlotOwner) {
         let shard = if place.shard == ShardId::META { self.shard } else { place.shard };
         state.items[index].moved_to = Some(SlotOwner { shard, ..place });
@@ -26,13 +26,13 @@ impl Link {
         state.stir(state.items[index].client);
     }
 
-    /// Something is answered that was sent away.
+    /// Releases the bytes of a redirected part from the link's limit, once the part has been answered.
     pub(crate) fn has_returned(&self, bytes: usize) {
         self.state.lock().away -= bytes;
         self.room.notify_waiters();
     }
 
-    /// Sends on what a client has sent here, up to the first item that may still be answered.
+    /// Forwards a client's redirected items, up to the first item that this shard may still answer.
     pub(super) fn send_moved(&self, state: &mut LinkState, client: u64) {
         for index in 0..state.items.len() {
             let item = &state.items[index];
@@ -40,7 +40,7 @@ impl Link {
                 continue;
             }
             let Some(place) = item.moved_to else {
-                // Commands of no client are each for itself.
+                // Parts without a client are not ordered among each other.
                 if client == 0 { continue } else { return }
             };
             state.close(index);
@@ -54,7 +54,7 @@ impl Link {
         }
     }
 
-    /// The same for all clients.
+    /// Forwards the redirected items of all clients.
     pub(super) fn send_all_moved(&self, state: &mut LinkState) {
         if state.moved == 0 {
             return;

@@ -1,4 +1,4 @@
-//! The queue of a link: tickets, attempts, and the sequence numbers of its session.
+//! Maintains the queue of a link: tickets, attempts, and the sequence numbers of its session.
 
 use bytes::Bytes;
 use meridian_command::ReplyError;
@@ -32,14 +32,14 @@ impl LinkState {
         });
     }
 
-    /// Takes over how far the replica in this process has come, if it is the target.
+    /// Raises `index` to the applied index of the replica in this process, if that is the target.
     pub(super) fn note_index(&mut self) {
         if let Some((_, LinkTarget::Local(replica))) = &self.target {
             self.index = self.index.max(replica.index());
         }
     }
 
-    /// Gives an item its sequences if it has none and returns the ticket it travels under.
+    /// Assigns sequence numbers to a logged item that has none, and returns the item's wire ticket.
     pub(super) fn mark_sent(&mut self, index: usize) -> u64 {
         let item = &mut self.items[index];
         item.sends += 1;
@@ -50,7 +50,8 @@ impl LinkState {
         (self.attempt & ATTEMPT_MASK) << TICKET_BITS | ((self.first_ticket + index as u64) & TICKET_MASK)
     }
 
-    /// The item that an answer belongs to, unless it is of an earlier attempt or already resolved.
+    /// The index of the item that a response belongs to. `None` if the response is from an earlier attempt or the item
+    /// is resolved.
     pub(super) fn index_of(&self, wire_ticket: u64) -> Option<usize> {
         if wire_ticket >> TICKET_BITS != self.attempt & ATTEMPT_MASK {
             return None;
@@ -72,8 +73,9 @@ impl LinkState {
         }
     }
 
-    /// Answers a write that no node can read, and has commands that do nothing take its sequences: without them the shard
-    /// would take none of the next. `false`: it has none, or that is what was refused.
+    /// Fails a write that the leader cannot decode, and replaces it by no-op commands with the same sequence numbers:
+    /// a gap would make the shard reject all later writes. Returns `false` if the item has no sequence numbers, or if
+    /// the no-ops themselves were rejected.
     pub(super) fn fill_gap(&mut self, index: usize, answers: &mut CompletedParts) -> bool {
         let item = &mut self.items[index];
         let nothing = blocked::nothing(item.count);
@@ -87,7 +89,7 @@ impl LinkState {
         true
     }
 
-    /// Session, sequence and watermark that an item travels with.
+    /// The session, sequence number and watermark to send with an item.
     pub(super) fn place(&self, item: &QueuedPart) -> (u64, u64, u64) {
         match (item.logged, item.before) {
             (true, _) => (self.session, item.first_sequence, self.watermark),
@@ -96,12 +98,12 @@ impl LinkState {
         }
     }
 
-    /// Whether the shard may have forgotten the session.
+    /// Whether the session has been idle for so long that the shard may have expired it.
     pub(super) fn session_is_old(&self) -> bool {
         Moment::now().longest_since(&self.session_seen) > SESSION_IDLE_TIMEOUT
     }
 
-    /// Takes a new session. Sequences of the old one would mean other commands in it.
+    /// Starts a new session. Items lose their sequence numbers, which would denote other commands in the new session.
     pub(super) fn begin_session(&mut self) {
         self.last_session = std::mem::replace(&mut self.session, new_session());
         self.session_seen = Moment::now();
@@ -110,7 +112,7 @@ impl LinkState {
         self.items.iter_mut().for_each(|item| item.first_sequence = 0);
     }
 
-    /// Everything without an answer will be sent again, under a new attempt.
+    /// Starts a new attempt, in which all unanswered items are resent.
     pub(super) fn restart(&mut self) {
         self.attempt += 1;
         self.sent = 0;
@@ -129,13 +131,14 @@ impl LinkState {
         }
     }
 
-    /// Whether an item was sent in an earlier attempt, which may have got through.
+    /// Whether an item was sent in an earlier attempt, which may have reached the shard.
     pub(super) fn was_sent_before(&self, index: usize) -> bool {
         self.items[index].sends > u32::from(index < self.sent)
     }
 
-    /// The leader takes no writes: those from `index` on are not applied, unless an earlier attempt has got through.
-    /// Their sequences are gone with the session, so the shard executes none of them later either.
+    /// Fails all pending writes because the leader's disk is full. Those from `index` on are reported as not applied,
+    /// unless an earlier attempt may have reached the shard. The session is replaced, so the shard executes none of
+    /// them later either.
     pub(super) fn give_up_writes(&mut self, index: usize, answers: &mut CompletedParts) {
         for at in 0..self.items.len() {
             if self.items[at].resolved || !self.items[at].logged {
@@ -149,8 +152,9 @@ impl LinkState {
         self.restart();
     }
 
-    /// The shard has forgotten the session, or may have: starts another. `refused` is the first item that it has told so of.
-    /// Parts that were sent before that, or in an earlier attempt, may have been executed: a large reply may still be on its way.
+    /// Starts a new session because the shard has expired the old one, or may have. `refused` is the first item that
+    /// the shard has rejected. Writes sent before it, or in an earlier attempt, fail with an unknown outcome: they may
+    /// have been executed, with a large reply still in flight.
     pub(super) fn renew_session(&mut self, refused: usize, answers: &mut CompletedParts) {
         for index in 0..self.items.len() {
             let item = &self.items[index];

@@ -1,7 +1,7 @@
 //! Sends the parts of one client in slices, after the shard has deferred some of its commands.
 //!
-//! One slice is under way at a time, and only while the client has room for replies. So a long pipeline is slowed and never
-//! refused, and its replies take bounded memory.
+//! One slice is in flight at a time, and only while the client can accept replies. So a long pipeline is throttled
+//! instead of rejected, and its replies take bounded memory.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,21 +15,22 @@ use meridian_rt::Backoff;
 use super::{CompletedParts, Link, Part, hand_out};
 use crate::call::CallWaiter;
 
-/// Pause after a slice of which nothing was executed: first, and at most.
+/// Initial and maximum backoff after a slice of which no command was executed.
 const BACKOFF_FIRST: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
-/// The end of a part.
+/// The result of sending one part in slices.
 enum SliceOutcome {
-    /// Its waiter has all replies. Tells whether the shard has deferred some commands.
+    /// The waiter has received all replies. `was_deferred` is set if the shard deferred any of the commands.
     Answered { was_deferred: bool },
-    /// Its waiter has an error for the rest.
+    /// The waiter has received an error for the remaining commands.
     Failed,
-    /// The slots of this rest have moved.
+    /// The slots of the remaining commands have migrated.
     Moved(Part),
 }
 
-/// Sends the client's held parts until one of them passes whole. `replies` is the answer that the first one has already.
+/// Sends the client's held parts until one of them completes without a deferral. `replies` is the response that the
+/// first part has already received.
 pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes>) {
     let (rest, has_failed) = loop {
         let Some(part) = link.state.lock().next_held(client) else { break (None, false) };
@@ -53,7 +54,7 @@ async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> SliceOu
     let (mut window, mut was_deferred) = (part.count, first.is_some());
     let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
     let target = Arc::clone(&part.waiter.target);
-    // Replies to a read for which there was no room are dropped.
+    // Drop the replies to a read if the client cannot accept them now. The read is repeated.
     let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
     loop {
         let replies = match answer.take() {
@@ -86,14 +87,16 @@ async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> SliceOu
     }
 }
 
-/// Sends the first `count` commands once their client has room. No replies: the shard has sent them away.
+/// Sends the first `count` commands once their client can accept replies. An empty result means that the shard has
+/// redirected them.
 async fn send_slice(link: &Link, part: &mut Part, count: u32) -> Result<Bytes, ReplyError> {
     let target = Arc::clone(&part.waiter.target);
     Arc::clone(&target).room(part.waiter.part).await;
     if target.is_wanted() {
         part.deadline = link.finder.deadline();
     } else if !part.logged || part.deadline <= meridian_rt::clock::Instant::now() {
-        // The writes of a client that has gone are executed until their deadline, like those that were never deferred.
+        // The writes of a disconnected client are still sent until their deadline, like writes that were never
+        // deferred.
         return Err(ReplyError::NOT_APPLIED_NO_LEADER);
     }
     let (waiter, replies) = CallWaiter::new();
@@ -109,14 +112,14 @@ async fn send_slice(link: &Link, part: &mut Part, count: u32) -> Result<Bytes, R
     replies.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN))
 }
 
-/// Collects the first replies of a part for a waiter that needs all of them at once.
+/// Buffers the early replies of a deferred part, for a waiter that needs all replies at once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CollectedReplies {
     replies: Vec<u8>,
 }
 
 impl CollectedReplies {
-    /// From this many bytes on the rest of the part is given up.
+    /// Once this many bytes are buffered, the rest of the part is abandoned.
     const BYTES_MAX: usize = 256 << 20;
 
     pub(crate) fn push(&mut self, replies: &[u8]) {
@@ -127,7 +130,8 @@ impl CollectedReplies {
         self.replies.len() >= Self::BYTES_MAX
     }
 
-    /// The result of the whole part. An error of its rest says nothing about the commands before.
+    /// Returns the result of the whole part. If the rest failed after earlier commands were executed, the error
+    /// becomes "outcome unknown".
     pub(crate) fn finish(mut self, rest: Result<Bytes, ReplyError>) -> Result<Bytes, ReplyError> {
         if self.replies.is_empty() {
             return rest;

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 use super::{ClientCaches, LeaderReport, Link, LinkTarget, Part, SESSION_IDLE_TIMEOUT, WaitFor, Waiter};
 use crate::{
     limits::PART_BYTES,
-    local::{Batch, Outcome, LocalReadReply, Replica},
+    local::{Batch, LocalReadReply, Outcome, Replica},
     router::LeaderFinder,
 };
 
-/// A replica that keeps what it is given until the test decides.
+/// A replica that holds submitted batches until the test completes them.
 #[derive(Debug, Default)]
 struct Fake {
     queued: Mutex<Vec<Batch>>,
@@ -129,7 +129,7 @@ impl World {
         self.link.submit(Part { client, logged, count, ..self.part(part) });
     }
 
-    /// A read that needs a place in the log.
+    /// Submits a read that needs a position in the log.
     fn submit_placed(&self, part: usize) {
         self.link.submit(Part { logged: false, placed: true, ..self.part(part) });
     }
@@ -201,7 +201,7 @@ async fn what_was_refused_is_sent_again_with_its_sequences() {
     assert_eq!(*world.searches.0.lock(), [Some(NodeId(2))]);
     world.lead();
     assert_eq!(world.fake.sequences(), [(1, 1), (2, 1)]);
-    // The second answer of the first attempt comes late: the same command is under way again.
+    // A late response from the first attempt is ignored: the same command is in flight again.
     done(first.into_iter().nth(1).expect("two were sent"));
     assert_eq!(world.client.answers(), []);
     world.fake.take().into_iter().for_each(done);
@@ -213,7 +213,7 @@ async fn a_part_that_no_entry_has_room_for_is_refused_and_the_next_one_is_not() 
     let world = world();
     world.lead();
     let part = |commands| Part { commands, ..world.part(0) };
-    // Nobody looks at the bytes, so the system never has to provide them.
+    // The bytes are never read, so the operating system never has to allocate their pages.
     world.link.submit(part(Bytes::from(vec![0; PART_BYTES + 1])));
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::TOO_LARGE))]);
     assert!(ReplyError::TOO_LARGE.is_not_applied());
@@ -263,12 +263,12 @@ async fn a_forgotten_session_is_replaced_and_nothing_is_executed_twice() {
     let again = world.fake.take().remove(0);
     assert_ne!(again.session, session);
     assert_eq!(again.first_sequence, 1);
-    // Once more: now it may have been executed under the second session.
+    // Expired again: this time the write may have been executed under the second session.
     again.ticket.sink.complete(again.ticket.number, Outcome::SessionExpired);
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::OUTCOME_UNKNOWN))]);
 }
 
-/// Large replies travel in pieces, and others pass them by.
+/// Large replies are sent in pieces, so a later response can overtake them.
 #[tokio::test]
 async fn what_was_sent_before_the_session_was_forgotten_is_not_sent_again() {
     let world = world();
@@ -312,7 +312,7 @@ async fn a_full_disk_is_told_and_the_next_writes_begin_anew() {
     assert_eq!(batch.first_sequence, 1, "no sequence is missing in the session");
     done(batch);
     assert_eq!(world.client.answers().len(), 1);
-    // What was sent before may have been executed by somebody else.
+    // A write from an earlier attempt may have been executed by the previous leader.
     world.submit(3, true, 1);
     world.fake.take();
     *world.fake.refuses.lock() = Some(Outcome::DiskFull);
@@ -331,14 +331,14 @@ async fn a_write_that_no_node_can_read_leaves_no_gap() {
     let (ticket, late) = (sent.remove(1).ticket, sent.remove(1).ticket);
     ticket.sink.complete(ticket.number, Outcome::Malformed);
     assert_eq!(world.client.answers(), [(1, Err(ReplyError::INTERNAL_MALFORMED))]);
-    // The shard may have refused the last one by now, as the one before was missing.
+    // The shard may have rejected the last write by now, because the one before it was missing.
     late.sink.complete(late.number, Outcome::Gap);
     assert_eq!(world.fake.sequences(), [(1, 1), (2, 2), (4, 1)]);
     let again = world.fake.take();
     assert!(meridian_command::wire::Records::new(&again[1].commands).all(|record| record.is_ok()));
     again.into_iter().for_each(done);
     assert_eq!(world.client.answers().len(), 2);
-    // Even a node that cannot read what takes its place ends the matter.
+    // There is no endless retry if the node cannot decode the replacing no-ops either.
     *world.fake.refuses.lock() = Some(Outcome::Malformed);
     world.submit(3, true, 1);
     assert_eq!(world.client.answers(), [(3, Err(ReplyError::INTERNAL_MALFORMED))]);
@@ -519,7 +519,7 @@ async fn a_full_disk_says_nothing_of_what_was_sent_before() {
     world.lead();
     world.submit(0, true, 1);
     world.submit(1, true, 1);
-    // The first leader may have applied both; the next refuses the first that it gets.
+    // The first leader may have applied both writes; the next one rejects the first that it gets.
     *world.fake.refuses.lock() = Some(Outcome::DiskFull);
     world.lead();
     world.submit(2, true, 1);
@@ -552,19 +552,19 @@ async fn a_read_with_a_place_in_the_log_keeps_it_whoever_leads() {
     let place = |batch: &Batch| (batch.session, batch.first_sequence, batch.watermark);
     let first = world.fake.take();
     let session = first[0].session;
-    // It is not answered at once, though it could be, and nothing that follows has its condition yet.
+    // The read is queued although it could be served at once. Its condition is the next unused sequence number.
     assert_eq!(
         first.iter().map(place).collect::<Vec<_>>(),
         [(session, 1, 0), (0, 4, session), (session, 4, 0)]
     );
-    // Another client's write behind it may be executed by now, and is no reason to refuse it.
+    // Another client's later write may have been executed by now, which is no reason to reject the read.
     world.lead();
     let again = world.fake.take();
     assert_eq!(
         again.iter().map(place).collect::<Vec<_>>(),
         [(session, 1, 0), (0, 5, session), (session, 4, 0)]
     );
-    // One of the same client waits for its answer.
+    // A write of the same client waits for the read's reply.
     world.submit(3, true, 1);
     assert_eq!(world.fake.sequences(), []);
     again.into_iter().for_each(done);
@@ -572,7 +572,7 @@ async fn a_read_with_a_place_in_the_log_keeps_it_whoever_leads() {
     assert_eq!(world.client.answers().len(), 4);
 }
 
-/// What a shard has sent away leaves in the order of each client, behind whatever may still be answered here.
+/// Redirected parts are forwarded in each client's order, after the parts that this shard may still answer.
 #[tokio::test]
 async fn parts_whose_database_has_moved_keep_their_order() {
     let world = world();
@@ -586,7 +586,7 @@ async fn parts_whose_database_has_moved_keep_their_order() {
     let last = batches.split_off(1);
     last.into_iter().for_each(away);
     assert_eq!(*world.searches.1.lock(), [(2, place)], "the first of the other client has no answer yet");
-    // Another leader is not asked again about what was sent away.
+    // Redirected parts are not resent to a new leader.
     world.lead();
     assert_eq!(world.fake.sequences(), [(1, 1)]);
     world.fake.take().into_iter().for_each(done);

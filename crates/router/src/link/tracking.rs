@@ -1,8 +1,8 @@
-//! Which keys of the shard change, for the clients of this process that cache them.
+//! Subscribes to the key changes of a shard, for client-side caching (`CLIENT TRACKING`).
 //!
-//! While anybody wants to know, the leader is asked to tell before anything else is sent to it, so a key that is read
-//! there changes unnoticed only if the leader is lost. Whenever that happens, and again when there is a new one, whoever
-//! caches is told that everything may have changed.
+//! While tracking is on, the link subscribes at a leader before it sends anything else there. So a change to a key
+//! that was read there can be missed only if the leader is lost. In that case, and again when a new leader is found,
+//! all cached keys of the shard are invalidated.
 
 use std::{fmt, sync::Arc};
 
@@ -13,26 +13,27 @@ use tokio::sync::watch;
 use super::{LeaderReport, Link, LinkState, LinkTarget, blocked};
 use crate::local::{Outcome, TouchedKeys, Tracker};
 
-/// Marks the tickets of this module, besides [`blocked::TICKET`].
+/// The bit that marks tracking tickets, together with [`blocked::TICKET`].
 pub(super) const TICKET: u64 = 1 << 61;
 
-/// The clients of this process that cache keys. Called with locks of links held: must not call the router.
+/// Receives invalidations for the clients of this process that cache keys. Called with link locks held, so it must not
+/// call the router.
 pub trait ClientCaches: Send + Sync + fmt::Debug {
-    /// What the commands of an entry did, before they are answered. `clients` are those of this process whose commands
-    /// they were, 0 for others.
+    /// Reports the keys that the commands of a log entry touched, before the commands are answered. `clients` has, for
+    /// each command, the client of this process that sent it, or 0.
     fn touched(&self, shard: ShardId, clients: &[u64], touched: &[TouchedKeys]);
 
-    /// Any key of the shard may have changed.
+    /// Reports that any key of the shard may have changed.
     fn lost(&self, shard: ShardId);
 }
 
 #[derive(Debug)]
 pub(super) struct LinkTracking {
     wanted: bool,
-    /// The leader has been asked, under this ticket; 0 if it has not.
+    /// The ticket of the current subscription; 0 for none.
     asked: u64,
     next: u64,
-    /// The leader in this process that tells.
+    /// The tracker registered with the local replica, if this process leads the shard.
     here: Option<Arc<dyn Tracker>>,
     begun: watch::Sender<bool>,
 }
@@ -51,7 +52,7 @@ impl LinkTracking {
     }
 }
 
-/// Hears of the changes of a leader in this process.
+/// Forwards the key changes of a leader in this process to the link.
 struct LocalInvalidations {
     link: std::sync::Weak<Link>,
     ticket: u64,
@@ -59,7 +60,7 @@ struct LocalInvalidations {
 
 impl fmt::Debug for LocalInvalidations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hears").field("ticket", &self.ticket).finish_non_exhaustive()
+        f.debug_struct("LocalInvalidations").field("ticket", &self.ticket).finish_non_exhaustive()
     }
 }
 
@@ -78,7 +79,7 @@ impl Tracker for LocalInvalidations {
 }
 
 impl Link {
-    /// Whether the leader is to tell which keys change.
+    /// Turns the subscription to key changes on or off.
     pub(crate) fn track(&self, wanted: bool) {
         let mut state = self.state.lock();
         if state.tracking.wanted == wanted {
@@ -91,14 +92,14 @@ impl Link {
         self.begin_tracking(&mut state);
     }
 
-    /// Returns once the leader tells which keys change.
+    /// Returns once the leader has confirmed the subscription to key changes.
     pub(crate) async fn tracked(&self) {
         let mut begun = self.state.lock().tracking.begun.subscribe();
         // The sender lives as long as the link.
         drop(begun.wait_for(|begun| *begun).await);
     }
 
-    /// Asks the leader to tell, if anybody wants to know.
+    /// Subscribes to key changes at the leader, if tracking is on.
     pub(super) fn begin_tracking(&self, state: &mut LinkState) {
         if !state.tracking.wanted {
             return;
@@ -125,14 +126,14 @@ impl Link {
         }
     }
 
-    /// The target that tells is given up: what was cached may be old.
+    /// Called when the target is dropped: if there was a subscription, ends it and invalidates the cached keys.
     pub(super) fn give_up_tracking(&self, state: &mut LinkState) {
         if state.tracking.asked != 0 {
             self.end_tracking(state);
         }
     }
 
-    /// There is another target: what was cached may be old.
+    /// Called when the target changes: ends the subscription and invalidates the cached keys, which may be stale.
     pub(super) fn end_tracking(&self, state: &mut LinkState) {
         if !state.tracking.wanted {
             return;
@@ -143,14 +144,14 @@ impl Link {
         }
     }
 
-    /// Wants to hear no more from the target. The ticket is no longer good.
+    /// Unsubscribes from the target and invalidates the subscription's ticket.
     fn stop_tracking(&self, state: &mut LinkState) {
         state.tracking.begun.send_replace(false);
         let ticket = std::mem::replace(&mut state.tracking.asked, 0);
         let here = state.tracking.here.take();
         match (&state.target, here) {
             (Some((_, LinkTarget::Local(replica))), Some(here)) => replica.untrack(&here),
-            // A stream that is broken ends it too.
+            // The send may fail: a broken stream ends the subscription too.
             (Some((_, LinkTarget::Remote(peer))), _) if ticket != 0 => {
                 peer.send(self.asking(ticket, TrackingAsked::End));
             }
@@ -162,7 +163,7 @@ impl Link {
         ExecRequest { ticket, shard: self.shard.0, tracking: asked.into(), ..ExecRequest::default() }
     }
 
-    /// Takes the answer to the question whether the leader tells, or that it tells no more.
+    /// Handles the leader's confirmation of the subscription, or its notice that the subscription has ended.
     pub(super) fn settle_tracking(&self, state: &mut LinkState, ticket: u64, outcome: Outcome) {
         if ticket != state.tracking.asked || !state.tracking.wanted {
             return;
@@ -176,7 +177,7 @@ impl Link {
         }
     }
 
-    /// Hears what the commands of an entry did.
+    /// Passes the keys that the commands of a log entry touched on to the caches.
     pub(crate) fn touched(&self, touched: &[TouchedKeys]) {
         let clients: Vec<u64> = {
             let state = self.state.lock();
@@ -192,7 +193,7 @@ impl Link {
 }
 
 impl LinkState {
-    /// The client of this process whose command that is, if it is under way; otherwise 0.
+    /// The client of this process that sent a command, if the command is in flight or blocked; otherwise 0.
     fn client_of(&self, session: u64, sequence: u64) -> u64 {
         let waits = self.waiting.client(session, sequence);
         if waits != 0 || session != self.session {

@@ -1,4 +1,5 @@
-//! What leaves next on a stream: small requests join one message, large ones travel in pieces, so that others pass them by.
+//! Schedules the requests of a stream: small ones are batched into one message, and large ones are sent in pieces so
+//! that others can overtake them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,27 +7,27 @@ use meridian_proto::exec::ExecRequest;
 
 use crate::limits::{ENTRY_ROOM, PIECE_BYTES};
 
-/// A message holds no more bytes of commands than this, or a single request.
+/// A message holds at most this many bytes of commands, unless it is a single request.
 const MESSAGE_CLOSED_AT: usize = ENTRY_ROOM;
-/// Or so many requests.
+/// A message holds at most this many whole requests.
 const MESSAGE_REQUESTS: usize = 1024;
 
-/// Requests on their way to one node.
+/// Requests that are waiting to be sent to one node.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingRequests {
-    /// In the order in which they were given.
+    /// Requests in the order of submission.
     waiting: VecDeque<ExecRequest>,
-    /// What is left of large ones, at most one of a shard. A piece of each leaves in turn.
+    /// The unsent remainders of large requests, at most one per shard. Their pieces are sent round-robin.
     large: VecDeque<ExecRequest>,
-    /// What must not overtake the large request of its shard.
+    /// By shard, the requests that must not overtake its large request.
     behind: BTreeMap<u32, BlockedRequests>,
 }
 
-/// Requests that wait until the large one of their shard has left.
+/// Requests that wait until the large request of their shard has been sent.
 #[derive(Debug, Default)]
 struct BlockedRequests {
     requests: VecDeque<ExecRequest>,
-    /// Some of them are reads.
+    /// At least one of the requests is a read.
     reads: bool,
 }
 
@@ -44,7 +45,8 @@ impl OutgoingRequests {
         self.waiting.len() < MESSAGE_REQUESTS
     }
 
-    /// The next message; empty only if nothing is left. `cuts` says whether the node can put pieces together.
+    /// Builds the next message, which is empty only if no request is left. `cuts` says whether the node can reassemble
+    /// pieces.
     pub(super) fn message(&mut self, cuts: bool) -> Vec<ExecRequest> {
         let mut message = Vec::with_capacity(self.waiting.len().min(MESSAGE_REQUESTS));
         let mut bytes = 0;
@@ -62,7 +64,7 @@ impl OutgoingRequests {
         message
     }
 
-    /// The next request that travels whole, and need not wait for a large one.
+    /// Takes the next request that is sent in one piece and need not wait for a large one.
     fn next_whole(&mut self, cuts: bool) -> Option<ExecRequest> {
         loop {
             let request = self.waiting.pop_front()?;
@@ -72,7 +74,7 @@ impl OutgoingRequests {
                 let overtakes =
                     !is_cut && may_overtake(&request, &self.large[at], self.behind.get(&request.shard));
                 if request.attempt > self.large[at].attempt {
-                    // Nobody waits for answers to the earlier attempt.
+                    // Responses to the earlier attempt would be ignored, so drop its requests.
                     self.large.remove(at);
                     self.behind.remove(&request.shard);
                 } else if !overtakes {
@@ -106,9 +108,10 @@ impl OutgoingRequests {
     }
 }
 
-/// Whether a request may be executed before an earlier, large one of its shard. A read that must see a write is logged
-/// behind it, or has its place in the session's order, which `first_sequence` tells; so other reads may pass writes. Nothing
-/// passes a read, be it the large request or one that waits behind it: its client may have sent both.
+/// Whether a request may be executed before an earlier, large request of its shard. A read that must see a write is
+/// either logged after it or has a position in the session's order (`first_sequence`), so other reads may overtake
+/// writes. No command overtakes a read, whether that is the large request or waits behind it: the same client may have
+/// sent both.
 fn may_overtake(request: &ExecRequest, large: &ExecRequest, behind: Option<&BlockedRequests>) -> bool {
     let has_no_place = request.session == 0 && request.first_sequence == 0;
     let passes_a_read = large.session == 0 || behind.is_some_and(|behind| behind.reads);
@@ -137,7 +140,7 @@ mod tests {
         outgoing
     }
 
-    /// Tickets of the messages until nothing is left, and whether more of the request follows.
+    /// Drains all messages. Returns the ticket of each request in them, and whether more pieces of it follow.
     fn messages(outgoing: &mut OutgoingRequests, cuts: bool) -> Vec<Vec<(u64, bool)>> {
         let next = || (!outgoing.is_empty()).then(|| outgoing.message(cuts));
         let short = |message: Vec<ExecRequest>| {

@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 use super::*;
 use crate::limits::PIECE_BYTES;
 
-/// A node that reads nothing until it is told to, and answers everything with its length.
+/// A node that reads no requests until `reads` is set, and answers each request with its length.
 struct Node {
     reads: watch::Receiver<bool>,
 }
@@ -151,7 +151,7 @@ async fn a_node_that_reads_late_gets_every_small_request() {
     let mut world = world(Format::NEWEST).await;
     for ticket in 0..REQUESTS {
         assert!(world.peer.send(request(ticket, 1, 1)));
-        // Each in a message of its own.
+        // Yield, so that each request gets its own message.
         tokio::task::yield_now().await;
     }
     world.reads.send(true).unwrap();

@@ -1,8 +1,7 @@
-//! What this process' subscribers want and which names it answers to, told to the hubs of all nodes.
+//! Registers this process's subscriptions and query names with the hubs of all nodes, and receives their messages.
 //!
-//! A stream to a node is opened when there is the first name, and opened again when it breaks. A message on a
-//! channel reaches a subscriber for certain if it is published after [`HubClient::known`] has returned, at a node that
-//! can be reached.
+//! The streams to the nodes are opened with the first registration, and reopened when they break. A subscriber is
+//! guaranteed to get a message if it is published at a reachable node after [`Follower::known`] has returned.
 
 use std::{
     collections::BTreeMap,
@@ -22,23 +21,23 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::Streaming;
 
-use super::{QueryHandler, Deliver, Hub, Message, InFlightPublish, RECEIPT_TIMEOUT, ChannelSpace};
+use super::{ChannelSpace, Deliver, Hub, InFlightPublish, Message, QueryHandler, RECEIPT_TIMEOUT};
 use crate::{Router, limits::MESSAGE_BYTES};
 
-/// How long a subscriber waits at most until the nodes know what it wants.
+/// The longest time that a subscriber waits for the nodes to confirm its subscription.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before it is opened again: first, and at most.
+/// Initial and maximum backoff before a stream is reopened.
 const RECONNECT_BACKOFF_FIRST: Duration = Duration::from_millis(10);
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// This process's client of the pub/sub hubs of all nodes: it subscribes, publishes and queries other processes.
 #[derive(Debug)]
 pub struct HubClient {
     pub(super) router: Arc<Router>,
     here: Arc<dyn Deliver>,
-    /// Who answers for the clients of this process.
+    /// The handler of queries about this process's clients.
     answers: OnceLock<Weak<dyn QueryHandler>>,
     pub(super) hub: Option<Arc<Hub>>,
     wanted: Mutex<LocalInterests>,
@@ -47,7 +46,7 @@ pub struct HubClient {
 #[derive(Debug, Default)]
 struct LocalInterests {
     version: u64,
-    /// How many subscribers want a name.
+    /// The number of local subscribers per channel, pattern or query name.
     names: BTreeMap<(DatabaseId, WireSpace, Bytes), usize>,
     streams: BTreeMap<NodeId, HubConnection>,
     follows_map: bool,
@@ -56,14 +55,15 @@ struct LocalInterests {
 /// The stream to one node.
 #[derive(Debug)]
 struct HubConnection {
-    /// None while there is no stream.
+    /// `None` while the stream is not open.
     sender: Option<mpsc::UnboundedSender<Interests>>,
-    /// The newest version that the node has in force; `None` while it cannot be reached.
+    /// The latest version of the subscriptions that the node has confirmed; `None` while it is unreachable.
     known: watch::Sender<Option<u64>>,
 }
 
 impl HubClient {
-    /// Follows the nodes for the subscribers `here`. Where this process is a node its own hub needs no stream.
+    /// Creates the hub client for the subscribers `here`. If this process is a node, its own hub is attached directly,
+    /// without a stream.
     pub fn new(router: Arc<Router>, here: Arc<dyn Deliver>) -> Arc<HubClient> {
         let hub = router.hub();
         if let Some(hub) = &hub {
@@ -72,8 +72,8 @@ impl HubClient {
         Arc::new(HubClient { router, here, answers: OnceLock::new(), hub, wanted: Mutex::default() })
     }
 
-    /// Lets this process answer questions about its clients, under the names given to [`HubClient::answer_to`]. Counts
-    /// once.
+    /// Sets the handler of queries about this process's clients, which arrive under the names given to
+    /// [`Follower::answer_to`]. Only the first call has an effect.
     pub fn attach(&self, answers: Weak<dyn QueryHandler>) {
         if let Some(hub) = &self.hub {
             hub.attach_answers(Weak::clone(&answers));
@@ -82,7 +82,7 @@ impl HubClient {
         drop(self.answers.set(answers));
     }
 
-    /// This process answers to a name from now on.
+    /// Registers a name under which this process can be queried.
     pub fn answer_to(self: &Arc<HubClient>, name: &Bytes) {
         if let Some(hub) = &self.hub {
             hub.answer_to(name);
@@ -90,7 +90,7 @@ impl HubClient {
         self.want_in(DatabaseId::DEFAULT, WireSpace::Processes, name, true);
     }
 
-    /// One subscriber more (or one less) of a database wants a name.
+    /// Adds one subscriber to a channel or pattern of a database, or removes one if `more` is false.
     pub fn want(self: &Arc<HubClient>, database: DatabaseId, space: ChannelSpace, name: &Bytes, more: bool) {
         self.want_in(database, space.to_wire(), name, more);
     }
@@ -116,12 +116,12 @@ impl HubClient {
         for stream in wanted.streams.values() {
             let Some(sender) = &stream.sender else { continue };
             let change = interest(database, space, name, more);
-            // A stream that has just broken is opened again with all that is wanted.
+            // The send may fail: a broken stream is reopened with the full set of subscriptions.
             drop(sender.send(Interests { changes: vec![change], version, receipts: Vec::new() }));
         }
     }
 
-    /// Returns when every node that can be reached knows all that is wanted now.
+    /// Returns once every reachable node has confirmed the current subscriptions, or after a timeout.
     pub fn known(&self) -> impl Future<Output = ()> + Send + 'static {
         let wanted = self.wanted.lock();
         let version = wanted.version;
@@ -129,7 +129,7 @@ impl HubClient {
         async move {
             let all = async {
                 for mut known in nodes {
-                    // A stream that ends is one that cannot be reached.
+                    // A stream that has been removed counts as unreachable.
                     drop(known.wait_for(|known| known.is_none_or(|known| known >= version)).await);
                 }
             };
@@ -137,7 +137,7 @@ impl HubClient {
         }
     }
 
-    /// Hands a message to all that want it; `publisher` is a client of this process.
+    /// Publishes a message to all subscribers in the cluster. `publisher` is a client of this process.
     pub fn publish(self: &Arc<HubClient>, message: Message, publisher: u64) -> SubscriberCount {
         match &self.hub {
             Some(hub) => SubscriberCount::Here(hub.publish(&message, publisher)),
@@ -146,7 +146,12 @@ impl HubClient {
     }
 
     /// Counts the subscribers of a channel.
-    pub fn census(self: &Arc<HubClient>, database: DatabaseId, space: ChannelSpace, channel: Bytes) -> SubscriberCount {
+    pub fn census(
+        self: &Arc<HubClient>,
+        database: DatabaseId,
+        space: ChannelSpace,
+        channel: Bytes,
+    ) -> SubscriberCount {
         match &self.hub {
             Some(hub) => SubscriberCount::Here(hub.census(database, space, &channel)),
             None => SubscriberCount::There(
@@ -156,7 +161,7 @@ impl HubClient {
         }
     }
 
-    /// All names that users of a database want, each once.
+    /// All channels or patterns in a namespace that have subscribers in a database, without duplicates.
     pub async fn names(&self, database: DatabaseId, space: ChannelSpace) -> Vec<Bytes> {
         if let Some(hub) = &self.hub {
             return hub.names(database, space).into_iter().collect();
@@ -178,7 +183,8 @@ impl HubClient {
         self.router.map().nodes.keys().copied().collect()
     }
 
-    /// Publishes at the first node that takes it: the same one as long as it can be reached, which keeps the order.
+    /// Publishes at the first node that accepts the message. That is the same node for as long as it is reachable,
+    /// which preserves the order of messages.
     async fn publish_there(&self, message: WireMessage) -> u64 {
         for node in self.nodes() {
             let Some(channel) = self.router.channel(node) else { continue };
@@ -187,9 +193,9 @@ impl HubClient {
             match tokio::time::timeout(RECEIPT_TIMEOUT * 2, asked).await {
                 Ok(Ok(answer)) => return answer.into_inner().count,
                 Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
-                    tracing::debug!(%node, %status, "not published there");
+                    tracing::debug!(%node, %status, "failed to publish at this node");
                 }
-                // It may have been handed to some: again would be twice.
+                // Some subscribers may have received the message, so a retry could deliver it twice.
                 Ok(Err(_)) | Err(_) => return 0,
             }
         }
@@ -209,8 +215,8 @@ impl HubClient {
         }
     }
 
-    /// Makes the sender of a stream that is about to be opened, with all that is wanted in front; `None` if the node is
-    /// gone from the map.
+    /// Creates the channel for a stream that is about to be opened, with all current subscriptions as its first
+    /// message. `None` if the node has left the map.
     fn begin(
         &self,
         node: NodeId,
@@ -260,7 +266,8 @@ impl HubClient {
         send_receipts(sender, receipts);
     }
 
-    /// Answers a question: at once, or over the stream when the answer is there.
+    /// Answers a query about a client. Returns the receipt if the answer is ready at once; otherwise sends it over the
+    /// stream later.
     fn answer(&self, question: WireMessage, sender: &mpsc::UnboundedSender<Interests>) -> Option<Receipt> {
         let ticket = question.ticket;
         let receipt = move |answer| Receipt { ticket, count: 0, answer };
@@ -279,22 +286,22 @@ impl HubClient {
 
 fn send_receipts(sender: &mpsc::UnboundedSender<Interests>, receipts: Vec<Receipt>) {
     if !receipts.is_empty() {
-        // When the stream is gone nobody waits for them any more.
+        // The send may fail: once the stream is gone, the hub no longer waits for the receipts.
         drop(sender.send(Interests { changes: Vec::new(), version: 0, receipts }));
     }
 }
 
-/// How many subscribers got a message or are there.
+/// A pending count: the receivers of a message, or the subscribers of a channel.
 #[derive(Debug)]
 pub enum SubscriberCount {
-    /// Taken by the hub of this process.
+    /// The hub of this process has accepted the request.
     Here(InFlightPublish),
-    /// To be taken by the hub of another.
+    /// The request has yet to be sent to the hub of another node.
     There(Arc<HubClient>, WireMessage),
 }
 
 impl SubscriberCount {
-    /// The number, if it is known at once.
+    /// The count, if it is known without waiting.
     pub fn now(&self) -> Option<u64> {
         match self {
             SubscriberCount::Here(publishing) => publishing.known(),
@@ -302,7 +309,7 @@ impl SubscriberCount {
         }
     }
 
-    /// The number.
+    /// Waits for the count.
     pub async fn count(self) -> u64 {
         match self {
             SubscriberCount::Here(publishing) => publishing.count().await,
@@ -353,8 +360,8 @@ async fn keep_open(hub_client: Weak<HubClient>, node: NodeId) {
                     backoff.reset();
                     receive(&hub_client, node, &sender, response.into_inner()).await;
                 }
-                Ok(Err(status)) => tracing::debug!(%node, %status, "messages: stream not opened"),
-                Err(_) => tracing::debug!(%node, "messages: stream not opened in time"),
+                Ok(Err(status)) => tracing::debug!(%node, %status, "failed to open the pub/sub stream"),
+                Err(_) => tracing::debug!(%node, "timed out opening the pub/sub stream"),
             }
         }
         let Some(held) = hub_client.upgrade() else { return };
@@ -378,14 +385,14 @@ async fn receive(
             }
             Ok(None) => return,
             Err(status) => {
-                tracing::debug!(%node, %status, "messages: stream broke");
+                tracing::debug!(%node, %status, "the pub/sub stream broke");
                 return;
             }
         }
     }
 }
 
-/// What goes up a stream.
+/// Turns the queue of subscription changes and receipts into a request stream.
 fn gathered(
     receiver: mpsc::UnboundedReceiver<Interests>,
 ) -> impl futures_util::Stream<Item = Interests> + Send {

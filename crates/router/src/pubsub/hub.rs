@@ -1,4 +1,5 @@
-//! Where messages are published and questions asked: a node's index of which processes want what.
+//! Implements a node's pub/sub hub: indexes the subscriptions of all processes, and forwards messages and queries to
+//! them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -17,22 +18,24 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{QueryHandler, InFlightQuery, Deliver, Message, RECEIPT_TIMEOUT, ChannelSpace};
+use super::{ChannelSpace, Deliver, InFlightQuery, Message, QueryHandler, RECEIPT_TIMEOUT};
 
-/// A follower for which so many bytes wait is cut off: it is too slow, and must not grow this process.
+/// A process with more than this many bytes of unsent messages is disconnected, so that a slow consumer cannot exhaust
+/// this process's memory.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The number of this very process among the followers. It has no outlet.
+/// The id of this process among the hub's clients. It has no outlet.
 const LOCAL_CLIENT: u64 = 0;
 
-/// Hands messages to all that want them.
+/// Forwards published messages to all processes that have matching subscribers.
 #[derive(Debug, Default)]
 pub struct Hub {
-    /// The subscribers of this very process.
+    /// The subscribers of this process.
     here: OnceLock<Weak<dyn Deliver>>,
-    /// Who answers for the clients of this very process.
+    /// The handler of queries about this process's clients.
     answers: OnceLock<Weak<dyn QueryHandler>>,
     clients: Mutex<HubClients>,
-    /// How many names followers have subscribed to, to publish without the lock where there is none.
+    /// The number of channels and patterns that other processes subscribe to. While it is 0, publishing skips the
+    /// lock.
     subscribed: AtomicUsize,
     next_ticket: AtomicU64,
 }
@@ -41,13 +44,13 @@ pub struct Hub {
 struct HubClients {
     next: u64,
     all: BTreeMap<u64, Arc<ClientOutlet>>,
-    /// What followers want, by the database whose users want it.
+    /// The subscriptions of other processes, by database.
     wanted: HashMap<DatabaseId, ChannelIndex>,
-    /// Who answers to which name.
+    /// The processes registered under each query name.
     processes: HashMap<Bytes, BTreeSet<u64>>,
 }
 
-/// Names of channels, and the followers that want them.
+/// Maps channels and patterns to the processes that subscribe to them.
 #[derive(Debug, Default)]
 struct ChannelIndex {
     channels: HashMap<Bytes, BTreeSet<u64>>,
@@ -55,17 +58,17 @@ struct ChannelIndex {
     shard_channels: HashMap<Bytes, BTreeSet<u64>>,
 }
 
-/// The way to one follower.
+/// The outgoing message queue to one subscribed process.
 #[derive(Debug)]
 struct ClientOutlet {
     sender: mpsc::UnboundedSender<Messages>,
     waiting_bytes: AtomicUsize,
     receipts: Mutex<BTreeMap<u64, oneshot::Sender<Receipt>>>,
-    /// It has let somebody wait in vain, and has said nothing since.
+    /// The process has missed a receipt deadline and has sent nothing since.
     silent: AtomicBool,
 }
 
-/// A question to a follower: how many subscribers it has handed a message to, or how many there are.
+/// A pending receipt from a process, with the receivers of a message or the subscribers of a channel.
 #[derive(Debug)]
 struct CountQuery {
     to: Arc<ClientOutlet>,
@@ -73,7 +76,7 @@ struct CountQuery {
 }
 
 impl ClientOutlet {
-    /// Queues a message; `false` if the follower is gone or too slow.
+    /// Queues a message. Returns `false` if the process is disconnected or too slow.
     fn send(&self, message: WireMessage) -> bool {
         let bytes = message.channel.len() + message.payload.len();
         if self.waiting_bytes.fetch_add(bytes, Ordering::AcqRel) > WAITING_BYTES_MAX {
@@ -84,12 +87,12 @@ impl ClientOutlet {
 }
 
 impl Hub {
-    /// Nobody follows it yet.
+    /// Creates a hub without clients.
     pub fn new() -> Hub {
         Hub::default()
     }
 
-    /// Also hands messages to the subscribers of this process. Counts once.
+    /// Attaches the subscribers of this process. Only the first call has an effect.
     pub fn attach(&self, here: &Arc<dyn Deliver>) {
         // A process has one table of subscribers.
         drop(self.here.set(Arc::downgrade(here)));
@@ -99,7 +102,7 @@ impl Hub {
         self.here.get()?.upgrade()
     }
 
-    /// Hands a message to all that want it, without asking how many those are.
+    /// Publishes a message without counting its receivers.
     pub fn announce(&self, message: &Message) {
         if self.subscribed.load(Ordering::Acquire) > 0 {
             self.send(&mut self.clients.lock(), message, None);
@@ -109,7 +112,7 @@ impl Hub {
         }
     }
 
-    /// Hands a message to all that want it.
+    /// Publishes a message and starts counting its receivers.
     pub fn publish(&self, message: &Message, publisher: u64) -> InFlightPublish {
         let mut receipts = Vec::new();
         if self.subscribed.load(Ordering::Acquire) > 0 {
@@ -119,7 +122,7 @@ impl Hub {
         InFlightPublish { here, receipts }
     }
 
-    /// How many subscribers a channel has everywhere.
+    /// Starts counting the subscribers of a channel in all processes.
     pub fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &Bytes) -> InFlightPublish {
         let mut receipts = Vec::new();
         let clients = self.clients.lock();
@@ -134,7 +137,7 @@ impl Hub {
         InFlightPublish { here, receipts }
     }
 
-    /// All names that users of a database want, each once.
+    /// All channels or patterns in a namespace that have subscribers in a database.
     pub fn names(&self, database: DatabaseId, space: ChannelSpace) -> BTreeSet<Bytes> {
         let mut names: BTreeSet<Bytes> = match (self.clients.lock().wanted.get(&database), space) {
             (None, _) => BTreeSet::new(),
@@ -145,22 +148,22 @@ impl Hub {
         names
     }
 
-    /// Lets this process answer for its clients. Counts once.
+    /// Sets the handler of queries about this process's clients. Only the first call has an effect.
     pub(super) fn attach_answers(&self, answers: Weak<dyn QueryHandler>) {
         drop(self.answers.set(answers));
     }
 
-    /// This process answers to a name too.
+    /// Registers a name under which this process can be queried.
     pub(super) fn answer_to(&self, name: &Bytes) {
         self.clients.lock().processes.entry(name.clone()).or_default().insert(LOCAL_CLIENT);
     }
 
-    /// The names that processes answer to.
+    /// All names under which processes can be queried.
     pub fn processes(&self) -> Vec<Bytes> {
         self.clients.lock().processes.keys().cloned().collect()
     }
 
-    /// Asks the processes that answer to a name. Questions reach a process in the order in which they are asked.
+    /// Sends a query to the processes registered under a name. A process receives queries in the order of these calls.
     pub fn ask(&self, process: &Bytes, question: &Bytes) -> InFlightQuery {
         let mut asking = InFlightQuery::default();
         let mut slow = Vec::new();
@@ -195,7 +198,7 @@ impl Hub {
         asking
     }
 
-    /// Sends a message and returns where its receipt arrives; `None` if the follower is gone or too slow.
+    /// Sends a message that requires a receipt. `None` if the process is disconnected or too slow.
     fn send_counted(&self, outlet: &Arc<ClientOutlet>, message: WireMessage) -> Option<CountQuery> {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, receiver) = oneshot::channel();
@@ -226,7 +229,7 @@ impl Hub {
 
     fn cut_off(&self, clients: &mut HubClients, slow: Vec<u64>) {
         for id in slow {
-            tracing::info!(follower = id, "a process that is too slow with its messages is cut off");
+            tracing::info!(follower = id, "disconnected a process that consumes pub/sub messages too slowly");
             self.remove(clients, id);
         }
     }
@@ -236,7 +239,7 @@ impl Hub {
         self.subscribed.store(clients.subscribed(), Ordering::Release);
     }
 
-    /// Lets a process follow. Its messages come out of what this returns.
+    /// Connects a process to the hub. The returned handle yields the messages for it.
     pub fn follow(self: &Arc<Hub>) -> HubRegistration {
         let (sender, receiver) = mpsc::unbounded_channel();
         let outlet = Arc::new(ClientOutlet {
@@ -261,7 +264,7 @@ impl Hub {
         }
         self.subscribed.store(clients.subscribed(), Ordering::Release);
         if interests.version > 0 {
-            // Whoever has gone away needs no confirmation.
+            // The send may fail: a disconnected process needs no confirmation.
             drop(outlet.sender.send(Messages { messages: Vec::new(), version: interests.version }));
         }
         drop(clients);
@@ -277,7 +280,7 @@ impl Hub {
 }
 
 impl ChannelIndex {
-    /// The index of a space without patterns.
+    /// The index of channels or of shard channels. Patterns are not included.
     fn of(&self, space: ChannelSpace) -> &HashMap<Bytes, BTreeSet<u64>> {
         match space {
             ChannelSpace::ShardChannels => &self.shard_channels,
@@ -285,7 +288,7 @@ impl ChannelIndex {
         }
     }
 
-    /// How many there are.
+    /// The number of channels and patterns in the index.
     fn len(&self) -> usize {
         self.channels.len() + self.patterns.len() + self.shard_channels.len()
     }
@@ -295,7 +298,8 @@ impl ChannelIndex {
         if message.space == ChannelSpace::Channels {
             let mut steps = Steps::for_patterns(self.patterns.len());
             for (pattern, wanting) in &self.patterns {
-                // In doubt the process of the subscriber decides.
+                // If matching runs out of steps, forward the message anyway: the subscriber's process matches it
+                // again.
                 if !wanting.is_subset(&ids)
                     && (steps.glob(pattern, &message.channel, false) || steps.is_exhausted())
                 {
@@ -314,19 +318,19 @@ impl ChannelIndex {
     }
 }
 
-/// Takes a follower out. Whether any is left.
+/// Removes a process from a set, and returns whether any other is left.
 fn remains(ids: &mut BTreeSet<u64>, id: u64) -> bool {
     ids.remove(&id);
     !ids.is_empty()
 }
 
 impl HubClients {
-    /// How many names have subscribers.
+    /// The number of channels and patterns that have subscribers.
     fn subscribed(&self) -> usize {
         self.wanted.values().map(ChannelIndex::len).sum()
     }
 
-    /// Notes that a follower wants a name or no more; nothing for a space that this build does not know.
+    /// Adds or removes a subscription of a process. Ignores namespaces that this version does not know.
     fn want(&mut self, id: u64, change: Interest) {
         let (database, space) = (DatabaseId(change.database), change.space());
         let names = self.wanted.entry(database).or_default();
@@ -385,7 +389,7 @@ fn wire(message: &Message) -> WireMessage {
     }
 }
 
-/// A message on its way.
+/// A count of receivers or subscribers for which receipts may be outstanding.
 #[derive(Debug)]
 pub struct InFlightPublish {
     here: u64,
@@ -393,13 +397,13 @@ pub struct InFlightPublish {
 }
 
 impl InFlightPublish {
-    /// How many subscribers got it, if all of them are in this process.
+    /// The count, if no other process is involved.
     pub fn known(&self) -> Option<u64> {
         self.receipts.is_empty().then_some(self.here)
     }
 
-    /// How many subscribers got it; a process that does not say so in time counts for none. Whoever asks next does not wait
-    /// for it.
+    /// Waits for the count. A process that misses the deadline counts as 0, and later calls do not wait for it until
+    /// it responds again.
     pub async fn count(self) -> u64 {
         let mut count = self.here;
         let deadline = meridian_rt::clock::Instant::now() + RECEIPT_TIMEOUT;
@@ -408,7 +412,7 @@ impl InFlightPublish {
             let until = if patient { deadline } else { meridian_rt::clock::Instant::now() };
             match tokio::time::timeout_at(until, answer).await {
                 Ok(Ok(receipt)) => count += receipt.count,
-                // It has gone, and its subscribers with it.
+                // The process has disconnected, and its subscribers with it.
                 Ok(Err(_)) => {}
                 Err(_) => to.silent.store(true, Ordering::Relaxed),
             }
@@ -417,7 +421,7 @@ impl InFlightPublish {
     }
 }
 
-/// A process that follows a hub; dropped, it no longer does.
+/// The hub's end of the connection with one process. Dropping it removes the process's subscriptions.
 #[derive(Debug)]
 pub struct HubRegistration {
     hub: Arc<Hub>,
@@ -426,16 +430,16 @@ pub struct HubRegistration {
     receiver: mpsc::UnboundedReceiver<Messages>,
 }
 
-/// Messages that travel together at most.
+/// The maximum number of messages that are sent in one batch.
 const BATCH_MESSAGES_MAX: usize = 256;
 
 impl HubRegistration {
-    /// Takes what the process says.
+    /// Applies subscription changes and receipts from the process.
     pub fn change(&self, interests: Interests) {
         self.hub.change(self.id, interests);
     }
 
-    /// What is to be sent to the process next; `None` if it was cut off.
+    /// Polls for the next batch of messages to the process. `None` if the hub has disconnected it.
     pub fn poll_take(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<Option<Messages>> {
         let mut gathered = Vec::new();
         let taken = std::task::ready!(self.receiver.poll_recv_many(cx, &mut gathered, BATCH_MESSAGES_MAX));
@@ -482,8 +486,12 @@ mod tests {
         };
         following.change(Interests { changes: vec![interest], version: 1, receipts: Vec::new() });
         let database = DatabaseId(7);
-        let message =
-            Message { database, space: ChannelSpace::Channels, channel: channel.clone(), payload: Bytes::new() };
+        let message = Message {
+            database,
+            space: ChannelSpace::Channels,
+            channel: channel.clone(),
+            payload: Bytes::new(),
+        };
         for patience in [RECEIPT_TIMEOUT, std::time::Duration::ZERO] {
             let asked = Instant::now();
             assert_eq!(hub.publish(&message, 0).count().await, 0);
@@ -513,7 +521,10 @@ mod tests {
         let wanting = |database| {
             let (channel, payload) = (Bytes::from_static(b"news"), Bytes::new());
             let database = DatabaseId(database);
-            hub.clients.lock().wanting(&Message { database, space: ChannelSpace::Channels, channel, payload }).len()
+            hub.clients
+                .lock()
+                .wanting(&Message { database, space: ChannelSpace::Channels, channel, payload })
+                .len()
         };
         assert_eq!([wanting(0), wanting(1), wanting(2)], [0, 1, 1]);
         assert_eq!(hub.names(DatabaseId(2), ChannelSpace::Channels).len(), 1);

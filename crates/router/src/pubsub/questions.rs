@@ -1,7 +1,8 @@
-//! Questions to the process that a client is connected to.
+//! Routes queries about a client to the process that the client is connected to.
 //!
-//! The asking process hands its question to a hub that knows the name: its own, or else that of another node. A node
-//! follows every hub, so the own one knows every process but for the moment after a start or a broken stream.
+//! The querying process passes its query to a hub that knows the target's name: its own hub, or else that of another
+//! node. Processes register with every hub, so the local hub knows them all, except briefly after a start or a broken
+//! stream.
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
@@ -18,41 +19,41 @@ use tokio::sync::oneshot;
 use super::HubClient;
 use crate::limits::MESSAGE_BYTES;
 
-/// How long a process may take to answer. It may have to end a command that waits, which takes an entry of a log.
+/// How long a process may take to answer. It may have to unblock a command, which requires a log entry.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How much later than that an answer may come through the hub of another node.
+/// The extra time allowed for a query that is relayed by the hub of another node.
 const RELAY_MARGIN: Duration = Duration::from_millis(500);
-/// How long a node may take to say which names it knows.
+/// How long a node may take to list the process names that it knows.
 const LIST_NAMES_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Who answers questions about the clients of this process.
+/// Answers queries about the clients of this process.
 pub trait QueryHandler: Send + Sync + Debug {
-    /// Answers a question; with nothing if there is no such client. What has to happen in the order of the questions has
-    /// happened when this returns. Must not block.
+    /// Answers a query; the answer is empty if there is no such client. Effects that must follow the order of the
+    /// queries take place before this returns, not in the future. Must not block.
     fn answer(&self, question: Bytes) -> BoxFuture<'static, Bytes>;
 }
 
-/// What came of a question.
+/// The result of a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryOutcome {
-    /// The client's process says this.
+    /// The answer from the client's process.
     Given(Bytes),
     /// The process of that name has no such client.
     NoSuchClient,
     /// No process of that name is known.
     NoSuchProcess,
-    /// The process has not answered in time, or it went away meanwhile: the question may have had its effect.
+    /// The process timed out or disconnected. The query may or may not have taken effect.
     Unknown,
 }
 
-/// A question on its way to those who answer to a name.
+/// A query in flight to the processes registered under a name.
 #[derive(Default)]
 pub struct InFlightQuery {
-    /// This very process is one of them.
+    /// This process is one of the targets.
     pub(super) is_here: bool,
     pub(super) here: Option<BoxFuture<'static, Bytes>>,
     pub(super) receipts: Vec<oneshot::Receiver<Receipt>>,
-    /// One of them could not be asked.
+    /// The query could not be sent to one of the targets.
     pub(super) unanswered: bool,
 }
 
@@ -67,7 +68,7 @@ impl InFlightQuery {
         !self.is_here && self.receipts.is_empty() && !self.unanswered
     }
 
-    /// The answer. Several processes may have the same name; at most one of them has the client.
+    /// Waits for the answer. Several processes may have the same name; at most one of them has the client.
     pub async fn answer(self) -> QueryOutcome {
         if self.is_to_nobody() {
             return QueryOutcome::NoSuchProcess;
@@ -117,7 +118,8 @@ impl From<PublishResponse> for QueryOutcome {
 }
 
 impl HubClient {
-    /// Asks the process that answers to a name. Questions to one process keep their order where this process is a node.
+    /// Queries the process registered under a name. If this process is a node, its queries to one process keep their
+    /// order.
     pub fn ask(self: &Arc<HubClient>, process: &Bytes, question: Bytes) -> BoxFuture<'static, QueryOutcome> {
         let asking = self.hub.as_ref().map(|hub| hub.ask(process, &question));
         if let Some(asking) = asking.filter(|asking| !asking.is_to_nobody()) {
@@ -127,7 +129,7 @@ impl HubClient {
         Box::pin(async move { follower.ask_elsewhere(process, question).await })
     }
 
-    /// Asks through the hub of a node that knows the name.
+    /// Relays a query through the hub of another node that knows the name.
     async fn ask_elsewhere(&self, process: Bytes, question: Bytes) -> QueryOutcome {
         let others = self.nodes().into_iter().filter(|node| Some(*node) != self.router.node());
         let mut searches: FuturesUnordered<_> = others.map(|node| self.channel_to(node, &process)).collect();
@@ -154,14 +156,14 @@ impl HubClient {
         if is_answered { QueryOutcome::NoSuchProcess } else { QueryOutcome::Unknown }
     }
 
-    /// The way to a node, if it knows the name; an error if it does not answer.
+    /// The channel to a node, if its hub knows the name. Fails if the node does not respond.
     async fn channel_to(&self, node: NodeId, process: &Bytes) -> Result<Option<Channel>, ()> {
         let channel = self.router.channel(node).ok_or(())?;
         let mut client = PubSubServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
         let asked = client.names(NamesRequest { space: WireSpace::Processes.into(), database: 0 });
         match tokio::time::timeout(LIST_NAMES_TIMEOUT, asked).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().names.contains(process).then_some(channel)),
-            // It is of a version that knows no processes.
+            // The node runs an older version without process names.
             Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => Ok(None),
             Ok(Err(_)) | Err(_) => Err(()),
         }
@@ -209,7 +211,11 @@ mod tests {
         asked.change(Interests { changes: Vec::new(), version: 0, receipts: vec![receipt] });
         assert_eq!(asking.answer().await, QueryOutcome::Given(answer));
 
-        assert_eq!(hub.ask(&name, &question).answer().await, QueryOutcome::Unknown, "it does not answer in time");
+        assert_eq!(
+            hub.ask(&name, &question).answer().await,
+            QueryOutcome::Unknown,
+            "it does not answer in time"
+        );
         let asking = hub.ask(&name, &question);
         drop(asked);
         assert_eq!(asking.answer().await, QueryOutcome::Unknown, "it goes away");

@@ -19,47 +19,50 @@ use crate::{
     redirect::{replan::Replanned, slot_overrides::SlotReport},
 };
 
-/// Pause before a shard is asked again: first, and at most.
+/// Initial and maximum backoff before a shard is polled again.
 const LOOKUP_BACKOFF_FIRST: Duration = Duration::from_millis(1);
 const LOOKUP_BACKOFF_MAX: Duration = Duration::from_millis(20);
 
-/// What is known of who serves the slots of a database.
+/// The state of the lookups of which shards serve a database's slots.
 #[derive(Debug, Default)]
 pub(super) struct SlotLookup {
-    /// Shards that are being asked. What is for them waits.
+    /// Shards that are being polled. Commands for them wait.
     asked: BTreeSet<ShardId>,
-    /// What has to come to these before they serve it.
+    /// By shard, the slots that are migrating to it and that it does not serve yet.
     coming: BTreeMap<ShardId, Vec<SlotRange>>,
-    /// The newest versions of which shards have told.
+    /// The highest slot version that each shard has reported.
     reported: BTreeMap<ShardId, u64>,
 }
 
 impl SlotLookup {
-    /// Whether a shard has to be asked that names a version of the slots, or has been named with it. Then it counts as asked.
+    /// Whether a lookup must be started for a shard that has named a slot version, or was named with it. On `true` the
+    /// shard is marked as being polled.
     pub(super) fn is_to_be_asked(&mut self, shard: ShardId, version: u64) -> bool {
         let is_known = version > 0 && self.reported.get(&shard).is_some_and(|reported| *reported >= version);
         !is_known && self.asked.insert(shard)
     }
 
-    /// What a shard has told does not help: it has to be asked again. Whether nobody does so yet.
+    /// Discards a shard's report, because a part routed by it was redirected again. Returns whether a lookup must be
+    /// started, that is, whether none is running.
     pub(super) fn doubts(&mut self, shard: ShardId) -> bool {
         self.reported.remove(&shard);
         self.asked.insert(shard)
     }
 
-    /// Nobody waits for the answer of a shard any more. What others have told is to be asked anew with it.
+    /// Abandons the lookup of a shard, because no part waits for it any more. The reports of the other shards are
+    /// discarded too, so that the next lookup repeats them.
     fn forget(&mut self, shard: ShardId) {
         self.reported.clear();
         self.asked.remove(&shard);
         self.coming.remove(&shard);
     }
 
-    /// Whether shards are being asked.
+    /// Whether any shard is being polled.
     pub(super) fn is_asked_for(&self) -> bool {
         !self.asked.is_empty()
     }
 
-    /// Whether the shards to which commands are to go serve them.
+    /// Whether the target shards of the commands already serve the slots that the commands need.
     pub(super) fn serves(&self, planned: &Replanned, table: &Table) -> bool {
         if !planned.for_all.is_empty() && !self.asked.is_empty() {
             return false;
@@ -67,7 +70,7 @@ impl SlotLookup {
         planned.pieces.iter().all(|piece| {
             let shard = table.link(piece.link).shard();
             match self.coming.get(&shard) {
-                // It has answered, and serves what else it has.
+                // The shard has responded, and serves all its slots except the incoming ones.
                 Some(coming) => !Records::new(&piece.commands).flatten().any(|call| {
                     let keys = call.keys();
                     keys.is_empty() || keys.into_iter().any(|key| have_slot(coming, slot_of(key)))
@@ -77,7 +80,7 @@ impl SlotLookup {
         })
     }
 
-    /// Takes the word of a shard. Whether it serves all that it has.
+    /// Records a shard's report. Returns whether the shard serves all its slots.
     fn record_report(&mut self, shard: ShardId, report: &SlotReport) -> bool {
         let versions = report.absent.iter().map(|(_, to)| to.version);
         self.reported.insert(shard, versions.max().unwrap_or_default().max(report.changed));
@@ -93,17 +96,17 @@ impl SlotLookup {
     }
 }
 
-/// Asks a shard until it serves all slots of the database that it has, or nobody waits for them any more. One that was asked
-/// before is given some time.
+/// Polls a shard until it serves all its slots of the database, or no part waits any more. With `was_asked`, the first
+/// request is delayed.
 pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: ShardId, was_asked: bool) {
     let mut backoff = Backoff::new(LOOKUP_BACKOFF_FIRST, LOOKUP_BACKOFF_MAX);
     if was_asked {
-        // Two shards may name each other while one of them has not heard what the other has decided.
+        // Two shards may redirect to each other while one of them has not learned of the other's decision.
         tokio::time::sleep(LOOKUP_BACKOFF_MAX).await;
     }
     loop {
         let Some(held) = router.upgrade() else { return };
-        // A map that is older than the shard lacks it.
+        // There is no link if the shard is newer than this process's map.
         let report = match held.link_to(shard) {
             Some(link) => held.request_slot_report(&link, database).await,
             None => None,
@@ -118,7 +121,7 @@ pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: Shard
 }
 
 impl Router {
-    /// Takes what a shard has answered. Whether it need not be asked again.
+    /// Records a shard's response, or `None` if the request failed. Returns whether polling can stop.
     fn record_slot_report(&self, database: DatabaseId, shard: ShardId, report: Option<&SlotReport>) -> bool {
         let Some(this) = self.this() else { return true };
         let map = self.map();
@@ -131,7 +134,7 @@ impl Router {
             let Some(redirect) = all.get_mut(&database) else { return true };
             let is_over = report.is_some_and(|report| redirect.known.record_report(shard, report));
             for (_, to) in report.into_iter().flat_map(|report| &report.absent) {
-                // Whether these serve by now what they are said to have, nobody has told yet.
+                // It is not known yet whether the new owners already serve these slots.
                 if to.shard != ShardId::META
                     && to.version > known_version
                     && redirect.known.is_to_be_asked(to.shard, to.version)
@@ -149,7 +152,7 @@ impl Router {
             (is_over || is_given_up, is_over && redirect.known.asked.is_empty())
         };
         if is_settled {
-            // From here on connections find the way themselves.
+            // From here on, connections route directly to the new owners.
             self.redirects.confirm(database);
             self.install_table();
         }

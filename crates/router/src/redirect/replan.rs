@@ -1,7 +1,8 @@
-//! Plans commands anew that a shard has sent away, from the records that were meant for it. Pure.
+//! Plans redirected commands again, from the records that were encoded for the old shard. Pure.
 //!
-//! What was for one shard may be for several by now. A share of a command that was cut up before is cut up like a command. One
-//! about all keys is done again by all shards, whatever the others have answered: its reply has [`merge::mark_whole`].
+//! Commands for one shard may now span several. A share of a command that was already split is split again like a
+//! whole command. A command on all keys is repeated on all shards, regardless of the replies that other shards gave
+//! before: its reply is marked with [`merge::mark_whole`].
 
 use meridian_command::{
     EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
@@ -16,23 +17,23 @@ use crate::{
     plan::{ByKey, Plan, SplitCommand, plan},
 };
 
-/// Where the commands of a part go now, and how the replies become those that are awaited.
+/// The new destinations of a part's commands, and how to assemble their replies into those that the waiter expects.
 #[derive(Debug, Default)]
 pub(crate) struct Replanned {
-    /// What shards get, one piece for each.
+    /// The commands to send, one piece per shard.
     pub(crate) pieces: Vec<ReplannedPiece>,
-    /// Commands that all shards execute or none, each alone. Their answers follow those of the pieces.
+    /// Commands that all shards execute or none, each sent separately. Their results follow those of the pieces.
     pub(crate) for_all: Vec<(Head, Vec<u8>)>,
-    /// For every command where its reply comes from.
+    /// For every command, the source of its reply.
     replies: Vec<ReplyPlan>,
-    /// How many pieces there were when they were taken.
+    /// The number of pieces at the time they were taken for sending.
     taken: usize,
 }
 
 /// Commands for one shard.
 #[derive(Debug)]
 pub(crate) struct ReplannedPiece {
-    /// Its link, by the index in the table.
+    /// The index of the shard's link in the table.
     pub(crate) link: usize,
     pub(crate) count: u32,
     pub(crate) commands: Vec<u8>,
@@ -40,13 +41,13 @@ pub(crate) struct ReplannedPiece {
 
 #[derive(Debug)]
 enum ReplyPlan {
-    /// The next one of a piece.
+    /// The next reply of the piece with this index.
     Next(usize),
-    /// The next ones of several, made one.
+    /// The next replies of several pieces, merged into one.
     MergedReply(MergedReply),
-    /// The answer of a command for all shards.
+    /// The reply to the command for all shards with this index.
     ForAll(usize),
-    /// The command cannot be executed as the slots are now.
+    /// The command cannot be executed with the current slot assignment.
     Refused(ReplyError),
 }
 
@@ -56,14 +57,14 @@ struct MergedReply {
     protocol: Protocol,
     pieces: SmallVec<[usize; 4]>,
     by_key: ByKey,
-    /// The command is about all keys.
+    /// The command acts on all keys.
     is_all: bool,
 }
 
-/// Plans the commands of a part.
+/// Plans the commands of a part with the given table.
 ///
 /// # Errors
-/// If the database is gone.
+/// Fails if the database no longer exists, or if a record is malformed.
 pub(crate) fn replan(commands: &[u8], table: &Table, database: DatabaseId) -> Result<Replanned, ReplyError> {
     let mut planned = Replanned::default();
     for record in Records::new(commands) {
@@ -87,7 +88,7 @@ fn where_to(record: &Record<'_>, table: &Table, database: DatabaseId) -> Result<
         let (call, name) = inner.call();
         return plan(command.spec(), &call, name, table, database);
     }
-    // The table of commands does not say which keys these have.
+    // The command table does not describe the keys of these commands.
     let mut owners = table.owners(database);
     let first = owners.next().ok_or(ReplyError::NO_MAP)?;
     if owners.len() == 0 {
@@ -103,7 +104,7 @@ fn where_to(record: &Record<'_>, table: &Table, database: DatabaseId) -> Result<
 }
 
 impl Replanned {
-    /// For the replies of parts with so many commands, one behind the other.
+    /// A plan that only concatenates the replies of consecutive parts with `counts` commands each.
     pub(crate) fn in_sequence(counts: &[u32]) -> Replanned {
         let replies = counts
             .iter()
@@ -112,26 +113,26 @@ impl Replanned {
         Replanned { replies: replies.collect(), taken: counts.len(), ..Replanned::default() }
     }
 
-    /// How many commands each of the steps has that must be executed one after the other. A command for all shards is a step of
-    /// its own: it takes another way than the commands around it.
+    /// Divides the commands into steps that must run one after the other, and returns the number of commands in each.
+    /// A command for all shards is a step of its own, because it takes a different path than the commands around it.
     pub(crate) fn steps(&self) -> Vec<u32> {
         let is_alone = |reply: &ReplyPlan| matches!(reply, ReplyPlan::ForAll(_));
         let steps = self.replies.chunk_by(|one, next| !is_alone(one) && !is_alone(next));
         steps.map(|step| step.len() as u32).collect()
     }
 
-    /// How many parts it is.
+    /// The number of parts that have to be sent.
     pub(crate) fn parts(&self) -> usize {
         self.pieces.len() + self.for_all.len()
     }
 
-    /// Takes what is to be sent.
+    /// Takes the pieces and the commands for all shards, for sending.
     pub(crate) fn take_parts(&mut self) -> (Vec<ReplannedPiece>, Vec<(Head, Vec<u8>)>) {
         self.taken = self.pieces.len();
         (std::mem::take(&mut self.pieces), std::mem::take(&mut self.for_all))
     }
 
-    /// The link that gets all commands, and whose replies are those that are awaited, if there is one.
+    /// The link that gets all commands, if there is one and its replies can be passed on unchanged.
     pub(crate) fn only_link(&self) -> Option<usize> {
         let is_next = |reply: &ReplyPlan| matches!(reply, ReplyPlan::Next(_));
         match &self.pieces[..] {
@@ -157,7 +158,7 @@ impl Replanned {
         let behind = || args.from(inner.added()).iter();
         let once = wire::Once::of(record);
         match plan {
-            // It may be one share of several, planned when there were more shards.
+            // The command may be one of several shares, planned when the database had more shards.
             Plan::One(link) if inner.is_about_all() && !command.spec().is_write() => {
                 let piece = self.put(link, |out| out.extend_from_slice(record.bytes));
                 merged([piece].into_iter().collect(), ByKey::new(), true)
@@ -199,7 +200,7 @@ impl Replanned {
         }
     }
 
-    /// Appends a record to the piece of a link; the piece.
+    /// Appends a record to the piece of a link, and returns the index of that piece.
     fn put(&mut self, link: usize, write: impl FnOnce(&mut Vec<u8>)) -> usize {
         let known = self.pieces.iter().position(|piece| piece.link == link);
         let at = known.unwrap_or_else(|| {
@@ -211,8 +212,8 @@ impl Replanned {
         at
     }
 
-    /// Puts the replies together: for every command its length (u32, little endian) and the reply. `answers` are those to the
-    /// pieces and then to the commands for all shards, each in its order.
+    /// Assembles the replies: for every command the reply's length (u32, little endian) and the reply. `answers` has
+    /// the results of the pieces followed by those of the commands for all shards, each in order.
     pub(crate) fn assemble(&self, answers: &[Result<bytes::Bytes, ReplyError>]) -> Vec<u8> {
         let mut rest: Vec<Answer<'_>> =
             answers.iter().map(|answer| answer.as_ref().map(|all| &all[..])).collect();
@@ -244,7 +245,7 @@ impl MergedReply {
             merge::mark_whole(out);
         }
         if spec.route == Route::RandomShard {
-            // One is drawn among all keys: a shard may have none.
+            // Prefer a reply with a key: some shards may be empty.
             let is_key = |answer: &&Answer<'_>| {
                 answer.is_ok_and(|reply| !matches!(reply.get(..2), Some(b"$-" | b"_\r")))
             };
@@ -258,7 +259,7 @@ impl MergedReply {
     }
 }
 
-/// Encodes a command with other arguments, under the idempotency key that it had.
+/// Encodes a command with new arguments, keeping its idempotency key.
 fn encode(out: &mut Vec<u8>, record: &Record<'_>, once: Option<wire::Once<'_>>, args: &[&[u8]]) {
     let (start, inner) = (out.len(), wire::without_key(record.clone()));
     wire::encode(out, inner.head, args.iter().copied());
@@ -268,7 +269,7 @@ fn encode(out: &mut Vec<u8>, record: &Record<'_>, once: Option<wire::Once<'_>>, 
     }
 }
 
-/// What a script is told, with these slots in place of those that it was told: `[!]slots[|what its user may do]`.
+/// Replaces the slots in a script's header argument, which has the form `[!]slots[|permissions of the user]`.
 fn with_slots(header: &[u8], slots: &str) -> Vec<u8> {
     let (mark, rest) = header.split_at(usize::from(header.starts_with(b"!")));
     let grant = rest.iter().position(|byte| *byte == b'|').map_or(&[][..], |at| &rest[at..]);

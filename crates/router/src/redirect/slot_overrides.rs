@@ -1,36 +1,37 @@
-//! What shards say of where slots are, for as long as the cluster map does not know it.
+//! Keeps the slot ownership that shards have reported, until the cluster map catches up.
 //!
-//! A shard that has handed slots on tells who has them. So commands find their way while the map is old, be it that nobody can
-//! change it: the leader of the meta group may be out of reach.
+//! A shard that has handed over slots reports their new owner. So commands are routed correctly while the map is
+//! stale, even if it cannot be updated because the leader of the meta group is unreachable.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use meridian_topology::{ClusterMap, Database, DatabaseId, SlotRuns, ShardId, Slot, SlotRange, SlotOwner};
+use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, Slot, SlotOwner, SlotRange, SlotRuns};
 
-/// By database.
+/// Corrections to the cluster map's slot ownership, by database.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SlotOverrides(BTreeMap<DatabaseId, DatabaseOverrides>);
 
-/// What is told of one database.
+/// The corrections for one database.
 #[derive(Clone, Debug, Default)]
 struct DatabaseOverrides {
-    /// Slots that are not where some map has them.
+    /// The new owners of slots that have migrated.
     moved: SlotRuns<SlotOwner>,
-    /// Since which version of the slots shards have those that they have.
+    /// For each shard, the slot version in which its slots last changed.
     changed: BTreeMap<ShardId, u64>,
 }
 
-/// What one shard says of a database.
+/// One shard's report on its slots of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SlotReport {
-    /// Since which version it is so.
+    /// The slot version in which the shard's slots last changed.
     pub(crate) changed: u64,
-    /// The slots that it does not serve, with who does; [`ShardId::META`] stands for itself: it will.
+    /// The slots that the shard does not serve, with their owners. [`ShardId::META`] stands for the shard itself: the
+    /// slots are migrating to it.
     pub(crate) absent: Vec<(SlotRange, SlotOwner)>,
 }
 
 impl SlotReport {
-    /// Reads the numbers that WHERE-SLOTS answers.
+    /// Parses the integers of a WHERE-SLOTS reply.
     pub(crate) fn read(numbers: &[i64]) -> Option<SlotReport> {
         let (changed, rest) = numbers.split_first()?;
         let slot = |number: i64| u16::try_from(number).ok().and_then(Slot::new);
@@ -46,7 +47,7 @@ impl SlotReport {
 }
 
 impl SlotOverrides {
-    /// Takes a shard's word. Whether some of it is new.
+    /// Merges a shard's report; for each slot the highest version wins. Returns whether anything has changed.
     pub(crate) fn record(&mut self, database: DatabaseId, shard: ShardId, report: &SlotReport) -> bool {
         let layout = self.0.entry(database).or_default();
         let before = layout.clone();
@@ -63,7 +64,7 @@ impl SlotOverrides {
         layout.moved != before.moved || layout.changed != before.changed
     }
 
-    /// Takes over what somebody else has heard of a database, and nothing else of it.
+    /// Replaces the overrides of one database by those in `other`.
     pub(crate) fn copy(&mut self, database: DatabaseId, other: &SlotOverrides) {
         match other.0.get(&database) {
             Some(layout) => drop(self.0.insert(database, layout.clone())),
@@ -71,7 +72,7 @@ impl SlotOverrides {
         }
     }
 
-    /// Forgets what the map knows by now.
+    /// Drops the overrides that the map has caught up with.
     pub(crate) fn follow(&mut self, map: &ClusterMap) {
         self.0.retain(|id, layout| {
             let Some(database) = map.databases.get(id) else { return false };
@@ -83,7 +84,7 @@ impl SlotOverrides {
         });
     }
 
-    /// A database of the map, as it is by now.
+    /// Returns a database of the map with the overrides applied.
     pub(crate) fn correct<'d>(
         &self,
         map: &ClusterMap,
@@ -92,13 +93,14 @@ impl SlotOverrides {
     ) -> Cow<'d, Database> {
         let Some(layout) = self.0.get(&id) else { return Cow::Borrowed(database) };
         let mut now = database.clone();
-        // Nothing is known yet of a shard that the map does not have: what goes there waits for the map.
+        // A shard that is not in the map cannot be reached yet: commands for it wait for a newer map.
         let is_news = |to: &SlotOwner| to.version > database.version && map.shards.contains_key(&to.shard);
         for (run, to) in layout.moved.iter().filter(|(_, to)| is_news(to)) {
             now.slots = now.slots.with(&[run], to.shard);
             now.version = now.version.max(to.version);
         }
-        // A shard whose slots went to such a shard keeps its old version, so it refuses all commands until the map is there.
+        // A shard whose slots went to such a shard keeps its old version, so it redirects all commands until the newer
+        // map arrives.
         let unknown = layout.moved.iter().filter(|(_, to)| to.version > database.version && !is_news(to));
         let unknown: Vec<SlotRange> = unknown.map(|(run, _)| run).collect();
         let ranges = now.slots.ranges();
@@ -164,7 +166,7 @@ mod tests {
             (known.slots, known.version, versions)
         };
         assert_eq!(now(&overrides, &map(1)), (halves, 2, vec![2, 1]));
-        // It has gone on from there; the first shard does not know.
+        // The slots have migrated on to a third shard, which the first shard does not know.
         let report = SlotReport { changed: 3, absent: vec![away(second, 3, 3)] };
         assert!(overrides.record(SHOP, ShardId(2), &report));
         let report = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };

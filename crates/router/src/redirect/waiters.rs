@@ -1,4 +1,4 @@
-//! Who waits for what goes by a detour.
+//! Wraps the waiters of redirected parts, to track their order and size and to gather their replies.
 
 use std::sync::{
     Arc, Weak,
@@ -19,7 +19,8 @@ use crate::{
     redirect::replan::Replanned,
 };
 
-/// Who waits for a part that goes by a detour.
+/// The waiter of a resent part. It remembers the part's queue position, and updates the client's in-flight count on
+/// completion.
 #[derive(Debug)]
 pub(super) struct RedirectWaiter {
     router: Weak<Router>,
@@ -30,7 +31,7 @@ pub(super) struct RedirectWaiter {
 }
 
 impl RedirectWaiter {
-    /// Lets `inner` wait for something of a part that is sent from a place.
+    /// Wraps `inner` for a part, or a piece of it, that is sent from the queue position `place`.
     pub(super) fn wrap(router: &Arc<Router>, part: &Part, place: QueuePosition, inner: Waiter) -> Waiter {
         let (router, database, client) = (Arc::downgrade(router), part.database, part.client);
         Waiter { target: Arc::new(RedirectWaiter { router, database, client, place, inner }), part: 0 }
@@ -67,7 +68,8 @@ impl WaitFor for RedirectWaiter {
     }
 }
 
-/// Who waits for a part that counts for the link which it was sent to at first, until it is answered.
+/// A waiter that keeps a redirected part counted against the byte limit of its original link, until the part is
+/// answered.
 #[derive(Debug)]
 pub(super) struct CountedWaiter {
     link: Arc<Link>,
@@ -105,7 +107,7 @@ impl WaitFor for CountedWaiter {
     }
 }
 
-/// Puts the replies of several shards together for whoever waits for those of one.
+/// Gathers the replies of several shards for a waiter that expects those of a single part.
 #[derive(Debug)]
 pub(super) struct ReplyGatherer {
     inner: Waiter,
@@ -116,19 +118,19 @@ pub(super) struct ReplyGatherer {
 }
 
 impl ReplyGatherer {
-    /// Waits for so many answers.
+    /// Creates a gatherer that waits for `count` results.
     pub(super) fn new(inner: Waiter, planned: Replanned, count: usize) -> Arc<ReplyGatherer> {
         let (answers, missing) = (Mutex::new(vec![None; count]), AtomicUsize::new(count));
         let collected = Mutex::new(vec![CollectedReplies::default(); count]);
         Arc::new(ReplyGatherer { inner, planned, answers, collected, missing })
     }
 
-    /// Who waits for one of them.
+    /// The waiter for the result with the index `part`.
     pub(super) fn waiter(self: &Arc<ReplyGatherer>, part: usize) -> Waiter {
         Waiter { target: Arc::clone(self) as _, part }
     }
 
-    /// Hands out the replies: all answers are there.
+    /// Assembles and delivers the replies. Called once all results have arrived.
     pub(super) fn finish(&self) {
         let answers = std::mem::take(&mut *self.answers.lock());
         let missing = || Err(ReplyError::OUTCOME_UNKNOWN);
@@ -156,11 +158,17 @@ impl WaitFor for ReplyGatherer {
     }
 }
 
-/// Executes a command on all shards that was sent to the only one there was.
+/// Executes a command on all shards that was originally sent to the database's only shard.
 pub(super) async fn call_all(router: Arc<Router>, part: Part, head: Head, record: Vec<u8>, waiter: Waiter) {
-    // The detour keeps the client's order. Under its name, the call would wait for the detour should it be sent away again.
-    let call =
-        AllShardsCall { database: part.database, everywhere: false, client: 0, count: 1, commands: record.into() };
+    // The redirect queue already keeps the client's order. With the client's id, a call that is redirected again would
+    // wait for itself in that queue.
+    let call = AllShardsCall {
+        database: part.database,
+        everywhere: false,
+        client: 0,
+        count: 1,
+        commands: record.into(),
+    };
     let result = router.call_all(call).await.map(|answers| {
         let reply =
             |answer: &Bytes| meridian_command::wire::Replies::new(answer).next().unwrap_or_default().to_vec();

@@ -1,4 +1,5 @@
-//! Questions about the cluster that are no commands: what shards hold, which replicas have what.
+//! Sends cluster-wide requests that do not go through a link: shard statistics, leader checks, script kills, hot keys
+//! and replication progress.
 
 use std::{
     sync::{Arc, Weak},
@@ -22,24 +23,25 @@ use crate::{
     stats::shards::{self, PollAction, REFRESH_TIMEOUT},
 };
 
-/// How long a node may take to tell what its shards hold.
+/// How long a node may take to return its statistics or hot keys.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it may take to end what runs there.
+/// How long a node may take to kill its running scripts.
 const END_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause before a shard's leader is asked again.
+/// Pause before a request to a shard's leader is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How much later than asked for an answer may come.
+/// How much later than the requested timeout a response may arrive.
 const REPLY_MARGIN: Duration = Duration::from_millis(200);
 
 impl Router {
-    /// What every shard holds, as its leader tells. It is exact for shards that this process leads; of nodes that do not
-    /// answer at once it is what they said last. Shards are missing of whose leaders nothing was heard yet.
+    /// The statistics of every shard, as reported by its leader. They are current for shards that this process leads.
+    /// For a node that does not respond at once, its last report is used. Shards whose leaders have not reported yet
+    /// are missing.
     pub async fn statistics(&self) -> Vec<ShardStatistics> {
         let deadline = Instant::now() + REFRESH_TIMEOUT;
         let answers = join_all(self.ask_nodes());
         if tokio::time::timeout_at(deadline, answers).await.is_err() {
-            tracing::debug!("a node does not answer at once: what it said last counts");
+            tracing::debug!("a node is slow to report statistics; using its last report");
         }
         let own = self.replicas_here().map(|replicas| replicas.statistics(&self.served().databases()));
         let own = own.unwrap_or_default();
@@ -51,7 +53,8 @@ impl Router {
         self.node() != Some(node) && self.shard_stats.is_lost(node, Instant::now())
     }
 
-    /// Asks all other nodes what the shards hold that they lead. Returns those questions that are worth waiting for.
+    /// Polls all other nodes for the statistics of the shards that they lead. Returns the requests that are worth
+    /// waiting for.
     fn ask_nodes(&self) -> Vec<JoinHandle<()>> {
         let Some(this) = self.this() else { return Vec::new() };
         let map = self.map();
@@ -69,7 +72,8 @@ impl Router {
         questions.collect()
     }
 
-    /// The shards of which no leader answers now. All leaders are asked: one that has lost its majority does not count.
+    /// The shards for which no leader responds now. Every leader is probed, so one that has lost its quorum does not
+    /// count.
     pub async fn without_leader(&self) -> Vec<ShardId> {
         let asked = self.all_links().into_iter().map(|link| async move {
             let shard = link.shard();
@@ -77,7 +81,7 @@ impl Router {
                 Some(node) => self.ask(shard, node).await.is_ok(),
                 None => false,
             };
-            // It may have moved since somebody has last sent it something.
+            // Leadership may have moved since the link was last used.
             let is_led = leads || self.ask_all(shard).await.is_some();
             (!is_led).then_some(shard)
         });
@@ -90,7 +94,7 @@ impl Router {
 
     async fn statistics_of(&self, node: NodeId) -> Option<Vec<ShardStatistics>> {
         let mut client = ExecServiceClient::new(self.channel(node)?);
-        // A node tells `meridian status` itself what its process has refused.
+        // Only a process without a node attaches its reports: a node reports to `meridian status` itself.
         let is_alone = self.node().is_none();
         let refused = is_alone.then(|| self.cross_slot().own());
         let served = is_alone.then(|| self.served().own());
@@ -105,20 +109,20 @@ impl Router {
                 Some(response.shards)
             }
             Ok(Err(status)) => {
-                tracing::debug!(%node, %status, "no statistics");
+                tracing::debug!(%node, %status, "the request for statistics failed");
                 None
             }
             Err(_) => {
-                tracing::debug!(%node, "no statistics in time");
+                tracing::debug!(%node, "the request for statistics timed out");
                 None
             }
         }
     }
 
-    /// Ends the scripts or functions of a database that run without writing, on whatever nodes they do; whether there are
-    /// any. `None` if no node could be asked.
+    /// Kills the running read-only scripts or functions of a database on all nodes. Returns whether there were any, or
+    /// `None` if no node could be reached.
     ///
-    /// A shard needs no leader for it. Nodes that do not answer are passed over: what runs on one that is cut off ends by
+    /// This needs no shard leader. Nodes that do not respond are skipped: a partitioned node ends its scripts by
     /// itself.
     pub async fn end_scripts(&self, database: DatabaseId, functions: bool) -> Option<bool> {
         let here = self.local.as_ref().map(|(_, replicas)| replicas.end_scripts(database, functions));
@@ -134,20 +138,20 @@ impl Router {
         match tokio::time::timeout(END_TIMEOUT, client.end_scripts(request)).await {
             Ok(Ok(response)) => Some(response.into_inner().ended),
             Ok(Err(status)) => {
-                tracing::debug!(%node, %status, "not asked to end scripts");
+                tracing::debug!(%node, %status, "the request to kill scripts failed");
                 None
             }
             Err(_) => {
-                tracing::debug!(%node, "not asked to end scripts in time");
+                tracing::debug!(%node, "the request to kill scripts timed out");
                 None
             }
         }
     }
 
-    /// Gives all nodes an order about the keys that are used most; their reports. Nodes that do not answer are passed over.
+    /// Sends a hot-keys request to all nodes and returns their reports. Nodes that do not respond are skipped.
     ///
     /// # Errors
-    /// The node that does not understand it, because its program is older.
+    /// The id of a node that runs an older version without this request.
     pub async fn hot_keys(&self, request: HotKeysRequest) -> Result<Vec<HotKeysReport>, NodeId> {
         let here = self.local.as_ref().and_then(|(_, replicas)| replicas.hot_keys(request.clone()).report);
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
@@ -168,18 +172,18 @@ impl Router {
             Ok(Ok(response)) => Ok(response.into_inner().report),
             Ok(Err(status)) if status.code() == Code::Unimplemented => Err(node),
             Ok(Err(status)) => {
-                tracing::debug!(%node, %status, "not asked for hot keys");
+                tracing::debug!(%node, %status, "the request for hot keys failed");
                 Ok(None)
             }
             Err(_) => {
-                tracing::debug!(%node, "not asked for hot keys in time");
+                tracing::debug!(%node, "the request for hot keys timed out");
                 Ok(None)
             }
         }
     }
 
-    /// How many replicas besides the leader have on disk all that is applied on the shard now; waits for `wanted` of
-    /// them until the deadline.
+    /// Waits until `wanted` replicas besides the leader have persisted everything that the shard has applied so far,
+    /// or until the deadline. Returns the number of such replicas.
     pub async fn await_replicas(&self, link: &Link, wanted: u32, deadline: Option<Instant>) -> u32 {
         loop {
             match link.target() {
@@ -196,7 +200,7 @@ impl Router {
         }
     }
 
-    /// Asks `node`; `None` if it does not lead the shard, or does not answer.
+    /// Sends the request to `node`. `None` if it does not lead the shard or does not respond.
     async fn replicas_behind(
         &self,
         shard: ShardId,
@@ -213,7 +217,7 @@ impl Router {
         let mut client = ExecServiceClient::new(self.channel(node)?);
         let answer = client.await_replicas(self.meant(request));
         let answer = match left {
-            // A node that stands still keeps no time.
+            // Enforce the timeout here too: a stalled node does not.
             Some(left) => tokio::time::timeout(left + REPLY_MARGIN, answer).await.ok()?,
             None => answer.await,
         };
@@ -222,14 +226,14 @@ impl Router {
     }
 }
 
-/// Asks a node, and from then on goes to it with commands for the shards that it leads.
+/// Polls a node for statistics, and retargets the links of the shards that it turns out to lead.
 async fn ask_node(router: Arc<Router>, node: NodeId, now: Instant) {
     let reports = router.statistics_of(node).await;
     let leads = reports.iter().flatten().map(|shard| ShardId(shard.shard));
     let news: Vec<ShardId> = leads.filter(|shard| router.leader(*shard) != Some(node)).collect();
     router.shard_stats.end(node, now, reports);
     if !news.is_empty() {
-        // Nobody who wants to know what it holds has to wait for this.
+        // Spawned, so that callers who only need the statistics do not wait for it.
         tokio::spawn(async move {
             for shard in news {
                 router.follow_leader_hint(shard, node).await;
@@ -238,8 +242,8 @@ async fn ask_node(router: Arc<Router>, node: NodeId, now: Instant) {
     }
 }
 
-/// Asks all nodes again and again, for as long as there is the router. So a process knows what was last heard before anybody
-/// wants to know, and learns who leads shards that its clients do not use.
+/// Polls all nodes periodically for as long as the router lives. This keeps the statistics cache warm, and finds the
+/// leaders of shards that this process's clients do not use.
 pub(crate) async fn poll_shard_stats(router: Weak<Router>) {
     loop {
         let Some(held) = router.upgrade() else { return };

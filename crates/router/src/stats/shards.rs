@@ -1,8 +1,8 @@
-//! What the nodes tell of the shards that they lead, as it was last heard.
+//! Caches the latest statistics that other nodes have reported for the shards that they lead.
 //!
-//! Every node is asked once a second, and whenever somebody wants to know. Nobody waits for a node that has stopped
-//! answering: what it said last counts until it says something else, or until another node leads its shards. The answers
-//! also tell this process of new leaders that no command of its clients has met yet.
+//! Every node is polled once a second, and on demand. Callers do not wait for a node that has stopped responding: its
+//! last report is used until it sends a new one, or until another node leads its shards. The reports also reveal new
+//! leaders that no command of this process has reached yet.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,46 +11,46 @@ use meridian_rt::clock::Instant;
 use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
-/// How long somebody who wants to know waits for nodes that have answered in time so far.
+/// How long a caller waits for fresh reports from nodes that have responded in time so far.
 pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
-/// How often every node is asked. In large clusters less often, see [`interval`].
+/// How often every node is polled. Less often in large clusters, see [`interval`].
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A process asks no more than one node in this time, on average.
+/// On average, a process polls at most one node in this time.
 const POLL_INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 
-/// How often every one of so many nodes is asked.
+/// The polling interval in a cluster of `nodes` nodes.
 pub(crate) fn interval(nodes: usize) -> Duration {
     POLL_INTERVAL.max(POLL_INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX))
 }
 
-/// What was heard of the other nodes.
+/// The polling state and the latest report of every other node.
 #[derive(Debug, Default)]
 pub(crate) struct ShardStatsCache(Mutex<BTreeMap<NodeId, NodePoll>>);
 
 #[derive(Debug)]
 struct NodePoll {
     in_flight: u32,
-    /// The first question since the last answer.
+    /// When the first request since the last response was sent.
     unanswered_since: Option<Instant>,
-    /// How fast it answers when it is well.
+    /// An estimate of the node's response time when it is healthy.
     fastest: Option<Duration>,
-    /// When the question was asked whose answer this is.
+    /// The latest report, and when the request for it was sent.
     last_report: Option<(Instant, Vec<ShardStatistics>)>,
 }
 
-/// What to do about a node.
+/// The decision on whether to poll a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PollAction {
-    /// Ask it, and wait for the answer.
+    /// Poll the node and wait for the response.
     Ask,
-    /// Ask it; the answer is for those who come later.
+    /// Poll the node without waiting, because it is slow or distant. The response serves later callers.
     AskAside,
-    /// A question is under way that it does not answer.
+    /// Do not poll the node: an overdue request is still in flight.
     Leave,
 }
 
 impl ShardStatsCache {
-    /// Notes that a node is to be asked now, and says whether it is.
+    /// Decides whether to poll a node now, and if so records the request as in flight.
     pub(crate) fn begin(&self, node: NodeId, now: Instant) -> PollAction {
         let mut nodes = self.0.lock();
         let asked = nodes.entry(node).or_insert_with(|| NodePoll {
@@ -69,14 +69,14 @@ impl ShardStatsCache {
         if late || far { PollAction::AskAside } else { PollAction::Ask }
     }
 
-    /// Takes the answer to a question of [`ShardStatsCache::begin`]; `None` if there was none.
+    /// Records the response to a request started with [`ShardStatsCache::begin`]; `None` if the request failed.
     pub(crate) fn end(&self, node: NodeId, asked_at: Instant, last_report: Option<Vec<ShardStatistics>>) {
         let mut nodes = self.0.lock();
         let Some(asked) = nodes.get_mut(&node) else { return };
         asked.in_flight = asked.in_flight.saturating_sub(1);
         let Some(last_report) = last_report else { return };
         let took = asked_at.elapsed();
-        // A slow answer among fast ones says little of the way there.
+        // One slow response among fast ones says little about the distance, so the estimate at most doubles.
         asked.fastest = Some(asked.fastest.map_or(took, |fastest| took.min(fastest * 2)));
         asked.unanswered_since = None;
         if asked.last_report.as_ref().is_none_or(|(known, _)| *known <= asked_at) {
@@ -84,21 +84,21 @@ impl ShardStatsCache {
         }
     }
 
-    /// Forgets all nodes but these.
+    /// Forgets the nodes for which `keep` is false.
     pub(crate) fn retain(&self, keep: impl Fn(NodeId) -> bool) {
         self.0.lock().retain(|node, _| keep(*node));
     }
 
-    /// Whether a node has not answered for longer than it may take.
+    /// Whether a node has not responded for three and a half polling intervals.
     pub(crate) fn is_lost(&self, node: NodeId, now: Instant) -> bool {
         let nodes = self.0.lock();
-        // Three questions may be lost.
+        // Tolerates three lost requests.
         let silence = interval(nodes.len()) * 7 / 2;
         let unanswered = nodes.get(&node).and_then(|asked| asked.unanswered_since);
         unanswered.is_some_and(|since| now >= since + silence)
     }
 
-    /// What the leader of every shard said last. `own` is what this process knows at first hand.
+    /// The latest report for every shard. `own` has the current statistics of the shards that this process leads.
     pub(crate) fn shards(&self, own: Vec<ShardStatistics>, now: Instant) -> Vec<ShardStatistics> {
         let mut newest: BTreeMap<u32, (Instant, ShardStatistics)> = BTreeMap::new();
         for (at, last_report) in self.0.lock().values().filter_map(|asked| asked.last_report.as_ref()) {
@@ -189,7 +189,7 @@ mod tests {
         let known = shard_stats.shards(vec![shard(3, 3)], Instant::now());
         let seen: Vec<_> = known.iter().map(|shard| (shard.hits, shard.followers[0].silent_ms)).collect();
         assert_eq!(seen, [(1, Some(110)), (2, Some(60)), (3, Some(10))]);
-        // An answer that was overtaken by a later one.
+        // A response to an older request does not replace a newer report.
         shard_stats.end(TWO, first, Some(Vec::new()));
         assert_eq!(shard_stats.shards(Vec::new(), Instant::now())[1].hits, 2);
     }

@@ -1,7 +1,8 @@
-//! What this process serves to the users of databases, and what all processes serve together.
+//! Collects the usage of each database in this process, and caches the cluster-wide totals.
 //!
-//! Every process counts for itself. The nodes tell the leader of the meta group, for themselves and for processes without a
-//! node that have told them, and learn from it what the users of databases with limits use everywhere.
+//! Every process counts its own usage. Nodes report to the leader of the meta group, both for themselves and for the
+//! processes without a node that report to them. In return they get the cluster-wide load of the databases that have
+//! quotas.
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 
@@ -15,29 +16,30 @@ use parking_lot::Mutex;
 
 use crate::{rate_shares::RateShares, stats::process_reports::ProcessReports};
 
-/// The use of a token is told for so long: some reports get lost.
+/// How long the use of a token is repeated in reports, because some reports get lost.
 const TOKEN_USE_RETENTION: Duration = Duration::from_secs(15);
 
-/// Counts what the users of one database use in this process.
+/// Counts the usage of one database in this process.
 pub trait UsageMeter: Send + Sync + Debug {
-    /// Since the process started.
+    /// The usage since the process started.
     fn usage(&self) -> DatabaseUsage;
 
-    /// Connections that there are now.
+    /// The number of open connections.
     fn connections(&self) -> u64;
 }
 
-/// See the module.
+/// The usage of the databases that this process serves, the reports that it relays, and the last known cluster-wide
+/// loads.
 #[derive(Debug)]
 pub struct ServedUsage {
     process: u64,
     meters: Mutex<BTreeMap<DatabaseId, Arc<dyn UsageMeter>>>,
-    /// What other processes have told, by their numbers.
+    /// The reports of processes without a node, by process id.
     others: ProcessReports<ServedDatabases>,
     loads: Mutex<BTreeMap<DatabaseId, DatabaseLoad>>,
     ports: Mutex<ClientPorts>,
     rates: RateShares,
-    /// Tokens that were used here, and until when that is told.
+    /// Tokens that were used in this process, and until when each use is reported.
     uses: Mutex<Vec<(TokenUse, Instant)>>,
 }
 
@@ -61,7 +63,7 @@ impl ServedUsage {
         &self.rates
     }
 
-    /// Has the next reports say that a token was used.
+    /// Records the use of a token for the next reports.
     pub fn note_use(&self, database: DatabaseId, user: &[u8], at_ms: u64) {
         let (mut uses, now) = (self.uses.lock(), Instant::now());
         uses.retain(|(_, until)| now < *until);
@@ -71,33 +73,33 @@ impl ServedUsage {
         ));
     }
 
-    /// Notes where this process listens to clients.
+    /// Records the ports on which this process listens for clients.
     pub fn set_ports(&self, ports: ClientPorts) {
         *self.ports.lock() = ports;
     }
 
-    /// Where this process listens to clients.
+    /// The ports on which this process listens for clients.
     pub fn ports(&self) -> ClientPorts {
         *self.ports.lock()
     }
 
-    /// This process serves a database from now on.
+    /// Registers the meter of a database that this process starts to serve.
     pub fn add(&self, database: DatabaseId, meter: Arc<dyn UsageMeter>) {
         self.meters.lock().insert(database, meter);
     }
 
-    /// It does no more.
+    /// Removes the meter of a database that this process no longer serves.
     pub fn remove(&self, database: DatabaseId) {
         self.meters.lock().remove(&database);
     }
 
-    /// The databases besides the first that this process serves.
+    /// The databases that this process serves, except the default one.
     pub(crate) fn databases(&self) -> Vec<DatabaseId> {
         let meters = self.meters.lock();
         meters.keys().copied().filter(|database| *database != DatabaseId::DEFAULT).collect()
     }
 
-    /// What this process serves.
+    /// Builds the usage report of this process.
     pub fn own(&self) -> ServedDatabases {
         let meters = self.meters.lock();
         let mut served = ServedDatabases::default();
@@ -111,28 +113,28 @@ impl ServedUsage {
         served
     }
 
-    /// Takes what another process serves.
+    /// Stores the usage report of another process.
     pub fn record_report(&self, report: ServedDatabases) {
         let Some(process) = report.usage.as_ref().map(|usage| usage.process) else { return };
         self.others.insert(process, report);
     }
 
-    /// What this process serves, and those that have told it.
+    /// The usage reports of this process and of the processes that report to it.
     pub fn all(&self) -> Vec<ServedDatabases> {
         std::iter::once(self.own()).chain(self.others.live()).collect()
     }
 
-    /// Takes what databases with limits use everywhere.
+    /// Stores the cluster-wide loads of the databases that have quotas.
     pub fn take_loads(&self, loads: Vec<DatabaseLoad>) {
         *self.loads.lock() = loads.into_iter().map(|load| (DatabaseId(load.database), load)).collect();
     }
 
-    /// The same, for processes without a node.
+    /// All stored loads, for passing on to processes without a node.
     pub fn loads(&self) -> Vec<DatabaseLoad> {
         self.loads.lock().values().copied().collect()
     }
 
-    /// What a database with limits uses everywhere, as was last heard.
+    /// The last known cluster-wide load of a database that has quotas.
     pub fn load(&self, database: DatabaseId) -> Option<DatabaseLoad> {
         self.loads.lock().get(&database).copied()
     }

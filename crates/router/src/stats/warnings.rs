@@ -1,8 +1,8 @@
-//! Counts commands that were refused with `CROSSSLOT`, because their keys live on several shards.
+//! Counts commands that were rejected with `CROSSSLOT` because their keys are on several shards.
 //!
-//! Some programs do not tell their users of such errors. So the process says it in its log, and `meridian status` adds up
-//! what all processes have refused: each node tells of its own process, and of processes without a node, which tell it.
-//! In the same way administrators hear of processes that let in clients of other machines without a password.
+//! Some applications hide these errors from their users. So the process logs them, and `meridian status` sums them
+//! over all processes: each node reports for its own process and for the processes without a node that report to it.
+//! The same reports warn administrators of processes that accept remote clients without a password.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 
 use crate::stats::process_reports::ProcessReports;
 
-/// The log has no more than one line in this time.
+/// At most one warning is logged in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What was refused.
+/// The `CROSSSLOT` counters of this process, and the reports that other processes have sent to it.
 #[derive(Debug)]
 pub struct CrossSlotWarnings {
     refused: Mutex<RefusalCounts>,
@@ -25,7 +25,7 @@ pub struct CrossSlotWarnings {
 #[derive(Debug)]
 struct RefusalCounts {
     own: RefusedCommands,
-    /// When it was last in the log, and how many there were then.
+    /// When the last warning was logged, and the total count at that time.
     logged: Option<(Instant, u64)>,
 }
 
@@ -40,7 +40,7 @@ impl Default for CrossSlotWarnings {
 }
 
 impl CrossSlotWarnings {
-    /// Counts a refused command of this process, by its name in the table.
+    /// Counts a command that this process has rejected. `name` is its name in the command table.
     pub fn note(&self, name: &str) {
         if let Some(refused) = self.refused.lock().note(name, Instant::now()) {
             tracing::warn!(
@@ -52,30 +52,31 @@ impl CrossSlotWarnings {
         }
     }
 
-    /// What this process has refused. The command that was refused first comes first.
+    /// The report of this process, with the commands in the order of their first rejection.
     pub fn own(&self) -> RefusedCommands {
         self.refused.lock().own.clone()
     }
 
-    /// Takes whether clients of other machines need no password here, which administrators are told too; whether that is new.
+    /// Records whether this process accepts remote clients without a password, which is also reported to
+    /// administrators. Returns whether the value has changed.
     pub fn set_open(&self, open: bool) -> bool {
         let own = &mut self.refused.lock().own;
         std::mem::replace(&mut own.open, open) != open
     }
 
-    /// Forgets what this process has refused.
+    /// Resets the counters of this process.
     pub fn reset(&self) {
         let mut refused = self.refused.lock();
         refused.own.commands.clear();
         refused.logged = None;
     }
 
-    /// Takes what another process has refused since it started.
+    /// Stores the report of another process, which is cumulative since that process started.
     pub fn record_report(&self, report: RefusedCommands) {
         self.others.insert(report.process, report);
     }
 
-    /// What this process has refused, and those that have told it.
+    /// The non-empty reports of this process and of the processes that report to it.
     pub fn all(&self) -> Vec<RefusedCommands> {
         let all = std::iter::once(self.own()).chain(self.others.live());
         all.filter(|refused| !refused.commands.is_empty() || refused.open).collect()
@@ -83,7 +84,7 @@ impl CrossSlotWarnings {
 }
 
 impl RefusalCounts {
-    /// Counts a command. Answers how many are to be told in the log, if it is time for that.
+    /// Counts a command. If a warning is due, returns the number of rejections since the last one.
     fn note(&mut self, name: &str, now: Instant) -> Option<u64> {
         let commands = &mut self.own.commands;
         match commands.iter_mut().find(|command| command.name == name) {

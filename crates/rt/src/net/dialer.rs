@@ -17,9 +17,9 @@ use tower::BoxError;
 use tower::ServiceExt;
 
 use super::{
-    Bearer, CONNECT_TIMEOUT, CONNECTION_WINDOW, KEEPALIVE_INTERVAL, HTTP2_KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    STREAM_WINDOW, TcpListener, TcpStream, KeepaliveStream, accept_all,
-    partition::{Partitions, PartitionGuard},
+    Bearer, CONNECT_TIMEOUT, CONNECTION_WINDOW, HTTP2_KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL,
+    KEEPALIVE_TIMEOUT, KeepaliveStream, STREAM_WINDOW, TcpListener, TcpStream, accept_all,
+    partition::{PartitionGuard, Partitions},
     tls::{MaybeTls, PeerTls},
 };
 
@@ -157,7 +157,9 @@ fn connector() -> HttpConnector {
 #[cfg(not(feature = "sim"))]
 fn connect(endpoint: Endpoint, _address: &str) -> Channel {
     endpoint.connect_with_connector_lazy(
-        connector().map_response(|stream| TokioIo::new(KeepaliveStream::new(stream.into_inner(), KEEPALIVE_TIMEOUT))),
+        connector().map_response(|stream| {
+            TokioIo::new(KeepaliveStream::new(stream.into_inner(), KEEPALIVE_TIMEOUT))
+        }),
     )
 }
 
@@ -221,7 +223,12 @@ async fn dial(address: &str, _uri: http::Uri) -> Result<TcpStream, BoxError> {
     Ok(TcpStream::connect(address).await?)
 }
 
-fn connect_far(endpoint: Endpoint, address: &str, round_trip: RoundTrip, cuts: Option<Partitions>) -> Channel {
+fn connect_far(
+    endpoint: Endpoint,
+    address: &str,
+    round_trip: RoundTrip,
+    cuts: Option<Partitions>,
+) -> Channel {
     let address = address.to_owned();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
         let (address, round_trip, cuts) = (address.clone(), Arc::clone(&round_trip), cuts.clone());

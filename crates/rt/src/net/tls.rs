@@ -26,7 +26,7 @@ use rustls::{
     sign::SingleCertAndKey,
 };
 
-pub use accept::{Accepted, Listener, ListenEndpoint, Protocol};
+pub use accept::{Accepted, ListenEndpoint, Listener, Protocol};
 pub use certificate::{Certificate, Remote};
 pub use expiry::{Expiry, Role, WARNING_DAYS};
 pub use peers::{NO_TLS, PeerTls};

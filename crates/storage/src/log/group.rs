@@ -117,7 +117,8 @@ impl Memory {
         let mut live = 0;
         for entry in entries {
             let bytes = record_bytes(entry.data.len());
-            if let Some(slot) = self.slot_mut(entry.index).filter(|slot| slot.place == RecordLocation::Queued(append))
+            if let Some(slot) =
+                self.slot_mut(entry.index).filter(|slot| slot.place == RecordLocation::Queued(append))
             {
                 slot.place = RecordLocation::At { generation, offset: offset as u32 };
                 live += bytes;

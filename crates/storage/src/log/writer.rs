@@ -320,8 +320,8 @@ impl Writer {
         let failure = self.flight.failure.as_ref();
         let mut completions = Vec::with_capacity(self.flight.ops.len());
         // What is on disk was answered at once.
-        let told = self.flight.written;
-        for op in self.flight.ops.drain(..).filter(|op| !told || !matches!(op, Op::Append { .. })) {
+        let reported = self.flight.written;
+        for op in self.flight.ops.drain(..).filter(|op| !reported || !matches!(op, Op::Append { .. })) {
             if let Some(done) = op.into_done() {
                 completions.push((done, failure.map_or(Ok(()), |failure| Err(failure.error()))));
             }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_command::{REDIS_VERSION, rdb::RdbWriter};
-use meridian_router::{DatabaseExportError, DatabaseExport, Router};
+use meridian_router::{DatabaseExport, DatabaseExportError, Router};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::DatabaseId;
 

@@ -129,7 +129,7 @@ fn a_cluster_comes_back_with_its_databases_and_users() -> Result<()> {
     ensure!(shop.call(&["GET", "mine"])?.as_str() == Some("stays"));
     for (arguments, complaint) in [
         (&["restore", place, "--db", "nothing"][..], "no database \"nothing\", only default, shop, empty"),
-        (&["restore", place, "--db", "shop", "--as", "No Name"], "no name for a database"),
+        (&["restore", place, "--db", "shop", "--as", "No Name"], "not a valid database name"),
         (&["restore", place, "--as", "x"], "--db"),
     ] {
         let said = refused(&command(&other, arguments)?.output()?, 2)?;

@@ -339,7 +339,7 @@ fn begin_endless(cluster: &Cluster, node: usize, among_writes: bool) -> Result<C
 }
 
 /// What a node says that ends scripts by itself.
-const ENDED: &str = "scripts are ended: this node no longer leads, or is cut off";
+const ENDED: &str = "killing read-only scripts: this node no longer leads, or is partitioned";
 
 fn killed(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.contains("killed by user"))

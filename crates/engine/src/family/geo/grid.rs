@@ -170,7 +170,8 @@ mod tests {
         let catania = Coordinates { longitude: 15.087269, latitude: 37.502669 };
         assert_eq!(palermo.score(), 3_479_099_956_230_698.0);
         assert_eq!(catania.score(), 3_479_447_370_796_909.0);
-        let (palermo, catania) = (Coordinates::of_score(palermo.score()), Coordinates::of_score(catania.score()));
+        let (palermo, catania) =
+            (Coordinates::of_score(palermo.score()), Coordinates::of_score(catania.score()));
         assert_eq!(&palermo.text(), b"sqc8b49rny0");
         assert_eq!(format!("{:.4}", palermo.distance(catania)), "166274.1516");
     }

@@ -2,7 +2,7 @@
 
 use std::f64::consts::PI;
 
-use super::grid::{Cell, EARTH_RADIUS, Coordinates, STEP_MAX};
+use super::grid::{Cell, Coordinates, EARTH_RADIUS, STEP_MAX};
 
 /// Half of the equator, in metres, as the projection has it.
 const MERCATOR_MAX: f64 = 20_037_726.37;

@@ -44,7 +44,7 @@ pub(super) struct ShardHost<'p, 'k> {
     /// What it calls is told.
     pub(super) is_monitored: bool,
     /// What was refused to it, and what is told.
-    pub(super) told: ScriptReport,
+    pub(super) report: ScriptReport,
     /// The last error that a call was answered with. The script may catch it.
     pub(super) error: Option<ReplyError>,
     /// What `SELECT` chose.
@@ -88,7 +88,7 @@ impl Host for ShardHost<'_, '_> {
         }
         if let Err(denial) = checked {
             if !asked {
-                self.told.add(&grant.name, denial.reason, denial.object(spec, words), 1);
+                self.report.add(&grant.name, denial.reason, denial.object(spec, words), 1);
             }
             return Err(denial.script_text(&grant.name, spec));
         }
@@ -115,7 +115,7 @@ impl Host for ShardHost<'_, '_> {
             _ => 0,
         };
         if self.is_monitored && command.spec().is_monitored() {
-            self.told.add_executed(self.db_index, words);
+            self.report.add_executed(self.db_index, words);
         }
         let args = Args::new(words.get(name..).unwrap_or_default());
         let start = reply.len();
@@ -184,7 +184,7 @@ impl<'k> ShardHost<'_, 'k> {
         let Some(error) = self.error.take() else { return };
         // Where it happened may stand behind it.
         if answered.is_none_or(|answered| !answered.line().starts_with(error.line())) {
-            self.told.add_errors(error.code(), 1);
+            self.report.add_errors(error.code(), 1);
         }
     }
 
@@ -277,11 +277,11 @@ impl<'k> ShardHost<'_, 'k> {
 
     /// Tells of the keys that a command reads: clients that cache keep them as if they had read them themselves.
     fn note_read(&mut self, spec: &CommandSpec, words: &[&[u8]]) {
-        let is_told = match &self.place {
+        let is_tracked = match &self.place {
             ExecutionTarget::Log(writer) => writer.tells_reads(),
             ExecutionTarget::Read(reader) => reader.tells_reads(),
         };
-        if !is_told || spec.access != Access::Read {
+        if !is_tracked || spec.access != Access::Read {
             return;
         }
         let Ok(positions) = spec.specified_key_positions(words) else { return };

@@ -7,7 +7,9 @@ use meridian_command::{
     acl::{Grant, ScriptReport},
     number::parse_i64,
 };
-use meridian_script::{Call, Program, ScriptFlags, RunOptions, call_function, eval as run_script, last_run_work};
+use meridian_script::{
+    Call, Program, RunOptions, ScriptFlags, call_function, eval as run_script, last_run_work,
+};
 
 use super::{
     host::{ExecutionTarget, ShardHost},
@@ -206,17 +208,17 @@ fn in_log(
 ) -> Outcome {
     let terms = terms(&writer.reader(), writer.format(), writer.random().next());
     let (db_index, meter) = (writer.db_index(), writer.meter());
-    let (outcome, told) = writer.without_blocking(|writer| {
-        let told = ScriptReport::default();
+    let (outcome, report) = writer.without_blocking(|writer| {
+        let report = ScriptReport::default();
         let place = ExecutionTarget::Log(writer);
         let error = None;
         let mut host =
-            ShardHost { place, slots, grant, is_monitored, told, error, db_index, may_write, full };
+            ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
         let outcome = metered(meter, || run(&mut host, &terms));
         host.tell_error(outcome.as_ref().err());
-        (outcome, host.told)
+        (outcome, host.report)
     });
-    writer.tell(told);
+    writer.tell(report);
     writer.select(db_index);
     outcome
 }
@@ -310,15 +312,15 @@ fn outside(
     terms.kill = Some(Arc::clone(&guard.kill));
     let mut inner = reader.again();
     let db_index = inner.db_index();
-    let (place, told, error) = (ExecutionTarget::Read(&mut inner), ScriptReport::default(), None);
+    let (place, report, error) = (ExecutionTarget::Read(&mut inner), ScriptReport::default(), None);
     let (may_write, full) = (false, false);
-    let mut host = ShardHost { place, slots, grant, is_monitored, told, error, db_index, may_write, full };
+    let mut host = ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
     let outcome = metered(reader.meter(), || run(&mut host, &terms));
     host.tell_error(outcome.as_ref().err());
     if outcome.is_err() && guard.is_killed() {
         reader.note_killed();
     }
-    reader.tell(host.told);
+    reader.tell(host.report);
     reader.absorb(&inner);
     outcome
 }

@@ -110,7 +110,7 @@ pub(super) fn kill_running(
 
 /// Whether a script was loaded, and its text, for a shard that does not know it.
 pub(crate) fn text(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    match reader.scripts().and_then(|known| known.told(&args[0])) {
+    match reader.scripts().and_then(|known| known.source_of(&args[0])) {
         Some((loaded, text)) => {
             reply.array(2);
             reply.integer(i64::from(loaded));

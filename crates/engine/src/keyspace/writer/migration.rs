@@ -7,8 +7,8 @@ use super::{KeyLocation, Record, Writer, dues};
 use crate::{
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
     idempotency::{IdempotencyKey, IdempotencyRecord},
-    keyspace::{Keyspace, DB_COUNT, OwnSettings},
-    migration::{Change, Home, Item, MigrationTail, HostingState, bytes_left, encode_changes, memory_left},
+    keyspace::{DB_COUNT, Keyspace, OwnSettings},
+    migration::{Change, Home, HostingState, Item, MigrationTail, bytes_left, encode_changes, memory_left},
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -158,7 +158,9 @@ impl Writer<'_> {
             HostingState::Migrating(lend) if self.format() < FORMAT_OF_CONTENTS => {
                 memory_left(self.database, lend, have)
             }
-            HostingState::Migrating(lend) => bytes_left(self.database, &self.shared.answers, lend, have, enough),
+            HostingState::Migrating(lend) => {
+                bytes_left(self.database, &self.shared.answers, lend, have, enough)
+            }
             _ => 0,
         }
     }
@@ -179,7 +181,8 @@ impl Writer<'_> {
         self.shared.scripts.encode_of(id, &mut scripts);
         let items = encode_changes(self.database, &self.shared.answers, lend, have);
         let moment = self.shared.key_watch.watched.moment();
-        MigrationTail { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }.encode()
+        MigrationTail { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }
+            .encode()
     }
 
     /// Takes over what [`Writer::rest`] wrote. Where other slots of the database are, its settings and functions are already, as

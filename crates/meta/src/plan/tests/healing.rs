@@ -1,8 +1,8 @@
-//! Nodes that are lost, drained, taken out, or have forgotten something.
+//! Planner tests for nodes that are lost, drained or decommissioned, or have lost acknowledged data.
 
 use super::*;
 
-/// A cluster of so many nodes in different zones that has settled.
+/// A settled cluster of `nodes` nodes in different zones.
 fn cluster(nodes: u64, shards: u32, replication: u32) -> ClusterMap {
     let mut map = new_cluster(shards, replication, &[("a", "1")]);
     map.format = Format(2);
@@ -22,19 +22,19 @@ fn voters(map: &ClusterMap, shard: u32) -> BTreeSet<NodeId> {
     map.shards[&ShardId(shard)].voters().collect()
 }
 
-/// Everybody but these, who are lost.
+/// A view in which the given nodes are lost and all others are present.
 fn without(map: &ClusterMap, lost: &[u64]) -> Known {
     let lost = ids(lost);
     Known { present: all(map).difference(&lost).copied().collect(), lost, ..Known::default() }
 }
 
-/// The voters of a shard that are alive and remember everything.
+/// The voters of a shard that are alive and have lost no data.
 fn alive(voters: &BTreeSet<NodeId>, shard: ShardId, known: &Known) -> BTreeSet<NodeId> {
     let counts = |node: &&NodeId| known.present.contains(node) && !known.forgetful.contains(&(**node, shard));
     voters.iter().filter(counts).copied().collect()
 }
 
-/// Groups with a majority elect somebody who is alive; others have no leader.
+/// Groups with a quorum elect a live voter; the others have no leader.
 fn elect(map: &mut ClusterMap, known: &Known) {
     for (shard, info) in &mut map.shards {
         let voters: BTreeSet<NodeId> = info.voters().collect();
@@ -45,8 +45,8 @@ fn elect(map: &mut ClusterMap, known: &Known) {
     }
 }
 
-/// Performs steps until there are none, and takes out who is to leave. Every change of voters on the way must leave a
-/// majority that is alive, and no fewer copies on living nodes that stay than before, unless there are too many.
+/// Performs steps until none is left, and removes leaving nodes. Asserts that every membership change keeps a live
+/// majority, and does not reduce the copies on live, active nodes unless there is a surplus.
 fn heal(map: &mut ClusterMap, known: &mut Known) {
     for _ in 0..50 {
         elect(map, known);
@@ -104,12 +104,12 @@ fn a_lost_node_that_nobody_can_replace_keeps_its_place() {
     let mut known = without(&map, &[3]);
     heal(&mut map, &mut known);
     assert_eq!(voters(&map, 1), ids(&[1, 2, 3]));
-    // Of five the other three survive one more failure only if they no longer wait for two.
+    // With two of five voters lost, the other three tolerate another failure only if both are removed.
     let mut map = cluster(5, 2, 5);
     let mut known = without(&map, &[4, 5]);
     heal(&mut map, &mut known);
     assert_eq!(voters(&map, 1), ids(&[1, 2, 3]));
-    // Back, they are used again.
+    // The lost nodes return and become voters again.
     let mut known = without(&map, &[]);
     heal(&mut map, &mut known);
     assert_eq!(voters(&map, 1).len(), 5);
@@ -149,7 +149,7 @@ fn a_dead_node_can_be_taken_out_without_another_in_its_place() {
 fn nobody_leaves_while_the_rest_could_not_go_on() {
     let mut map = cluster(3, 1, 3);
     map.nodes.get_mut(&NodeId(3)).unwrap().state = NodeState::Leaving;
-    // The second stands still: the first alone is no majority of the two that are to remain.
+    // Node 2 is silent, and node 1 alone is no majority of the two that would remain.
     let mut known = Known { lost: BTreeSet::new(), ..without(&map, &[2]) };
     heal(&mut map, &mut known);
     assert_eq!(voters(&map, 1), ids(&[1, 2, 3]));
@@ -181,7 +181,8 @@ fn a_replica_that_has_forgotten_something_goes_and_comes_anew() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Whatever is lost, leaves or forgets: steps end, and none of them takes a shard out of service (see [`heal`]).
+    /// For any mix of lost nodes, leaving nodes and replicas with lost data, the steps end and none of them takes a
+    /// shard out of service (see [`heal`]).
     #[test]
     fn no_step_on_the_way_costs_a_majority(
         nodes in 1_u64..8,
@@ -229,7 +230,7 @@ proptest! {
     }
 }
 
-/// The nodes that a shard without a quorum misses, if the log of one replica has these sets of voters.
+/// The nodes that a `NoQuorum` blocker names, if the log of one replica has these voter sets.
 fn missed(map: &ClusterMap, present: &[u64], replica: u64, sets: &[&[u64]]) -> Option<Vec<u64>> {
     let nodes = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
     let logged_voters = [((NodeId(replica), ShardId(1)), sets.iter().map(|set| nodes(set)).collect())].into();

@@ -1,4 +1,4 @@
-//! Databases are made, changed and listed by the leader of the meta group.
+//! Handles admin calls that create, change, move and list databases. Nodes forward them to the meta leader.
 
 use meridian_audit::Event;
 use meridian_meta::{control, state::Refused};
@@ -93,7 +93,7 @@ pub(super) async fn change(
     }
 }
 
-/// Has a database go to another shard, or stay.
+/// Starts the migration of a database to another shard, or cancels it.
 pub(super) async fn relocate(
     member: &Member,
     request: MoveDatabaseRequest,

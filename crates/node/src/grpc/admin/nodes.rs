@@ -1,4 +1,4 @@
-//! What an administrator asks about nodes. The leader of the meta group answers; others pass it on.
+//! Handles admin calls about nodes. Nodes forward them to the meta leader.
 
 use meridian_admin::ErrorKind;
 use meridian_meta::control;
@@ -18,10 +18,10 @@ use crate::{
     member::Member,
 };
 
-/// How long a node that is to join may take to answer at its address.
+/// Timeout for probing the advertised address of a joining node.
 const ADDRESS_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// The command that says this of nodes.
+/// The CLI command that puts nodes into `state`, for the audit log.
 pub(super) fn command(state: NodeState) -> &'static str {
     match state {
         NodeState::Active => "node --undo",
@@ -85,12 +85,12 @@ pub(super) fn check_cluster(member: &Member, claimed: &[u8]) -> Result<(), Statu
 }
 
 impl Member {
-    /// The admin service of the node that leads the meta group, which is not this one.
+    /// An admin client for the meta leader. Fails if no leader is known or this node is the leader.
     pub(super) fn remote_meta_leader(&self) -> Result<AdminClient, Status> {
         self.peers.node(self.other_meta_leader()?)
     }
 
-    /// The node that leads the meta group, which is not this one.
+    /// The meta leader. Fails if no leader is known or this node is the leader.
     pub(crate) fn other_meta_leader(&self) -> Result<NodeId, Status> {
         let leader = self.meta_leader().filter(|leader| *leader != self.id);
         leader.ok_or_else(|| {
@@ -99,7 +99,7 @@ impl Member {
     }
 }
 
-/// Refuses a process whose address the others could not use, or which could not use theirs.
+/// Refuses a joining process if loopback addresses would keep it and the existing nodes from reaching each other.
 pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), Status> {
     let map = member.current_map.map();
     let local = is_loopback(address);
@@ -111,16 +111,17 @@ pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), 
             (other.address.as_str(), format!("node {}", other.id))
         };
         return Err(Status::failed_precondition(format!(
-            "{wrong}, the address of {whose}, leads every machine to itself: start it with an `advertise` that the others reach"
+            "{wrong}, the address of {whose}, is a loopback address: start it with an `advertise` that the others reach"
         )));
     }
     if !local {
         return Ok(());
     }
-    // All on one machine, or each on its own.
+    // All addresses are loopback. Probe to see whether the processes really share a machine.
     let answer = match within(ADDRESS_PROBE_TIMEOUT, member.peers.at(address)?.status(StatusRequest {})).await
     {
-        // It has a secret that this node has not got yet. A node of this cluster would not ask for one then.
+        // The process requires a secret that this node does not have yet. A member of this cluster would not require
+        // it, so this is the joining process.
         Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
         answer => answer?,
     };
@@ -133,7 +134,7 @@ pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), 
     )))
 }
 
-/// Whether `host:port` means the machine that uses it.
+/// Whether `host:port` is a loopback address.
 fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');

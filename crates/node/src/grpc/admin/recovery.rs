@@ -1,4 +1,5 @@
-//! The node's part in `meridian recover`: says what its replicas have, and goes on alone where it is told to.
+//! Implements the node's part of `meridian recover`: lists its replicas, and makes one the only voter of its group on
+//! request.
 
 use meridian_proto::admin::{GoOnAloneRequest, GoOnAloneResponse, HeldReplica, ListReplicasResponse};
 use meridian_topology::{NodeId, ShardId};
@@ -6,7 +7,7 @@ use tonic::Status;
 
 use crate::member::Member;
 
-/// Where the replicas of this node end.
+/// Lists this node's replicas with their last log positions and voters.
 pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
     let groups = member.local_replicas.groups.read().clone();
     let replicas = groups.into_iter().map(|(shard, group)| {
@@ -24,7 +25,8 @@ pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
     ListReplicasResponse { replicas: replicas.collect() }
 }
 
-/// Makes this node the only voter of a group, if nothing speaks against it that can be seen from here.
+/// Makes this node the only voter of a group that has lost its quorum, after the safety checks that are possible
+/// locally.
 pub(super) async fn go_on_alone(
     member: &Member,
     request: GoOnAloneRequest,
@@ -40,22 +42,22 @@ pub(super) async fn go_on_alone(
     let voters = group.status().voters;
     let lost: Vec<NodeId> = request.lost.iter().map(|node| NodeId(*node)).collect();
     if !lost.iter().any(|node| voters.contains(node)) {
-        return refuse("none of those who are lost votes in it".to_owned());
+        return refuse("none of the lost nodes is one of its voters".to_owned());
     }
     if let Some(node) = lost.iter().find(|node| member.raft.is_connected(**node)) {
         return refuse(format!("node {node} is not lost: it is connected"));
     }
     let map = member.current_map.map();
-    // Meta comes first: until then nobody can say in the map who is lost.
+    // The meta group is exempt: the map cannot mark nodes as lost until that group is recovered.
     if shard != ShardId::META && !lost.iter().all(|node| map.is_decommissioned(*node)) {
-        return refuse("the map does not say yet who is lost".to_owned());
+        return refuse("the map does not mark the nodes as lost yet".to_owned());
     }
     let last = member.log.group(shard.0).state().last;
     if last.is_none_or(|last| (last.term, last.index) < (request.last_term, request.last_index)) {
         return refuse("its log has become shorter".to_owned());
     }
-    tracing::warn!(%shard, ?lost, ?last, "going on as the only voter, as an administrator has decided");
-    let begun = member.local_replicas.go_on_alone(&member.log, shard).await;
+    tracing::warn!(%shard, ?lost, ?last, "continuing as the only voter, on an administrator's request");
+    let begun = member.local_replicas.force_single_voter(&member.log, shard).await;
     let begun = begun.map_err(|error| Status::internal(format!("shard {shard}: {error}")))?;
     Ok(GoOnAloneResponse { term: begun.term, index: begun.index })
 }

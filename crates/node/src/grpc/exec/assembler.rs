@@ -1,4 +1,4 @@
-//! Puts large requests together that come in pieces.
+//! Reassembles large requests that arrive in pieces.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use meridian_proto::exec::ExecRequest;
 use meridian_router::limits::PART_BYTES;
 
-/// Large requests of one stream that are not whole yet, by shard: a proxy sends one at a time for each.
+/// The incomplete requests of one stream, by shard. A proxy sends at most one large request per shard at a time.
 #[derive(Debug, Default)]
 pub(super) struct RequestAssembler(BTreeMap<u32, PartialRequest>);
 
@@ -18,8 +18,8 @@ struct PartialRequest {
 }
 
 impl RequestAssembler {
-    /// The request, if it is whole. It comes without commands, so that it is refused, if it is longer than a part may be, or
-    /// if what comes before this piece is missing.
+    /// Adds a piece, and returns the request once it is complete. If the request exceeds `PART_BYTES` or an earlier
+    /// piece is missing, returns it without commands so that it is refused.
     pub(super) fn join(&mut self, mut request: ExecRequest) -> Option<ExecRequest> {
         let begun = self.0.get(&request.shard);
         if request.offset > 0 {
@@ -31,10 +31,10 @@ impl RequestAssembler {
                 return Some(request);
             }
         } else if request.rest == 0 && begun.is_none_or(|begun| begun.attempt >= request.attempt) {
-            // If something has begun, this is a read that passes it by, or a question.
+            // An unsplit request. If a large one is incomplete, this is a read or a probe that overtakes it.
             return Some(request);
         }
-        // If this is no continuation, the proxy has begun another attempt.
+        // Unless this piece is a continuation, the proxy has started a new attempt: discard the incomplete request.
         let begun = self.0.remove(&request.shard).filter(|_| request.offset > 0);
         let mut commands = begun.map(|begun| begun.commands).unwrap_or_default();
         let length = commands.len().saturating_add(request.commands.len());
@@ -43,7 +43,7 @@ impl RequestAssembler {
             request.commands = Bytes::new();
             return Some(request);
         }
-        // Takes memory for what is here, not for what is said to follow.
+        // Allocate only for the bytes received, not for the announced remainder.
         commands.extend_from_slice(&request.commands);
         if rest > 0 {
             let partial = PartialRequest { ticket: request.ticket, attempt: request.attempt, commands };

@@ -1,4 +1,4 @@
-//! Reads at the replicas of this node, for processes that have none or a slower one.
+//! Serves follower reads from this node's replicas to processes that have no replica, or only a slower one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,14 +7,14 @@ use futures_util::{Stream, stream};
 use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus};
 use meridian_router::{
     limits::PIECE_BYTES,
-    local::{FollowerReadReply, Replica, ReadPoint, ReadBound},
+    local::{FollowerReadReply, ReadBound, ReadPoint, Replica},
 };
 use meridian_topology::{DatabaseId, ShardId};
 use tonic::Status;
 
 use crate::shard::Shards;
 
-/// The answer to a read, in pieces.
+/// Executes a follower read and streams the response in pieces.
 pub(super) async fn read(
     shards: &Shards,
     request: ExecRequest,
@@ -22,7 +22,7 @@ pub(super) async fn read(
     let head = ExecResponse { ticket: request.ticket, shard: request.shard, ..ExecResponse::default() };
     let behind = ExecResponse { status: ExecStatus::Behind.into(), ..head.clone() };
     let first = match (request.count, shards.get(ShardId(request.shard))) {
-        // Whoever asks wants to know how far away this node is.
+        // A request without commands is a ping that measures the round-trip time to this node.
         (0, _) => ExecResponse { status: ExecStatus::Done.into(), ..head },
         (_, None) => behind,
         (_, Some(shard)) => {

@@ -1,4 +1,5 @@
-//! A proxy in another process hears which keys change: on the stream of its commands, before they are answered.
+//! Sends key invalidations for client-side caching to a remote proxy. They travel on its exec stream, ahead of the
+//! replies to the commands that caused them.
 
 use std::{
     collections::BTreeMap,
@@ -16,19 +17,20 @@ use tokio::sync::mpsc;
 use super::response;
 use crate::shard::{Shard, Shards};
 
-/// A proxy for which so many bytes of keys wait hears no more: it asks again, and takes all keys for changed.
+/// When more bytes of keys are queued for a proxy, its subscription ends. The proxy resubscribes and treats all keys
+/// as changed.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// What a key takes besides its bytes, about.
+/// Approximate memory per key in addition to its bytes.
 const KEY_OVERHEAD_BYTES: usize = 64;
 
-/// The shards that a stream tells of.
+/// The shards whose key changes one stream has subscribed to.
 #[derive(Debug, Default)]
 pub(super) struct TrackedShards {
     shards: BTreeMap<u32, (Weak<Shard>, Arc<InvalidationSender>)>,
     waiting: Arc<AtomicUsize>,
 }
 
-/// The way to the proxy, for one shard.
+/// Sends one shard's invalidations to the proxy.
 #[derive(Debug)]
 struct InvalidationSender {
     sender: mpsc::UnboundedSender<ExecResponse>,
@@ -41,7 +43,7 @@ struct InvalidationSender {
 impl InvalidationSender {
     fn send(&self, status: ExecStatus, touched: Vec<WireTouched>) {
         let (ticket, shard, status) = (self.ticket, self.shard, status.into());
-        // The receiver is gone when the stream is: the proxy notices that itself.
+        // Sending fails only if the stream has closed, which the proxy notices on its own.
         drop(self.sender.send(ExecResponse { ticket, shard, status, touched, ..ExecResponse::default() }));
     }
 }
@@ -56,7 +58,10 @@ impl Tracker for InvalidationSender {
         if self.waiting.fetch_add(bytes, Ordering::AcqRel) > WAITING_BYTES_MAX {
             self.waiting.fetch_sub(bytes, Ordering::AcqRel);
             self.cut.store(true, Ordering::Release);
-            tracing::info!(shard = self.shard, "a proxy that is too slow no longer hears which keys change");
+            tracing::info!(
+                shard = self.shard,
+                "a proxy is too slow: ending its subscription to key invalidations"
+            );
             return self.send(ExecStatus::TrackingEnded, Vec::new());
         }
         self.send(ExecStatus::Touched, touched);
@@ -78,7 +83,7 @@ fn weight(touched: &[WireTouched]) -> usize {
 }
 
 impl TrackedShards {
-    /// Begins or ends the telling of a shard, and answers that it has begun.
+    /// Starts or ends the subscription to a shard. Only a request to start gets a response.
     pub(super) fn asked(
         &mut self,
         shards: &Shards,
@@ -104,7 +109,7 @@ impl TrackedShards {
             waiting: Arc::clone(&self.waiting),
             cut: AtomicBool::new(false),
         });
-        // What is told goes out behind this answer: the stream empties its queue only after it.
+        // Invalidations cannot overtake this response: the stream drains its queue only afterwards.
         if let Err(leader) = shard.track(Arc::clone(&outlet) as _) {
             return Some(response(id, ticket, Outcome::NotLeader(leader)));
         }
@@ -112,7 +117,7 @@ impl TrackedShards {
         Some(response(id, ticket, Outcome::Done(bytes::Bytes::new())))
     }
 
-    /// A response leaves; how many bytes of keys it has.
+    /// Accounts for a response that leaves the queue. Returns the size of its keys in bytes.
     pub(super) fn taken(&self, response: &ExecResponse) -> usize {
         if response.touched.is_empty() {
             return 0;

@@ -1,4 +1,4 @@
-//! Gives disk space back: snapshots take the place of logs that are longer than what they add up to.
+//! Reclaims disk space by replacing Raft logs with snapshots where the log is larger than the state that it produces.
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use meridian_topology::ShardId;
 
 use crate::member::Member;
 
-/// A log that is shorter is not worth a snapshot.
+/// A shorter log is not worth a snapshot.
 const LOG_BYTES_MIN: u64 = 256 << 10;
-/// How long a snapshot is waited for before the next is begun: at least, and by how much longer at most. What cannot be
-/// written is tried again then. Nodes that share a disk must not try at the same moment again and again: there may be room for
-/// one at a time only.
+/// How long to wait for a snapshot before starting the next: a minimum plus random jitter. A snapshot that could not
+/// be written is retried then. The jitter keeps nodes that share a disk from retrying in lockstep, since there may be
+/// space for only one snapshot at a time.
 const SNAPSHOT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const SNAPSHOT_TIMEOUT_JITTER_MS: u64 = 6000;
-/// Pause between records that let the log give up segments: first, and at most.
+/// Backoff between the records written to let the log release segments: initial and maximum delay.
 const TIDY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(60));
 
-/// Shortens the logs of a node, one after the other.
+/// Compacts the Raft logs of a node, one at a time.
 pub(super) struct LogCompactor {
     in_flight: Option<InFlightCompaction>,
-    /// Segments of the log, and what matters in them, at the last look.
+    /// The log's segment count and live bytes at the last poll.
     log: (u64, u64),
     tidied_at: Instant,
     /// The time from `tidied_at` to the next record.
@@ -29,10 +29,10 @@ pub(super) struct LogCompactor {
     backoff: Backoff,
 }
 
-/// A log that is being shortened.
+/// A compaction in progress.
 struct InFlightCompaction {
     shard: ShardId,
-    /// What the snapshot is to hold.
+    /// The log index that the snapshot must reach.
     index: u64,
     give_up_at: Instant,
 }
@@ -46,7 +46,7 @@ impl Default for LogCompactor {
 }
 
 impl LogCompactor {
-    /// Begins what is worth it now.
+    /// Starts the compaction that frees the most space, unless one is still in progress.
     pub(super) fn poll(&mut self, member: &Member) {
         self.tidy(member);
         if let Some(InFlightCompaction { shard, index, give_up_at }) = &self.in_flight {
@@ -62,10 +62,11 @@ impl LogCompactor {
             gain(&group, data, left).map(|gain| (gain, group))
         });
         self.in_flight = gains.max_by_key(|(gain, _)| *gain).map(|(_, group)| {
-            tracing::debug!(shard = %group.shard(), "shortening the log for want of room");
+            tracing::debug!(shard = %group.shard(), "compacting the log because disk space is low");
             let status = group.status();
             group.shorten_log();
-            // Where there is a snapshot of everything, only the log is cut: nothing says when.
+            // If the snapshot is already current, only the log is truncated. That has no completion signal, so wait
+            // for the timeout.
             let index = if status.applied > status.snapshot { status.applied } else { u64::MAX };
             let wait =
                 SNAPSHOT_TIMEOUT_MIN + Duration::from_millis(random::next_u64() % SNAPSHOT_TIMEOUT_JITTER_MS);
@@ -73,7 +74,7 @@ impl LogCompactor {
         });
     }
 
-    /// Lets the log give up segments in which nothing matters any more, though nobody writes.
+    /// Lets the log release segments without live data even while no client writes.
     fn tidy(&mut self, member: &Member) {
         let stats = member.log.stats();
         let log = (stats.segments, stats.live_bytes);
@@ -90,18 +91,19 @@ impl LogCompactor {
     }
 }
 
-/// What shortening a group's log gives back, if that is worth it and a snapshot of its `data` fits into what is `left`.
+/// The bytes that compacting a group's log would free, if that is worthwhile and a snapshot of `data` bytes fits into
+/// the `left` bytes.
 fn gain(group: &Group, data: u64, left: u64) -> Option<u64> {
     let status = group.status();
     if status.applied <= status.snapshot {
-        // There will be no other snapshot, but the log may be there still.
+        // The snapshot is current, but the log that it covers may not have been purged yet.
         return excess(status.log_bytes, 0, data).filter(|_| status.purged < status.snapshot);
     }
     excess(status.log_bytes, status.snapshot_bytes, data).filter(|_| data < left)
 }
 
-/// By how much a log and the snapshot before it are longer than a snapshot of the `data`, if either is much too long: a log may
-/// be short after most of what the snapshot holds was deleted.
+/// By how many bytes the log and the previous snapshot exceed a new snapshot of `data`, if either is much too large.
+/// The snapshot counts too, because the log may be short after most of the snapshot's data was deleted.
 fn excess(log: u64, snapshot: u64, data: u64) -> Option<u64> {
     let much = LOG_BYTES_MIN.max(data / 2);
     (log > much || snapshot.saturating_sub(data) > much).then(|| (log + snapshot).saturating_sub(data))

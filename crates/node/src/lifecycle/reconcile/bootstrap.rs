@@ -11,17 +11,18 @@ use meridian_topology::{ClusterMap, NodeId, ShardId};
 
 use super::LocalReplicas;
 
-/// How long the other voters leave it to the preferred one: a bootstrap stands for election, and several split the vote.
+/// How long the other voters wait for the preferred one. Bootstrapping starts an election, and several candidates
+/// would split the vote.
 const PREFERRED_VOTER_HEAD_START: Duration = Duration::from_secs(1);
-/// How long the preferred one leaves the others to open their replicas: until then they cannot vote.
+/// How long the preferred voter waits for the others to open their replicas, without which they cannot vote.
 const REPLICA_OPEN_DELAY: Duration = Duration::from_millis(20);
 
 /// Bootstraps the open replica of a shard, unless the shard gets a leader first.
 ///
-/// Boxed, because it may open the replica again, which starts it anew.
+/// Boxed because it is recursive: it may reopen the replica, which spawns it again.
 pub(super) fn run(local_replicas: Arc<LocalReplicas>, shard: ShardId) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // The replica is opened again, which leads here.
+        // No retry here: reopening the replica runs the bootstrap again.
         if let Err(error) = bootstrap(&local_replicas, shard).await {
             tracing::error!(%shard, %error, "the shard cannot be bootstrapped");
         }
@@ -29,7 +30,7 @@ pub(super) fn run(local_replicas: Arc<LocalReplicas>, shard: ShardId) -> BoxFutu
 }
 
 async fn bootstrap(local_replicas: &Arc<LocalReplicas>, shard: ShardId) -> io::Result<()> {
-    // A disk that was restored from an old image must not start a second group by its old map.
+    // A disk restored from an old image must not bootstrap a second group from its stale map.
     local_replicas.current_map.until_fresh().await;
     let map = local_replicas.current_map.map();
     let Some(voters) = first_voters(&map, shard).filter(|voters| voters.contains(&local_replicas.node))
@@ -43,7 +44,7 @@ async fn bootstrap(local_replicas: &Arc<LocalReplicas>, shard: ShardId) -> io::R
     if attempt(local_replicas, shard).await? == BootstrapAttempt::Over {
         return Ok(());
     }
-    // The candidate that has its vote sends the first entry, unless it is lost before.
+    // This replica has voted for a candidate, which will send the first entry unless it fails first.
     tokio::time::sleep(PREFERRED_VOTER_HEAD_START).await;
     let _turn = local_replicas.turn.lock().await;
     let BootstrapAttempt::Voted(voters) = attempt(local_replicas, shard).await? else { return Ok(()) };
@@ -59,9 +60,9 @@ async fn bootstrap(local_replicas: &Arc<LocalReplicas>, shard: ShardId) -> io::R
 
 #[derive(PartialEq, Eq)]
 enum BootstrapAttempt {
-    /// The replica knows its voters, or need not be told them any more.
+    /// The replica knows its voters, or no longer needs a bootstrap.
     Over,
-    /// It has voted for one of these first voters, and has no log.
+    /// The replica has voted for one of these initial voters, but its log is empty.
     Voted(BTreeSet<NodeId>),
 }
 
@@ -72,7 +73,7 @@ async fn attempt(local_replicas: &LocalReplicas, shard: ShardId) -> io::Result<B
         return Ok(BootstrapAttempt::Over);
     };
     match group.bootstrap(voters.clone()).await {
-        // It follows another one, or was restarted before the map heard of the leader.
+        // `NotEmpty`: the replica already follows a leader, or was restarted before the map recorded the leader.
         Ok(()) | Err(BootstrapError::NotEmpty) => Ok(BootstrapAttempt::Over),
         Err(BootstrapError::Voted) => Ok(BootstrapAttempt::Voted(voters)),
         Err(error) => Err(io::Error::other(error)),
@@ -83,7 +84,7 @@ fn first_voters(map: &ClusterMap, shard: ShardId) -> Option<BTreeSet<NodeId>> {
     map.shards.get(&shard).filter(|info| info.leader_term == 0).map(|info| info.voters().collect())
 }
 
-/// The voter that is to lead first: one in the home region, and another one for each shard.
+/// The voter that should lead first: one in the home region if possible, rotating by shard id.
 fn preferred(map: &ClusterMap, shard: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
     let home = map.shards.get(&shard)?.placement.home.as_ref();
     let is_at_home = |node: &NodeId| map.nodes.get(node).map(|node| &node.region) == home;

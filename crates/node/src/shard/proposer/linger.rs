@@ -1,43 +1,44 @@
-//! Whether the queue waits a moment for the clients that were just answered.
+//! Decides whether the queue waits briefly for the next commands of the clients that were just answered.
 //!
-//! When an entry completes, most of those who were answered send their next command within a moment. The queue waits that moment,
-//! so that clients at work together share one entry instead of taking turns in two. A client that is alone never waits.
-//! Measured with 50 connections without pipelining over 4 shards: 9.8 instead of 6.1 commands per entry, 12 % more writes, 16 % less
-//! CPU for each.
+//! When an entry completes, most of its clients send their next command almost at once. Waiting for them lets
+//! concurrent clients share one entry instead of alternating between two. A lone client never waits. Measured with 50
+//! connections without pipelining over 4 shards: 9.8 instead of 6.1 commands per entry, 12 % more writes, 16 % less
+//! CPU per write.
 //!
-//! Commands that come at a rate of their own, as those of a web application do, gain nothing by that: nobody comes back, and each
-//! would wait for the next. So for a few commands the queue waits only as long as that has lately been worth it. Many commands are
-//! always waited for: there it saves more entries than it costs time.
+//! An open-loop workload, such as a web application's, gains nothing: no client follows up, so each command would wait
+//! for the next arrival. So when few commands are expected, the queue waits only if waiting has recently paid off.
+//! When many are expected it always waits, because the entries saved outweigh the delay.
 
 use std::time::Duration;
 
 use meridian_rt::clock::Instant;
 
-/// How long commands wait at most: as long as the entry took, because whoever was answered needs longer to come back where
-/// everything takes longer, within these bounds. Longer ones (10 and 30 ms, with 64 shards) gave neither more commands per entry nor
-/// more writes.
+/// Bounds on the wait. Within them it equals the last entry's latency, because clients also take longer to follow up
+/// on a slow system. Longer waits (10 and 30 ms, with 64 shards) gave neither more commands per entry nor more writes.
 const LINGER_MIN: Duration = Duration::from_micros(500);
 const LINGER_MAX: Duration = Duration::from_millis(3);
-/// For this many expected commands, waiting is given up when it does not pay.
+/// With this many expected commands, waits are skipped when they do not pay off.
 const FEW_COMMANDS: std::ops::Range<usize> = 2..8;
 /// The most waits that are skipped before waiting is tried again.
 const SKIPPED_LINGERS_MAX: u32 = 64;
 
-/// See the module.
+/// The adaptive wait for more commands after an entry has completed.
 #[derive(Debug, Default)]
 pub(super) struct Linger {
-    /// Commands of the last entry, and of those who waited when it completed: about what the next should hold.
+    /// The expected size of the next entry: the commands of the last one, plus those queued when it completed.
     expected: usize,
-    /// Until when the queue waits for them.
+    /// The deadline of the current wait.
     until: Option<Instant>,
-    /// How many waits are skipped after one that ran out of time. It grows with each such wait, and shrinks with each that paid.
+    /// How many waits to skip after one that timed out. Grows with each timeout, and shrinks with each wait that paid
+    /// off.
     pause: u32,
     /// How many waits are still to be skipped.
     left_out: u32,
 }
 
 impl Linger {
-    /// An entry has completed after `took`, and so many commands are `expected` for the next.
+    /// Starts a wait after an entry completed with the latency `took`. `expected` commands are anticipated for the
+    /// next entry.
     pub(super) fn begin(&mut self, expected: usize, took: Duration, now: Instant) {
         self.expected = expected;
         self.until = if FEW_COMMANDS.contains(&expected) && self.left_out > 0 {
@@ -48,20 +49,21 @@ impl Linger {
         };
     }
 
-    /// When the wait is over at the latest.
+    /// The deadline of the current wait, if there is one.
     pub(super) fn until(&self) -> Option<Instant> {
         self.until
     }
 
-    /// Whether so many commands wait for more: most of what is expected is still to come, and soon.
+    /// Whether a queue of `commands` should keep waiting: it has less than three quarters of the expected number, and
+    /// the deadline has not passed.
     pub(super) fn waits(&self, commands: usize, now: Instant) -> bool {
         !self.are_most(commands) && self.until.is_some_and(|until| now < until)
     }
 
-    /// An entry leaves with so many commands.
+    /// Ends the wait when an entry of `commands` is proposed, and records whether it paid off.
     pub(super) fn end(&mut self, commands: usize, now: Instant) {
         let Some(until) = self.until.take().filter(|_| FEW_COMMANDS.contains(&self.expected)) else { return };
-        // Timers are late: what has come after the time does not count.
+        // Timers fire late, so commands that arrived after the deadline do not count.
         if self.are_most(commands) && now < until {
             self.pause /= 2;
         } else {
@@ -81,7 +83,8 @@ mod tests {
 
     const TOOK: Duration = Duration::from_millis(1);
 
-    /// Of so many entries after which one command waits and the others come `after` some time: how often the first waited for them.
+    /// Simulates `entries` entries, after each of which one command is queued and the others arrive `after` later.
+    /// Returns how often the queue waited.
     fn waits(linger: &mut Linger, entries: usize, expected: usize, after: Duration) -> usize {
         let now = Instant::now();
         let has_waited = |_: &usize| {

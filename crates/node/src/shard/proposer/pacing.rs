@@ -1,21 +1,22 @@
-//! How soon an entry follows another that is still on its way.
+//! Decides how soon an entry may follow another one that is still in flight.
 //!
-//! Where an entry takes a millisecond, it is best to wait until it completes: that makes them few. Between regions it takes as
-//! long as a message there and back, and who came a moment too late would wait for nearly two such times. So there the next one
-//! leaves as soon as a part of that time is over, however little is in it.
+//! When an entry commits in a millisecond, it is best to wait for it, which keeps entries few. Across regions a commit
+//! takes a full round trip, and a command that just missed an entry would wait for nearly two. So there the next entry
+//! is proposed after a fraction of the commit latency, however small it is.
 
 use std::time::Duration;
 
 use meridian_rt::clock::Instant;
 
-/// Entries proposed and not yet applied.
+/// The maximum number of entries proposed but not yet applied.
 pub(super) const ENTRIES_IN_FLIGHT_MAX: usize = 16;
-/// Timers are no finer.
+/// The resolution of the runtime's timers; no shorter spacing is possible.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
-/// The quickest entry counts for one to two of these times. On a busy machine all take long, but some are quick.
+/// The minimum latency is remembered for one to two such windows. The minimum is used because on a busy machine most
+/// entries are slow, but some are still fast.
 const LATENCY_WINDOW: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// Derives the spacing of entries from the lowest recent commit latency.
 #[derive(Debug)]
 pub(super) struct EntryPacer {
     /// How long the quickest entry took, in this window and in the one before.
@@ -30,7 +31,7 @@ impl Default for EntryPacer {
 }
 
 impl EntryPacer {
-    /// An entry was applied.
+    /// Records the latency of an applied entry.
     pub(super) fn took(&mut self, time: Duration, now: Instant) {
         if now.saturating_duration_since(self.since) >= LATENCY_WINDOW {
             self.quickest = [Duration::MAX, self.quickest[0]];
@@ -39,7 +40,8 @@ impl EntryPacer {
         self.quickest[0] = self.quickest[0].min(time);
     }
 
-    /// How long after the last entry the next one may leave. `None`: once there is enough for it, or one completes.
+    /// How long after the last entry the next may be proposed. `None` means no pacing: wait until the queue is worth
+    /// an entry, or one completes.
     pub(super) fn distance(&self) -> Option<Duration> {
         let quickest = *self.quickest.iter().min()?;
         let distance = quickest / ENTRIES_IN_FLIGHT_MAX as u32;

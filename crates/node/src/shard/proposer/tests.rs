@@ -1,4 +1,4 @@
-//! How batches are packed where scripts are among them.
+//! Tests how batches are packed into entries, with read-only scripts and with pacing.
 
 use std::sync::Arc;
 

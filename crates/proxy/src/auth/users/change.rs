@@ -1,4 +1,5 @@
-//! Changes of users: made from what is known here, refused by the meta group if somebody else was faster, made anew.
+//! Changes users with optimistic concurrency: an edit is computed from the local snapshot, and recomputed if the meta
+//! group reports a conflicting change.
 
 use std::sync::Arc;
 
@@ -9,14 +10,14 @@ use meridian_topology::{ReadLevel, Token, UserChange};
 use super::Accounts;
 use crate::DatabaseState;
 
-/// What is to become of one user: its rules, or nothing.
+/// A user's name with its new rules, or `None` to delete the user.
 pub(crate) type UserEdit = (Vec<u8>, Option<User>);
 
-/// Changes users for the whole cluster. `edit` says how, from the users as they are, and what to answer; it may be asked
-/// more than once. When this returns, every node that can be reached knows of the change.
+/// Changes users for the whole cluster. `edit` computes the edits and the result from the current users; it is called
+/// again after a conflict. On success, every reachable node knows of the change.
 ///
 /// # Errors
-/// That of `edit`, or if the meta group does not answer in time.
+/// Fails with the error of `edit`, if the change is invalid, or if the meta group does not answer in time.
 pub(crate) async fn change<T>(
     db: &Arc<DatabaseState>,
     edit: impl Fn(&Accounts) -> Result<(Vec<UserEdit>, T), ReplyError>,
@@ -37,7 +38,7 @@ pub(crate) async fn change<T>(
                 token: Token::default(),
             })
             .collect();
-        // Before anything enters the log of the meta group, and also while that has an earlier format.
+        // Validate here, so that invalid changes stay out of the meta group's log even while it runs an older format.
         db.process.router.map().check_users(db.id, &changes).map_err(refused)?;
         match db.cluster.change_users(changes.clone()).await {
             UsersChanged::Made(epoch) => {
@@ -65,18 +66,18 @@ fn refused(reason: impl std::fmt::Display) -> ReplyError {
     ReplyError::from_text(format!("ERR {reason}"))
 }
 
-/// Refuses a read level that there is not, and any as long as there is a node that would take the rule for none.
+/// Refuses an unknown read level, and any read level while some node is too old to understand the rule.
 fn check_reads(db: &DatabaseState, user: Option<&User>) -> Result<(), ReplyError> {
     let Some(level) = user.and_then(User::reads) else { return Ok(()) };
     let known = level.parse::<ReadLevel>();
     known.map_err(|error| ReplyError::from_text(format!("ERR Error in ACL SETUSER modifier: {error}")))?;
     match db.process.router.allows_follower_reads() {
         true => Ok(()),
-        false => Err(ReplyError::new("ERR users have read levels once all nodes run this version")),
+        false => Err(ReplyError::new("ERR read levels for users require that all nodes run this version")),
     }
 }
 
-/// Whether the users are as a change, whose outcome is not known, would have made them.
+/// Whether the users already match a change whose outcome is unknown.
 fn is_made(accounts: &Accounts, changes: &[UserChange]) -> bool {
     changes
         .iter()

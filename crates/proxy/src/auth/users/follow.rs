@@ -1,8 +1,8 @@
-//! What a change of users means for connections.
+//! Watches the cluster map and applies changes of users to open connections.
 //!
-//! A connection whose user is gone is closed, and so is a subscriber that listens to what its user may no longer hear; who
-//! waits (BLPOP) looks again at whether its user may. Whoever has brought that upon itself gets the reply first, and is
-//! closed by its own session.
+//! A connection is closed if its user was deleted, or if it subscribes to a channel that its user may no longer read.
+//! A blocked client (BLPOP) rechecks its permissions. A connection that made the change itself gets its reply first,
+//! and is then closed by its own session.
 
 use std::{
     collections::BTreeSet,
@@ -17,20 +17,20 @@ use crate::{
     DatabaseState,
     auth::users::Accounts,
     clients::{Client, ClientFlags},
-    commands::config::bring_settings,
+    commands::config::copy_settings,
 };
 
-/// How often the wall clock is looked at while a token is to expire: it may be set.
+/// Maximum sleep while a token expiry is pending, because the wall clock may jump.
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Follows the cluster map until nobody needs the users any more.
+/// Applies each new cluster map until the database state is dropped.
 pub(crate) async fn run(db: Weak<DatabaseState>) {
     let Some(mut maps) = db.upgrade().map(|db| db.process.router.map_changes()) else { return };
     let mut with_settings = BTreeSet::new();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         let Some(db) = db.upgrade() else { return };
-        // Whoever logs in to a new database finds its shards.
+        // Wait for the router first, so that a client that logs in to a new database finds its shards.
         db.process.router.follows(map.epoch).await;
         db.process.databases.take(&map);
         follow_shards(&db, &map, &mut with_settings);
@@ -56,7 +56,8 @@ pub(crate) async fn run(db: Weak<DatabaseState>) {
     }
 }
 
-/// Sees to it that shards without data of the first database get its settings. `known` are those that have them.
+/// Copies the first database's settings to new shards that hold none of its data. `known` lists the shards already
+/// handled.
 fn follow_shards(db: &Arc<DatabaseState>, map: &ClusterMap, known: &mut BTreeSet<ShardId>) {
     if let Some(first) = map.databases.get(&DatabaseId::DEFAULT) {
         known.extend(first.slots.shards());
@@ -64,17 +65,17 @@ fn follow_shards(db: &Arc<DatabaseState>, map: &ClusterMap, known: &mut BTreeSet
     let links = db.process.router.data_links();
     let new: Vec<_> = links.into_iter().filter(|link| known.insert(link.shard())).collect();
     if !new.is_empty() {
-        tokio::spawn(bring_settings(Arc::clone(db), new));
+        tokio::spawn(copy_settings(Arc::clone(db), new));
     }
 }
 
-/// Closes the connections that must not stay.
+/// Closes the connections whose access has been revoked.
 fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
     let mut listeners = BTreeSet::new();
     for client in db.clients.list() {
         let account = client.account();
         let Some(next) = now.get(&account.name).filter(|next| next.is_still(&account)) else {
-            close(&client, "its user is gone");
+            close(&client, "its user was deleted or has expired");
             continue;
         };
         if client.flags().contains(ClientFlags::PROVEN) && !now.allows(client.address.ip()) {
@@ -96,7 +97,7 @@ fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
         let Some(client) = db.clients.get(id) else { continue };
         let Some(next) = now.get(&client.account().name) else { continue };
         if !next.rules.permits_channel(&name, space == ChannelSpace::Patterns) {
-            close(&client, "its user may not listen to this any more");
+            close(&client, "its user lost access to a subscribed channel");
         }
     }
 }

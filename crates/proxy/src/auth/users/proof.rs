@@ -1,4 +1,4 @@
-//! The only ways to an authenticated connection.
+//! Credential checks: the only ways to obtain an authenticated connection.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -6,14 +6,15 @@ use meridian_command::ReplyError;
 
 use super::{Account, Accounts, DEFAULT_USER};
 
-/// A successful check of credentials. Only this module makes one, and a session has rights only while it holds one.
+/// Proof of a successful credential check. Only this module can create one, and a session has permissions only while
+/// it holds one.
 #[derive(Clone, Debug)]
 pub(crate) struct LoginProof(Arc<Account>);
 
-/// Who a connection is.
+/// The authentication state of a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Login {
-    /// An unauthenticated connection. It is shown as the user `default`, and has none of its rights.
+    /// An unauthenticated connection. It is displayed as the user `default` but has none of that user's permissions.
     Guest(Arc<Account>),
     Proven(LoginProof),
 }
@@ -23,7 +24,7 @@ pub(crate) enum Login {
 pub(crate) enum LoginError {
     /// There is no such user, the password is wrong, or the token has expired.
     Credentials,
-    /// They are right, but the database does not serve the client's address.
+    /// The credentials are correct, but the client's address is not in the database's allow-list.
     Address,
 }
 
@@ -45,10 +46,10 @@ impl Login {
 }
 
 impl Accounts {
-    /// Checks a password. A user without one takes any.
+    /// Checks a user's password. A `nopass` user accepts any password.
     ///
     /// # Errors
-    /// If the client is not let in.
+    /// Fails if the credentials are invalid or the address is not allowed.
     pub(crate) fn verify(
         &self,
         user: &[u8],
@@ -60,18 +61,19 @@ impl Accounts {
         if self.allows(from) { Ok(LoginProof(Arc::clone(account))) } else { Err(LoginError::Address) }
     }
 
-    /// Checks that `default` needs no password. Only the first database has that user.
+    /// Authenticates as `default` if that user needs no password and the address is allowed. Only the first database
+    /// has that user.
     pub(crate) fn verify_open(&self, from: IpAddr) -> Option<LoginProof> {
         let account = self.get(DEFAULT_USER).filter(|account| account.rules.needs_no_password());
         account.filter(|_| self.allows(from)).cloned().map(LoginProof)
     }
 
-    /// Who a new connection is, and one after RESET.
+    /// The login of a new connection, or of one after RESET.
     pub(crate) fn newcomer(&self, from: IpAddr) -> Login {
         self.verify_open(from).map_or_else(|| Login::Guest(Arc::clone(self.default_account())), Login::Proven)
     }
 
-    /// The same login with the present rules of its user. `None` if the connection must not stay.
+    /// Returns the same login with the user's current rules, or `None` if the connection must be closed.
     pub(crate) fn renew(&self, login: &Login, from: IpAddr) -> Option<Login> {
         let before = login.account();
         let account = Arc::clone(self.get(&before.name).filter(|next| next.is_still(before))?);

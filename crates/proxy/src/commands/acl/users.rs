@@ -62,7 +62,8 @@ pub(crate) fn delete_users(
     }))
 }
 
-/// The reply of a change, which may fail.
+/// Awaits a change of users and turns its result into a reply. Meanwhile the client is flagged, so that revoking its
+/// own access does not cut off the reply.
 fn answered(
     context: &HandlerContext<'_>,
     reply: impl Future<Output = Result<Vec<u8>, ReplyError>> + Send + 'static,

@@ -1,27 +1,27 @@
-//! What the operating system says of this process. Zero where it does not say.
+//! Reads this process's memory and CPU usage from the operating system. Unavailable values are zero.
 
 use meridian_rt::machine::{TICKS, stat_fields as fields};
 
 /// Size of the pages that `/proc` counts in.
 const PAGE_BYTES: u64 = 4096;
 
-/// A look at the process.
+/// A snapshot of the process's resource usage.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProcessStats {
     pub(crate) id: u32,
     pub(crate) system: String,
     pub(crate) executable: String,
-    /// Bytes in memory now, and at most so far.
+    /// Current and peak resident memory, in bytes.
     pub(crate) resident: u64,
     pub(crate) resident_peak: u64,
-    /// Bytes of memory of the machine.
+    /// Total memory of the machine, in bytes.
     pub(crate) machine_memory: u64,
     /// Seconds of processor time.
     pub(crate) cpu_system: f64,
     pub(crate) cpu_user: f64,
     pub(crate) cpu_system_children: f64,
     pub(crate) cpu_user_children: f64,
-    /// That of its first thread alone.
+    /// Processor time of the main thread alone, in seconds.
     pub(crate) cpu_system_main: f64,
     pub(crate) cpu_user_main: f64,
 }

@@ -1,4 +1,4 @@
-//! The sections of INFO and what stands in them.
+//! The sections of INFO and their fields.
 
 use std::{fmt::Write, sync::atomic::Ordering};
 
@@ -12,7 +12,7 @@ use crate::{
     stats::counters::CommandCount,
 };
 
-/// In the order in which they are shown.
+/// All sections, in display order.
 pub(super) const SECTIONS: &[InfoSection] = &[
     InfoSection { name: "server", title: "Server", shown: SectionVisibility::Default, write: server },
     InfoSection { name: "clients", title: "Clients", shown: SectionVisibility::Default, write: clients },
@@ -133,7 +133,7 @@ fn memory(report: &InfoReport, out: &mut String) {
     let fragmented = Excess::new(process.resident, allocated);
     let nothing = Excess::new(process.resident, process.resident);
     fields!(out,
-        // What is compared with `maxmemory`; the process as a whole has `rss`.
+        // `used_memory` is the figure that `maxmemory` limits; the whole process is in `used_memory_rss`.
         "used_memory" => data.used,
         "used_memory_human" => human(data.used),
         "used_memory_rss" => process.resident,
@@ -376,7 +376,7 @@ fn commandstats(report: &InfoReport, out: &mut String) {
         count.calls += calls;
         count.failed += failed;
     }
-    // How long they took is part of the script's own time.
+    // Calls made by scripts have no time of their own: it is included in the script's.
     counts.extend(by_scripts.into_iter().filter_map(|(name, [calls, failed])| {
         Some((lookup(name.as_bytes())?, CommandCount { calls, failed, ..CommandCount::default() }))
     }));
@@ -457,7 +457,7 @@ fn keyspace(report: &InfoReport, out: &mut String) {
     }
 }
 
-/// By how much one size is above another.
+/// The ratio and the difference between two sizes.
 pub(in crate::commands) struct Excess {
     pub(in crate::commands) ratio: f64,
     pub(in crate::commands) bytes: i64,
@@ -470,7 +470,7 @@ impl Excess {
     }
 }
 
-/// Bytes with a unit and two decimals.
+/// Formats bytes with a unit and two decimals.
 fn human(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
     if bytes < 1024 {

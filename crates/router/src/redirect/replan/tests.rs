@@ -25,7 +25,7 @@ impl LeaderFinder for Nobody {
 
 const SHOP: DatabaseId = DatabaseId(3);
 
-/// A database on so many shards.
+/// A table with one database that is spread over `shards` shards.
 fn table(shards: u32) -> Table {
     let shards: Vec<ShardId> = (1..=shards).map(ShardId).collect();
     let map = ClusterMap {
@@ -50,7 +50,7 @@ fn framed(replies: &[&str]) -> Result<Bytes, ReplyError> {
     Ok(replies.iter().flat_map(frame).collect())
 }
 
-/// What the link of each piece gets: names of commands and their arguments.
+/// For each piece, its link and its commands as text.
 fn pieces(planned: &Replanned) -> Vec<(usize, Vec<String>)> {
     let text = |record: Record<'_>| {
         let args =
@@ -95,7 +95,7 @@ fn commands_are_cut_up_and_their_replies_put_together() {
     let cross = format!("-{}\r\n", ReplyError::CROSS_SHARD.text());
     let all = ["$1\r\nx\r\n", "*3\r\n$1\r\nx\r\n$-1\r\n$1\r\nx\r\n", &cross, "+OK\r\n"];
     assert_eq!(Ok(Bytes::from(replies)), framed(&all));
-    // Of a shard that does not answer everybody hears.
+    // The error of a shard that does not respond appears in the replies.
     let replies = planned.assemble(&[framed(&["$-1\r\n", "*0\r\n"]), Err(ReplyError::OUTCOME_UNKNOWN)]);
     assert!(
         String::from_utf8_lossy(&replies).ends_with("\r\n")
@@ -110,12 +110,12 @@ fn what_is_about_all_keys_stands_for_the_replies_of_all() {
     planned.take_parts();
     let replies = planned.assemble(&[framed(&[":1\r\n"]), framed(&[":2\r\n"]), framed(&[":3\r\n"])]);
     let mut merged = Vec::new();
-    // Whatever others have answered to the command before.
+    // The marked reply supersedes the earlier replies of other shards.
     let answers = [Ok(&b":50\r\n"[..]), Ok(&replies[4..])];
     merge(meridian_command::Merge::Sum, false, Protocol::Resp2, &answers, &[], &mut merged);
     assert_eq!(merged, b":6\r\n");
     assert_eq!(merge::without_marks(replies.into()), framed(&[":6\r\n"]).unwrap());
-    // What writes everywhere is executed by all shards or none.
+    // A command that writes on every shard is executed by all shards or none.
     let planned = replan(&record(EngineCommand::Flushdb, &[]), &table(3), SHOP).unwrap();
     assert_eq!((planned.pieces.len(), planned.for_all.len()), (0, 1));
 }

@@ -166,7 +166,7 @@ pub(super) async fn begins_with_tls(stream: &mut TcpStream) -> io::Result<bool> 
 
 /// Sends the last words to somebody who may be gone, or not listen.
 pub(super) async fn tell(stream: &mut TcpStream, words: &[u8]) {
-    let told = async {
+    let reported = async {
         stream.write_all(words).await?;
         stream.shutdown().await?;
         // With something unread the system would reset the connection, and the words might not arrive.
@@ -174,7 +174,7 @@ pub(super) async fn tell(stream: &mut TcpStream, words: &[u8]) {
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    if !matches!(timeout(REFUSAL_WRITE_TIMEOUT, told).await, Ok(Ok(()))) {
+    if !matches!(timeout(REFUSAL_WRITE_TIMEOUT, reported).await, Ok(Ok(()))) {
         tracing::debug!("a connection without TLS did not take the reason");
     }
 }

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     clock::Instant,
-    net::{KEEPALIVE_TIMEOUT, TcpStream, KeepaliveStream, partition::PartitionGuard},
+    net::{KEEPALIVE_TIMEOUT, KeepaliveStream, TcpStream, partition::PartitionGuard},
 };
 
 /// How long another process may take to begin with TLS, besides the time for the way.
@@ -83,7 +83,11 @@ impl PeerTls {
         None
     }
 
-    async fn try_accept(&self, mut stream: TcpStream, hold: Option<PartitionGuard>) -> io::Result<MaybeTls<KeepaliveStream>> {
+    async fn try_accept(
+        &self,
+        mut stream: TcpStream,
+        hold: Option<PartitionGuard>,
+    ) -> io::Result<MaybeTls<KeepaliveStream>> {
         let is_tls = begins_with_tls(&mut stream).await?;
         if !is_tls && self.required {
             tell(&mut stream, WITHOUT_TLS).await;

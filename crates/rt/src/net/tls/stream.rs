@@ -12,7 +12,7 @@ use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
 use super::{Certificate, Remote};
-use crate::net::{ReadHalf, TcpStream, KeepaliveStream, WriteHalf};
+use crate::net::{KeepaliveStream, ReadHalf, TcpStream, WriteHalf};
 
 /// A connection with TLS or without.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::{
     clock,
-    net::{TcpListener, TcpStream, KeepaliveStream},
+    net::{KeepaliveStream, TcpListener, TcpStream},
 };
 
 /// Somebody who signs certificates.

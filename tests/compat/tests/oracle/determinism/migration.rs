@@ -2,7 +2,7 @@
 //! failover, moves are given up, and chunks come from any replica.
 
 use meridian_command::EngineCommand;
-use meridian_engine::{ImportState, Engine, MoveAnswer, MoveOrder};
+use meridian_engine::{Engine, ImportState, MoveAnswer, MoveOrder};
 use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -15,7 +15,7 @@ pub(super) struct Mover {
     /// The shard of each half, by its position.
     pub(super) owners: [usize; 2],
     version: u64,
-    under_way: Option<Move>,
+    in_flight: Option<Move>,
     pub(super) finished: usize,
     pub(super) given_up: usize,
     /// How often too many changes were left to close the slots.
@@ -59,12 +59,12 @@ fn done(log: &mut Log, step: &MoveOrder<'_>) {
 impl Mover {
     pub(super) fn new(seed: u64) -> Mover {
         let random = StdRng::seed_from_u64(seed);
-        Mover { random, owners: [0, 0], version: 1, under_way: None, finished: 0, given_up: 0, postponed: 0 }
+        Mover { random, owners: [0, 0], version: 1, in_flight: None, finished: 0, given_up: 0, postponed: 0 }
     }
 
     /// Takes the next step, or begins a move.
     pub(super) fn step(&mut self, logs: &mut [Log; 2]) {
-        let mut current = self.under_way.take().unwrap_or_else(|| self.begin());
+        let mut current = self.in_flight.take().unwrap_or_else(|| self.begin());
         let (from, half, version) = (current.from, current.half, self.version);
         let [source, target] = logs.get_disjoint_mut([from, 1 - from]).expect("two shards");
         let other_owner = half.map(|half| self.owners[1 - half]);
@@ -111,7 +111,7 @@ impl Mover {
         if matches!(current.stage, Stage::Drop | Stage::Free) {
             logs.iter_mut().for_each(|log| log.slot_version = version);
         }
-        self.under_way = Some(current).filter(|current| !matches!(current.stage, Stage::Over));
+        self.in_flight = Some(current).filter(|current| !matches!(current.stage, Stage::Over));
     }
 
     fn begin(&mut self) -> Move {
