@@ -246,7 +246,7 @@ fn shells_complete_commands() {
         fs::write(script.path(), printed.stdout).unwrap();
         let answer = match Command::new(arguments[0]).args(&arguments[1..]).arg(script.path()).output() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                eprintln!("SKIPPED: {} is not installed", arguments[0]);
+                meridian_testkit::skip(format!("{} is not installed", arguments[0])).unwrap();
                 continue;
             }
             answer => answer.unwrap(),
