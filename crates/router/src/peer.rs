@@ -82,6 +82,18 @@ impl fmt::Debug for Peer {
     }
 }
 
+/// Unregisters a probe on drop, because callers cancel probes by timeout and a silent node never answers them.
+struct ProbeGuard<'p> {
+    peer: &'p Peer,
+    ticket: u64,
+}
+
+impl Drop for ProbeGuard<'_> {
+    fn drop(&mut self) {
+        self.peer.probes.lock().remove(&self.ticket);
+    }
+}
+
 type PeerQueue = mpsc::UnboundedReceiver<ExecRequest>;
 
 impl Peer {
@@ -109,11 +121,9 @@ impl Peer {
         let ticket = self.next_probe.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.probes.lock().insert(ticket, sender);
+        let _registered = ProbeGuard { peer: self, ticket };
         let request = ExecRequest { ticket, shard: shard.0, ..Default::default() };
-        let sent = self.send(request);
-        let outcome = if sent { receiver.await.ok() } else { None };
-        self.probes.lock().remove(&ticket);
-        outcome
+        if self.send(request) { receiver.await.ok() } else { None }
     }
 
     fn received(&self, events: &dyn PeerEvents, response: ExecResponse) {

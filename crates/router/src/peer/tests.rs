@@ -161,6 +161,14 @@ async fn a_node_that_reads_late_gets_every_small_request() {
 }
 
 #[tokio::test]
+async fn a_probe_that_times_out_is_unregistered() {
+    let world = world(Format::NEWEST).await;
+    let probe = tokio::time::timeout(Duration::from_millis(20), world.peer.probe(ShardId(1)));
+    assert!(probe.await.is_err(), "the node reads no requests");
+    assert!(world.peer.probes.lock().is_empty());
+}
+
+#[tokio::test]
 async fn a_large_request_is_cut_for_nodes_that_put_it_together() {
     const LENGTH: usize = 2 * PIECE_BYTES + 1;
     for (format, expected) in [
