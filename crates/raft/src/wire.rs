@@ -127,6 +127,12 @@ pub(crate) fn entry_from_log(entry: LogEntry) -> Result<Entry, MalformedMessage>
     entry_from_parts(entry.term, entry.index, kind, entry.data)
 }
 
+/// The index of the entry that follows `last`; 0 in an empty log.
+fn index_after(last: Option<&LogId>) -> Result<u64, MalformedMessage> {
+    let next = last.map_or(Some(0), |last| last.index().checked_add(1));
+    next.ok_or(MalformedMessage("a log index that overflows"))
+}
+
 /// Validates and converts a reassembled append request.
 pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendRequest, MalformedMessage> {
     let vote = vote_from_wire(request.vote)?;
@@ -137,7 +143,7 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendReque
     let mut last = previous;
     let mut entries = Vec::new();
     for entry in request.entries {
-        if last.as_ref().map_or(0, |last| last.index() + 1) != entry.index {
+        if index_after(last.as_ref())? != entry.index {
             return Err(MalformedMessage("entries with a gap"));
         }
         let next = log_id(entry.term, entry.index);
@@ -148,6 +154,8 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendReque
         entries.push(entry_from_parts(entry.term, entry.index, kind, entry.data)?);
         last = Some(next);
     }
+    // openraft computes this index too, without a check for overflow.
+    index_after(last.as_ref())?;
     let leader_commit = request.committed.map(position_from_wire);
     Ok(AppendRequest { vote, prev_log_id: previous, entries, leader_commit })
 }
@@ -237,6 +245,21 @@ mod tests {
         assert!(append_from_wire(request(true, vec![entry(1, 5), entry(1, 7)])).is_err());
         assert!(append_from_wire(request(true, vec![entry(2, 5), entry(1, 6)])).is_err());
         assert!(append_from_wire(request(true, vec![entry(3, 5)])).is_err());
+    }
+
+    #[test]
+    fn appends_that_reach_the_largest_index_are_refused() {
+        let entry = |index| pb::Entry { term: 1, index, kind: 1, data: Bytes::new(), partial: false };
+        let request = |previous, entries| pb::AppendRequest {
+            vote: Some(pb::Vote { term: 1, node: 1, committed: true }),
+            previous: Some(pb::LogPosition { term: 1, index: previous }),
+            entries,
+            ..Default::default()
+        };
+        assert!(append_from_wire(request(u64::MAX - 2, vec![entry(u64::MAX - 1)])).is_ok());
+        assert!(append_from_wire(request(u64::MAX - 1, vec![entry(u64::MAX)])).is_err());
+        assert!(append_from_wire(request(u64::MAX, vec![entry(0)])).is_err());
+        assert!(append_from_wire(request(u64::MAX, Vec::new())).is_err());
     }
 
     proptest! {
