@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_proto::admin::ProxyState;
-use meridian_rt::{blocking, disk::Disk, net::Dialer, random};
+use meridian_rt::{blocking, clock::Instant, disk::Disk, net::Dialer, random};
 use meridian_topology::{ClusterMap, Epoch};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -113,27 +113,63 @@ async fn ask_all(current_map: &CurrentMap, peers: &PeerClients, mut askers: watc
     }
 }
 
+/// Saves urgent changes of the map at once, and batches the others into one save per [`SAVE_DELAY_MAX`].
 async fn save(mut maps: watch::Receiver<Arc<ClusterMap>>, cache: MapFile) {
     let mut saved = Arc::new(ClusterMap::default());
+    let mut next_batch = Instant::now();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        if SaveUrgency::of(&saved, &map) != SaveUrgency::Nothing {
+        let urgency = SaveUrgency::of(&saved, &map);
+        let is_deferred = urgency == SaveUrgency::Soon && Instant::now() < next_batch;
+        if urgency != SaveUrgency::Nothing && !is_deferred {
             let (cache, next) = (cache.clone(), Arc::clone(&map));
-            match blocking::offload(move || cache.save(&next)).await {
-                // The sleep batches the changes that follow into one save.
-                Ok(()) => {
-                    saved = map;
-                    tokio::time::sleep(SAVE_DELAY_MAX).await;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "the cluster map cannot be saved");
-                    tokio::time::sleep(SAVE_RETRY_DELAY).await;
-                    continue;
-                }
+            if let Err(error) = blocking::offload(move || cache.save(&next)).await {
+                tracing::warn!(%error, "the cluster map cannot be saved");
+                tokio::time::sleep(SAVE_RETRY_DELAY).await;
+                continue;
             }
+            saved = map;
+            next_batch = Instant::now() + SAVE_DELAY_MAX;
         }
-        if maps.changed().await.is_err() {
-            return;
+        tokio::select! {
+            biased;
+            changed = maps.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep_until(next_batch), if is_deferred => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_rt::disk::SimDisk;
+    use meridian_topology::{Database, DatabaseId, ShardId, SlotMap};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn urgent_changes_are_saved_at_once_and_others_in_batches() {
+        let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
+        disk.mount().create_dir_all(directory).unwrap();
+        let (sender, maps) = watch::channel(Arc::new(ClusterMap::default()));
+        tokio::spawn(save(maps, MapFile::new(disk.mount(), directory.to_owned())));
+        let is_saved_at_once = async |map: &ClusterMap| {
+            let before = disk.syncs();
+            sender.send_replace(Arc::new(map.clone()));
+            tokio::time::sleep(SAVE_DELAY_MAX / 10).await;
+            disk.syncs() > before
+        };
+        let database = |name| Database::new(name, SlotMap::spread(&[ShardId(1)])).into();
+
+        let mut map = ClusterMap::default();
+        map.databases.insert(DatabaseId(1), database("one"));
+        assert!(is_saved_at_once(&map).await, "the first change starts a batch");
+        map.databases.remove(&DatabaseId(1));
+        assert!(is_saved_at_once(&map).await, "dropping a database revokes its users");
+        map.databases.insert(DatabaseId(2), database("two"));
+        assert!(!is_saved_at_once(&map).await, "a new database can wait");
+
+        let before = disk.syncs();
+        tokio::time::sleep(SAVE_DELAY_MAX).await;
+        assert!(disk.syncs() > before, "the batch is saved without a further change");
     }
 }
