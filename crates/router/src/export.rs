@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use meridian_admin::leader::{self, Policy, Resend, Retry};
 use meridian_proto::{
     convert::{bytes_of_u128, run_of},
     copies::{CopyRequest, CopyResponse, copies_client::CopiesClient},
@@ -90,21 +91,19 @@ impl Router {
         database: DatabaseId,
         only: Option<&DatabasePart>,
     ) -> Result<DatabaseExport, DatabaseExportError> {
-        let give_up_at = Instant::now() + RETRY_DEADLINE;
-        let mut backoff = BACKOFF;
-        loop {
+        let policy = Policy {
+            retry: Some(Retry { until: Instant::now() + RETRY_DEADLINE, backoff: BACKOFF }),
+            is_final: |status| !matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Cancelled),
+            ..Policy::new(Resend::Always)
+        };
+        let attempt = |database| async move {
             let tried = tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, only)).await;
-            let failed = match tried {
-                Ok(Ok(copy)) => return Ok(copy),
-                Ok(Err(status)) => status,
-                Err(_) => Status::unavailable("a shard does not answer"),
-            };
-            let is_over = Instant::now() >= give_up_at;
-            if is_over || !matches!(failed.code(), Code::Unavailable | Code::Aborted | Code::Cancelled) {
-                return Err(reason(&failed));
-            }
-            backoff.wait().await;
-        }
+            tried.unwrap_or_else(|_| Err(Status::unavailable("a shard does not answer")))
+        };
+        // The only candidate is the database: an attempt calls all of its shards, at the leaders that the links know.
+        // Trying one shard's replicas in turn would prolong the write pause of the other shards.
+        let started = leader::call(policy, || vec![database], attempt).await;
+        started.map(|(_, export)| export).map_err(|status| reason(&status))
     }
 
     async fn try_export(

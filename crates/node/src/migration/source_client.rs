@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use meridian_admin::leader::{self, Policy, Resend};
 use meridian_proto::slots::{
     CloseRequest, CloseResponse, LendRequest, LendResponse, ReadRequest, ReadResponse, ReopenRequest,
     ReopenResponse, slots_client::SlotsClient,
@@ -19,36 +20,36 @@ use crate::{
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to the source shard's leader.
-pub(super) trait SourceRequest: Clone {
-    type Answer;
+pub(super) trait SourceRequest: Clone + Send + Sync {
+    type Reply;
 
     /// Handles the request on this node.
-    fn here(self, member: &Member) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+    fn here(self, member: &Member) -> impl Future<Output = Result<Self::Reply, Status>> + Send;
 
     /// Sends the request to another node.
     fn there(
         self,
         client: &mut SlotsClient<Channel>,
-    ) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send;
+    ) -> impl Future<Output = Result<Response<Self::Reply>, Status>> + Send;
 }
 
-macro_rules! questions {
-    ($($request:ident => $answer:ident, $name:ident;)+) => {
+macro_rules! source_requests {
+    ($($request:ident => $reply:ident, $name:ident;)+) => {
         $(impl SourceRequest for $request {
-            type Answer = $answer;
+            type Reply = $reply;
 
-            async fn here(self, member: &Member) -> Result<$answer, Status> {
+            async fn here(self, member: &Member) -> Result<$reply, Status> {
                 service::$name(member, self).await
             }
 
-            async fn there(self, client: &mut SlotsClient<Channel>) -> Result<Response<$answer>, Status> {
+            async fn there(self, client: &mut SlotsClient<Channel>) -> Result<Response<$reply>, Status> {
                 client.$name(self).await
             }
         })+
     };
 }
 
-questions! {
+source_requests! {
     LendRequest => LendResponse, lend;
     ReadRequest => ReadResponse, read;
     CloseRequest => CloseResponse, close;
@@ -70,37 +71,29 @@ impl SourceClient {
 
     /// Sends a request to the leader. Tries the node that served the last request, then the map's leader hint, then
     /// all other replicas.
-    pub(super) async fn ask<Q: SourceRequest>(&mut self, question: Q) -> Result<Q::Answer, Status> {
-        let map = self.member.current_map.map();
-        let info = map.shards.get(&self.shard);
-        let known = self.leader.into_iter().chain(info.and_then(|info| info.leader_hint));
-        let mut nodes: Vec<NodeId> = known.collect();
-        for node in info.into_iter().flat_map(|info| info.replicas.keys()) {
-            if !nodes.contains(node) {
-                nodes.push(*node);
+    pub(super) async fn ask<R: SourceRequest>(&mut self, request: R) -> Result<R::Reply, Status> {
+        // Migration orders are idempotent, and only the leader answers with `FailedPrecondition`.
+        let is_final = |status: &Status| status.code() == Code::FailedPrecondition;
+        let policy = Policy { is_final, ..Policy::new(Resend::Always) };
+        let member = &*self.member;
+        let candidates = || leader::candidates(&member.current_map.map(), self.shard, self.leader);
+        match leader::call(policy, candidates, |node| send(member, node, request.clone())).await {
+            Ok((node, reply)) => {
+                self.leader = Some(node);
+                Ok(reply)
+            }
+            Err(status) => {
+                self.leader = self.leader.filter(|_| is_final(&status));
+                Err(status)
             }
         }
-        let mut last = Status::unavailable(format!("no node has shard {}", self.shard));
-        for node in nodes {
-            let answer = if node == self.member.id {
-                question.clone().here(&self.member).await
-            } else {
-                match self.member.peers.slots(node) {
-                    Ok(mut client) => within(RPC_TIMEOUT, question.clone().there(&mut client)).await,
-                    Err(status) => Err(status),
-                }
-            };
-            match answer {
-                Ok(answer) => {
-                    self.leader = Some(node);
-                    return Ok(answer);
-                }
-                // The leader has refused the request, which is final.
-                Err(status) if status.code() == Code::FailedPrecondition => return Err(status),
-                Err(status) => last = status,
-            }
-        }
-        self.leader = None;
-        Err(last)
     }
+}
+
+async fn send<R: SourceRequest>(member: &Member, node: NodeId, request: R) -> Result<R::Reply, Status> {
+    if node == member.id {
+        return request.here(member).await;
+    }
+    let mut client = member.peers.slots(node)?;
+    within(RPC_TIMEOUT, request.there(&mut client)).await
 }
