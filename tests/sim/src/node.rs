@@ -83,7 +83,7 @@ async fn report_homes(world: Arc<World>, node: NodeId, shards: Arc<Shards>) {
             // Slots that move together are of one part.
             for (part, run) in parts().into_iter().enumerate() {
                 if shard.serves(database, run.first) {
-                    world.demand(world.one_home.lock().watch((part, shard.id()), node, now() / 1000));
+                    world.demand(world.one_home.lock().watch(part, shard.id(), node, now() / 1000));
                 }
             }
         }

@@ -277,7 +277,7 @@ impl Driver {
                 if self.steps.is_multiple_of(COMPARE_STEPS) {
                     let (index, digest) = shard.digest();
                     self.note(format!("node {node} shard {}: {index} {digest:032x}", shard.id()));
-                    world.equal_states.lock().watch(shard.id(), (*node, &shard), index, digest)?;
+                    world.equal_states.lock().watch(shard.id(), *node, &shard, index, digest)?;
                 }
             }
         }

@@ -60,14 +60,14 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Ta
     let above = Spread::of(pairs.iter().map(|[ours, theirs]| ours.median - theirs.median).collect());
     let name = "HTTP: GET over one connection, p50 above RESP, µs";
     table.noted(name, Goal::at_most(100.0, 50.0), above, rates(&pairs));
-    idle(&cluster, leader, (effort.rounds, if quick { 500 } else { 10_000 }), table)
+    idle(&cluster, leader, effort.rounds, if quick { 500 } else { 10_000 }, table)
 }
 
 /// What connections leave behind, and what they take that only listen.
 fn idle(
     cluster: &Cluster,
     leader: usize,
-    (rounds, connections): (usize, usize),
+    rounds: usize, connections: usize,
     table: &mut Table,
 ) -> Result<()> {
     allow_many_files()?;

@@ -9,9 +9,19 @@ use crate::{WITHIN, faults::around};
 
 const SECRET: &str = "a secret of the cluster";
 
-/// Runs a command with this variable alone. Its output, or its complaint.
-fn run(cluster: &mut Cluster, variable: (&str, &str), arguments: &[&str]) -> Result<Result<String, String>> {
-    cluster.set_environment(&[variable]);
+/// The environment variable that a command authenticates with.
+#[derive(Clone, Copy)]
+enum Credential<'a> {
+    ClusterSecret(&'a str),
+    AdminToken(&'a str),
+}
+
+/// Runs a command with this credential alone. Returns its standard output, or its standard error if it fails.
+fn run(cluster: &mut Cluster, credential: Credential<'_>, arguments: &[&str]) -> Result<Result<String, String>> {
+    cluster.set_environment(&[match credential {
+        Credential::ClusterSecret(secret) => ("MERIDIAN_CLUSTER_SECRET", secret),
+        Credential::AdminToken(token) => ("MERIDIAN_ADMIN_TOKEN", token),
+    }]);
     let address = cluster.nodes()[0].listen().to_string();
     let output = cluster.command(&[arguments, &["--address", &address]].concat())?;
     Ok(match output.status.success() {
@@ -34,7 +44,7 @@ fn a_secret_is_switched_on_node_by_node_while_clients_write() {
         }
         cluster.set_environment(&[]);
         until(WITHIN, "a closed port at every node", || (0..3).all(|node| cluster.status(node).is_err()))?;
-        let said = run(cluster, ("MERIDIAN_CLUSTER_SECRET", "the secret of another one"), &["db", "list"])?;
+        let said = run(cluster, Credential::ClusterSecret("the secret of another one"), &["db", "list"])?;
         ensure!(said.as_ref().is_err_and(|said| said.contains("the cluster secret is wrong")), "{said:?}");
         cluster.set_environment(&[("MERIDIAN_CLUSTER_SECRET", SECRET)]);
         for node in 0..3 {
@@ -50,14 +60,14 @@ fn a_secret_is_switched_on_node_by_node_while_clients_write() {
 
 fn roles_allow_what_they_say(cluster: &mut Cluster) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let secret = ("MERIDIAN_CLUSTER_SECRET", SECRET);
+    let secret = Credential::ClusterSecret(SECRET);
     for (rank, role) in ["view", "backup", "admin"].into_iter().enumerate() {
         let (name, place) = (format!("the-{role}"), folder.path().join(role));
         let place = place.to_str().context("a path")?;
         let commands: [&[&str]; 3] = [&["status"], &["backup", "create", place], &["db", "create", "team"]];
         let token = run(cluster, secret, &["admin", "token", "create", &name, "--role", role])?;
         let token = token.map_err(anyhow::Error::msg)?;
-        let token = ("MERIDIAN_ADMIN_TOKEN", token.trim());
+        let token = Credential::AdminToken(token.trim());
         for (needed, command) in commands.iter().enumerate() {
             let said = run(cluster, token, command)?;
             let is_refused = said.as_ref().is_err_and(|said| said.contains("this needs the role"));

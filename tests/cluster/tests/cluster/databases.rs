@@ -153,7 +153,7 @@ fn watch(cluster: &Cluster, two: &Application) -> Result<Vec<(&'static str, Clie
 }
 
 /// Asks for all that one application could learn of the other.
-fn spy_out(cluster: &Cluster, (one, two): (&Application, &Application), node: usize) -> Result<()> {
+fn spy_out(cluster: &Cluster, one: &Application, two: &Application, node: usize) -> Result<()> {
     let mut spy = two.client(cluster, node)?;
     for question in [
         &["KEYS", "*"][..],
@@ -204,7 +204,7 @@ fn nothing_of_one_database_is_seen_from_another() {
         leave_traces(cluster, &one)?;
 
         for node in 0..3 {
-            spy_out(cluster, (&one, &two), node)?;
+            spy_out(cluster, &one, &two, node)?;
         }
         // What the watchers have got ends with what their own database does last.
         for node in 0..3 {

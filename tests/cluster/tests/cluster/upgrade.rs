@@ -32,11 +32,11 @@ fn upgrade_from(index: usize) -> Result<()> {
     let Some(release) = Release::find(name)? else { return Ok(()) };
     Setup::new(3)
         .binary(release.binary().to_owned())
-        .run(|cluster| upgrade(cluster, (release.binary(), format), &new));
+        .run(|cluster| upgrade(cluster, release.binary(), format, &new));
     Ok(())
 }
 
-fn upgrade(cluster: &mut Cluster, (old, old_format): (&Path, u64), new: &Path) -> Result<()> {
+fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Result<()> {
     fill(&mut cluster.client(0)?)?;
     let mut written = Written { filled: contents(&mut cluster.client(0)?, None)?, records: Vec::new() };
     for node in [0, 1] {

@@ -60,7 +60,7 @@ fn a_cluster_outlives_its_machines() -> Result<()> {
                 let load = Load::start(LoadOptions::new(addresses(cluster, &live)));
                 load.wait_acknowledged(AROUND, WITHIN)?;
                 let slot = step % live.len();
-                happen(cluster, event, &mut live, slot, (&clock, &load, &reader))
+                happen(cluster, event, &mut live, slot, &clock, &load, &reader)
                     .with_context(|| format!("round {round}, {event:?}"))?;
                 wait_voters(cluster, &live).with_context(|| format!("round {round}, after {event:?}"))?;
                 let record = load.stop()?;
@@ -86,7 +86,7 @@ fn happen(
     event: Event,
     live: &mut [usize],
     slot: usize,
-    (clock, load, reader): (&WallClock, &Load, &Reader),
+    clock: &WallClock, load: &Load, reader: &Reader,
 ) -> Result<()> {
     let node = live[slot];
     match event {

@@ -29,7 +29,7 @@ impl<R> EqualStates<R> {
     pub(crate) fn watch(
         &mut self,
         shard: ShardId,
-        (node, replica): (NodeId, &Arc<R>),
+        node: NodeId, replica: &Arc<R>,
         index: u64,
         digest: u128,
     ) -> Result<(), Violation> {
@@ -62,14 +62,14 @@ mod tests {
     fn differing_states_and_steps_back_are_found() {
         let mut watch = EqualStates::default();
         let replicas = [Arc::new(()), Arc::new(()), Arc::new(())];
-        let (one, two) = ((NodeId(1), &replicas[0]), (NodeId(2), &replicas[1]));
-        assert!(watch.watch(ShardId(1), one, 7, 99).is_ok());
-        assert!(watch.watch(ShardId(1), two, 6, 98).is_ok());
-        assert!(watch.watch(ShardId(1), two, 7, 99).is_ok());
-        assert!(watch.watch(ShardId(1), two, 6, 98).is_err());
+        let (one, two) = (NodeId(1), NodeId(2));
+        assert!(watch.watch(ShardId(1), one, &replicas[0], 7, 99).is_ok());
+        assert!(watch.watch(ShardId(1), two, &replicas[1], 6, 98).is_ok());
+        assert!(watch.watch(ShardId(1), two, &replicas[1], 7, 99).is_ok());
+        assert!(watch.watch(ShardId(1), two, &replicas[1], 6, 98).is_err());
         watch.restarted(two.0);
-        assert!(watch.watch(ShardId(1), two, 6, 98).is_ok());
-        assert!(watch.watch(ShardId(1), two, 7, 100).is_err());
-        assert!(watch.watch(ShardId(1), (two.0, &replicas[2]), 6, 98).is_ok(), "placed there again");
+        assert!(watch.watch(ShardId(1), two, &replicas[1], 6, 98).is_ok());
+        assert!(watch.watch(ShardId(1), two, &replicas[1], 7, 100).is_err());
+        assert!(watch.watch(ShardId(1), two, &replicas[2], 6, 98).is_ok(), "placed there again");
     }
 }

@@ -16,7 +16,7 @@ impl OneHome {
     /// `node` serves the part in that shard at that time, in milliseconds.
     pub(crate) fn watch(
         &mut self,
-        (part, shard): (usize, ShardId),
+        part: usize, shard: ShardId,
         node: NodeId,
         now_ms: u64,
     ) -> Result<(), Violation> {
@@ -38,10 +38,10 @@ mod tests {
     #[test]
     fn two_homes_at_a_time_are_found() {
         let mut watch = OneHome::default();
-        assert!(watch.watch((0, ShardId(1)), NodeId(1), 5).is_ok());
-        assert!(watch.watch((0, ShardId(1)), NodeId(2), 5).is_ok(), "that is for others to judge");
-        assert!(watch.watch((0, ShardId(2)), NodeId(1), 6).is_ok());
-        assert!(watch.watch((1, ShardId(1)), NodeId(1), 6).is_ok(), "that is another part");
-        assert!(watch.watch((0, ShardId(1)), NodeId(1), 6).is_err());
+        assert!(watch.watch(0, ShardId(1), NodeId(1), 5).is_ok());
+        assert!(watch.watch(0, ShardId(1), NodeId(2), 5).is_ok(), "that is for others to judge");
+        assert!(watch.watch(0, ShardId(2), NodeId(1), 6).is_ok());
+        assert!(watch.watch(1, ShardId(1), NodeId(1), 6).is_ok(), "that is another part");
+        assert!(watch.watch(0, ShardId(1), NodeId(1), 6).is_err());
     }
 }

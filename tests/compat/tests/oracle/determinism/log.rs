@@ -229,14 +229,14 @@ impl Log {
             let call = self.any();
             let db_index = u8::from(self.random.random_bool(0.2)) * 2;
             let protocol = if self.random.random_bool(0.5) { Protocol::Resp2 } else { Protocol::Resp3 };
-            if let Some(record) = record(db_index, protocol, &call).filter(|record| self.knows(record)) {
+            if let Some(record) = record(db_index, protocol, &call).filter(|(command, _)| self.knows(*command)) {
                 return record;
             }
         }
     }
 
     /// Whether the format has the command.
-    fn knows(&self, (command, _): &(EngineCommand, Vec<u8>)) -> bool {
+    fn knows(&self, command: EngineCommand) -> bool {
         u32::from(command.spec().format) <= self.format.0
     }
 
@@ -340,7 +340,7 @@ impl Log {
         let count = self.random.random_range(1..4);
         let one = |log: &mut Log| match log.random.random_range(0..20) {
             0 | 3 => {
-                Some(log.of_proxies()).filter(|record| log.knows(record)).unwrap_or_else(|| log.any_record())
+                Some(log.of_proxies()).filter(|(command, _)| log.knows(*command)).unwrap_or_else(|| log.any_record())
             }
             1 | 2 => log.transaction(),
             _ => log.any_record(),
@@ -377,7 +377,7 @@ impl Log {
         builder.admit(self.engine.index().saturating_sub(self.random.random_range(0..3)));
         let (mut watches, mut called) = (None, Vec::new());
         let mut evictions = self.evictions();
-        evictions.retain(|record| self.knows(record));
+        evictions.retain(|(command, _)| self.knows(*command));
         let clients = self.random.random_range(0..3);
         for section in 0..usize::from(!evictions.is_empty()) + clients {
             let is_eviction = section == 0 && !evictions.is_empty();
