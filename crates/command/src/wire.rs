@@ -1,6 +1,6 @@
 //! How commands travel: from proxy to shard and in the Raft log, the same bytes.
 //!
-//! A record is `length u32 | command u16 | flags u8 | db_index database u8 | count u32 | (length u32, bytes)*`, little
+//! A record is `length u32 | command u16 | flags u8 | db_index u8 | count u32 | (length u32, bytes)*`, little
 //! endian; `length` counts what follows it. Records of one batch lie one after the other. Nothing is allocated from a
 //! declared length, and a record that does not add up is [`Unreadable`], never a panic.
 

@@ -65,7 +65,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Check => Write(internal::check),
         C::Verdict => Write(internal::verdict),
         C::MoveSlots => Write(migration::order),
-        C::WhereSlots => Read(migration::whereabouts),
+        C::WhereSlots => Read(migration::where_slots),
         C::HoldSlots => Write(migration::hold),
 
         C::Eval => Write(scripting::run::eval),

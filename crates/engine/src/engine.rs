@@ -71,7 +71,7 @@ pub struct Applied {
     /// What blocked clients got, in order.
     pub late: Vec<LateReply>,
     /// What takes a while to free.
-    pub garbage: LazyFree,
+    pub lazy_free: LazyFree,
     /// A database has overrun its budget. Its heavy commands are deferred until an entry admits them again.
     pub overrun: bool,
     /// The id of the consistency check whose digest is to be of the state after this entry.
@@ -184,7 +184,7 @@ impl Engine {
         }
         self.store.settle();
         applied.effects = self.store.shared.effects.take();
-        applied.garbage = self.store.shared.garbage.take();
+        applied.lazy_free = self.store.shared.lazy_free.take();
         Ok(applied)
     }
 
@@ -401,7 +401,7 @@ impl Engine {
     pub fn snapshot_chunk(&mut self, budget: usize) -> Option<Vec<u8>> {
         let walk = self.store.shared.walks.get(WHOLE)?;
         let chunk = walk.chunk(&self.store.databases, budget);
-        walk.take_written().for_each(|value| self.store.shared.garbage.add_frozen(value));
+        walk.take_written().for_each(|value| self.store.shared.lazy_free.add_frozen(value));
         if chunk.is_none()
             && let Some(walk) = self.store.shared.walks.end(WHOLE)
         {

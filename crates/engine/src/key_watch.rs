@@ -14,7 +14,7 @@ pub(crate) use watched::Watched;
 
 use crate::snapshot::{CorruptSnapshot, Input};
 
-/// See the module.
+/// The watched keys and blocked clients of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct KeyWatch {
     pub(crate) watched: Watched,

@@ -116,7 +116,7 @@ pub(crate) struct StoreContext {
     /// Databases that were written to since their sizes were last looked at.
     written: Vec<u32>,
     /// What was taken out and is to be freed.
-    pub(crate) garbage: LazyFree,
+    pub(crate) lazy_free: LazyFree,
 }
 
 /// How often keys that commands looked for were there. On cache lines of its own: every read writes here, and others find their
@@ -186,7 +186,7 @@ impl Store {
             changed: false,
             time_min_ms: 0,
             written: Vec::new(),
-            garbage: LazyFree::default(),
+            lazy_free: LazyFree::default(),
         };
         // The first is always there, so that what is looked for in vain is counted for it.
         let databases = [(0, Database::new(0))].into();

@@ -11,7 +11,9 @@ use crate::{
     value::Frozen,
 };
 
-/// See the module. Dropping it frees it.
+/// Large values that were removed from the state.
+///
+/// Dropping it frees it.
 #[derive(Debug, Default)]
 pub struct LazyFree {
     records: Vec<Record>,

@@ -45,7 +45,7 @@ pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use keyspace::Size;
 pub use lazy_free::LazyFree;
-pub use migration::{MigrationChunk, MigrationOrder as MoveOrder, MigrationReply as MoveAnswer, NoSuchMove};
+pub use migration::{MigrationChunk, MigrationOrder, MigrationReply, NoSuchMigration};
 pub use observer::{Observed, Observer};
 pub use rdb::{
     Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,

@@ -24,5 +24,5 @@ pub(crate) use importing::{Importing, Position};
 pub(crate) use items::{Item, items};
 pub(crate) use order::empties;
 pub use order::{MigrationOrder, MigrationReply};
-pub use source::{MigrationChunk, NoSuchMove};
+pub use source::{MigrationChunk, NoSuchMigration};
 pub(crate) use source::{MigrationTail, bytes_left, encode_changes, memory_left};

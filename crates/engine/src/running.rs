@@ -7,7 +7,7 @@ use std::sync::{
 
 use meridian_topology::DatabaseId;
 
-/// See the module.
+/// The scripts that run outside the log, and so can be killed.
 #[derive(Debug, Default)]
 pub struct RunningScripts {
     runs: Mutex<Vec<Run>>,

@@ -1,7 +1,7 @@
 //! Searching what is in order from where it probably is.
 
 /// So many places are looked at one by one before the steps grow.
-const NEAR: usize = 8;
+const LINEAR_PROBES: usize = 8;
 
 /// The first place from `start` on at which `is_reached` holds, which then holds at all behind it.
 ///
@@ -9,10 +9,10 @@ const NEAR: usize = 8;
 /// while it grows.
 #[inline]
 pub(crate) fn first_from(start: usize, is_reached: impl Fn(usize) -> bool) -> usize {
-    if let Some(near) = (start..start + NEAR).find(|at| is_reached(*at)) {
+    if let Some(near) = (start..start + LINEAR_PROBES).find(|at| is_reached(*at)) {
         return near;
     }
-    let (mut from, mut step) = (start + NEAR, NEAR);
+    let (mut from, mut step) = (start + LINEAR_PROBES, LINEAR_PROBES);
     while !is_reached(from + step) {
         from += step + 1;
         step *= 2;

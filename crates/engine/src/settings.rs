@@ -9,7 +9,7 @@ use meridian_command::settings::{SETTINGS, Settings as Values, find};
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
-/// See the module.
+/// The replicated settings, with the seed that orders large tables.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     values: Values,

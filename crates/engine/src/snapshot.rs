@@ -30,15 +30,15 @@ const HEAD: u8 = 1;
 const RECORDS: u8 = 2;
 const END: u8 = 3;
 /// Who watches and waits; left out if nobody ever did.
-const ATTENTION: u8 = 4;
+const KEY_WATCH: u8 = 4;
 /// Scripts and functions; left out if none was ever known.
 const SCRIPTS: u8 = 5;
 /// When those who wait look again by themselves; left out if nobody does.
-const LOOKS: u8 = 6;
+const WAITER_RETRIES: u8 = 6;
 /// Settings that databases have for themselves; left out if none has any.
 const OWN_SETTINGS: u8 = 7;
 /// Answers under idempotency keys, perhaps one of several runs; left out if there are none. Since format 3.
-const ANSWERS: u8 = 16;
+const IDEMPOTENCY_RECORDS: u8 = 16;
 /// Where databases are that have moved, or do; left out if none has. Since format 4.
 const HOMES: u8 = 24;
 /// The databases and sessions whose commands are deferred; left out if there are none. Since format 5.

@@ -112,7 +112,7 @@ pub(crate) trait Variant: Sized {
     const KIND: u8;
 
     /// A collection to look at.
-    type Seen<'a>: Seen<'a, Self>
+    type CollectionRef<'a>: CollectionRef<'a, Self>
     where
         Self: 'a;
 
@@ -126,7 +126,7 @@ pub(crate) trait Variant: Sized {
 }
 
 /// A collection to look at: where it lies, or a copy of one that lies in a record's own allocation.
-pub(crate) trait Seen<'a, T: 'a>: Deref<Target = T> {
+pub(crate) trait CollectionRef<'a, T: 'a>: Deref<Target = T> {
     fn borrowed(collection: &'a T) -> Self;
 
     /// `None` for a type that never lies in a record's own allocation.
@@ -135,7 +135,7 @@ pub(crate) trait Seen<'a, T: 'a>: Deref<Target = T> {
         Self: Sized;
 }
 
-impl<'a, T> Seen<'a, T> for &'a T {
+impl<'a, T> CollectionRef<'a, T> for &'a T {
     fn borrowed(collection: &'a T) -> &'a T {
         collection
     }
@@ -145,7 +145,7 @@ impl<'a, T> Seen<'a, T> for &'a T {
     }
 }
 
-impl<'a, T: Clone> Seen<'a, T> for Cow<'a, T> {
+impl<'a, T: Clone> CollectionRef<'a, T> for Cow<'a, T> {
     fn borrowed(collection: &'a T) -> Cow<'a, T> {
         Cow::Borrowed(collection)
     }
@@ -155,8 +155,8 @@ impl<'a, T: Clone> Seen<'a, T> for Cow<'a, T> {
     }
 }
 
-/// How a type that never lies in a record's own allocation is seen.
-type MigrationChunk<'a, T> = &'a T;
+/// The [`CollectionRef`] of a type that never lies in a record's own allocation.
+type Borrowed<'a, T> = &'a T;
 
 /// Turns `Variant(type) seen as = kind in snapshots, name in TYPE` lines into [`Value`] and all that is said of each type.
 macro_rules! collections {
@@ -176,7 +176,7 @@ macro_rules! collections {
             pub(crate) fn as_ref(&self) -> ValueRef<'_> {
                 match self {
                     Value::Str(string) => ValueRef::Str { bytes: string.bytes(), form: string.form() },
-                    $(Value::$variant(collection) => ValueRef::$variant(Seen::borrowed(collection))),+
+                    $(Value::$variant(collection) => ValueRef::$variant(CollectionRef::borrowed(collection))),+
                 }
             }
 
@@ -246,7 +246,7 @@ macro_rules! collections {
             /// A copy of the collection whose parts [`Value::small_parts`] gave.
             pub(crate) fn from_small_parts(kind: u8, form: u8, bytes: &[u8]) -> Option<ValueRef<'a>> {
                 match kind {
-                    $($kind => <$type>::from_small_parts(form, bytes).and_then(Seen::copied).map(ValueRef::$variant),)+
+                    $($kind => <$type>::from_small_parts(form, bytes).and_then(CollectionRef::copied).map(ValueRef::$variant),)+
                     _ => None,
                 }
             }
@@ -315,7 +315,7 @@ macro_rules! collections {
         $(
             impl Variant for $type {
                 const KIND: u8 = $kind;
-                type Seen<'a> = $seen<'a, $type>;
+                type CollectionRef<'a> = $seen<'a, $type>;
 
                 fn of(value: &Value) -> Option<&$type> {
                     if let Value::$variant(collection) = value { Some(collection) } else { None }
@@ -341,9 +341,9 @@ collections! {
     Set(Set) Cow = 3, "set";
     List(List) Cow = 4, "list";
     SortedSet(SortedSet) Cow = 5, "zset";
-    Stream(Box<stream::Stream>) MigrationChunk = 6, "stream";
-    Json(Document) MigrationChunk = 7, "ReJSON-RL";
-    Array(Box<array::Array>) MigrationChunk = 8, "array";
+    Stream(Box<stream::Stream>) Borrowed = 6, "stream";
+    Json(Document) Borrowed = 7, "ReJSON-RL";
+    Array(Box<array::Array>) Borrowed = 8, "array";
 }
 
 /// Objects of all types are as large as the largest: what is larger belongs behind a pointer of its own.

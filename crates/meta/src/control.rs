@@ -27,7 +27,7 @@ use crate::{
     driver::{self, OverdueShards},
     liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, ObservedLiveness},
     loads::DatabaseLoads,
-    machine::{Answer, Machine},
+    machine::{ApplyResult, Machine},
     plan::{self, Members, Stalls},
     state::{Applied, Refused, Usage, would_change},
 };
@@ -445,7 +445,7 @@ impl ControlContext {
         match receiver.await {
             Ok(Ok(reply)) => {
                 let answer =
-                    reply.downcast::<Answer>().expect("meta's state machine replies with its answer");
+                    reply.downcast::<ApplyResult>().expect("meta's state machine replies with its answer");
                 Ok((*answer)?)
             }
             Ok(Err(ProposeError::NotLeader { leader })) => Err(Error::NotLeader(leader)),

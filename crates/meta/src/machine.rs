@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::state::{Applied, Refused, State, Usage};
 
 /// The result of a command, returned to its proposer.
-pub type Answer = Result<Applied, Refused>;
+pub type ApplyResult = Result<Applied, Refused>;
 
 /// A larger snapshot of the map is rejected as corrupt.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;

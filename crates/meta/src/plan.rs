@@ -1,5 +1,5 @@
 //! The placement planner: for every difference between the actual and the desired state, returns the next step or the
-//! blocker ([`Next`]). Pure.
+//! blocker ([`NextStep`]). Pure.
 //!
 //! Every shard gets as many voters as its placement or the cluster's replication factor asks for and the nodes allow:
 //! an odd number, or two on two nodes. The placement decides where they are; without one they are spread over as many

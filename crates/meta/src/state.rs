@@ -139,7 +139,7 @@ pub enum Refused {
     Administrators(#[from] AdministratorError),
     /// The migration is invalid.
     #[error(transparent)]
-    Moves(#[from] MigrationError),
+    Migration(#[from] MigrationError),
     /// A field of the command is missing or invalid.
     #[error("{0}")]
     Invalid(&'static str),

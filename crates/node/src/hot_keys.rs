@@ -230,7 +230,7 @@ pub(crate) struct HotKeysObserver {
 
 impl std::fmt::Debug for HotKeysObserver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OfReplica").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("HotKeysObserver").field("node", &self.node).finish_non_exhaustive()
     }
 }
 

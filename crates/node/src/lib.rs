@@ -2,7 +2,7 @@
 //!
 //! [`shard`] turns commands into log entries and replies, and [`exec`] exposes it over gRPC. [`Node`] takes a process
 //! from an empty directory into a cluster, and shuts it down. A [`Member`] follows the cluster map, opens and closes
-//! replicas accordingly, announces its address and sends heartbeats. A [`Follower`] only follows the map.
+//! replicas accordingly, announces its address and sends heartbeats. A [`MapWatcher`] only follows the map.
 
 mod cluster_map;
 mod consistency;

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_engine::{ImportState, MoveOrder};
+use meridian_engine::{ImportState, MigrationOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::{Backoff, clock::Instant};
@@ -95,7 +95,7 @@ async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, D
         if done.contains(&(shard.id(), *id, version)) {
             continue;
         }
-        match shard.order(*id, MoveOrder::Reopen { version }).await {
+        match shard.order(*id, MigrationOrder::Reopen { version }).await {
             Ok(_) => drop(done.insert((shard.id(), *id, version))),
             Err(error) => {
                 tracing::debug!(shard = %shard.id(), database = %id, %error, "not reopened yet");
@@ -208,7 +208,7 @@ impl MigrationTarget {
         let (runs, joins) = (runs.clone(), self.joins);
         match self.shard.arrival(self.database, version) {
             ImportState::Unknown if !given_up && !self.is_memory_full() => {
-                let expected = self.order(MoveOrder::Expect { version, from, runs, joins }).await;
+                let expected = self.order(MigrationOrder::Expect { version, from, runs, joins }).await;
                 // Stray keys may block the migration. Removing them needs a newer format, which the cluster will not
                 // adopt during a migration, so cancel it.
                 let is_refused =
@@ -216,14 +216,14 @@ impl MigrationTarget {
                 self.in_flight.given_up |= is_refused && self.member.format.get() < Format::CONSISTENCY;
                 expected.map(drop)
             }
-            ImportState::Coming { position, have, is_whole } if !given_up => {
+            ImportState::Importing { position, have, is_whole } if !given_up => {
                 self.copy(position, have, is_whole).await
             }
-            ImportState::Unknown | ImportState::Coming { .. } => {
+            ImportState::Unknown | ImportState::Importing { .. } => {
                 if !given_up {
                     self.refusal = "the node that leads the target shard has reached `maxmemory`";
                 }
-                self.order(MoveOrder::Refuse { version, from, runs, joins }).await.map(drop)
+                self.order(MigrationOrder::Refuse { version, from, runs, joins }).await.map(drop)
             }
             ImportState::Refused => {
                 if !self.member.current_map.map().is_abandoned(from) {
@@ -235,7 +235,7 @@ impl MigrationTarget {
         }
     }
 
-    async fn order(&self, order: MoveOrder<'_>) -> Result<MigrationOutcome, Status> {
+    async fn order(&self, order: MigrationOrder<'_>) -> Result<MigrationOutcome, Status> {
         self.shard.order(self.database, order).await.map_err(service::status)
     }
 
@@ -259,7 +259,7 @@ impl MigrationTarget {
         if read.last && is_whole && self.close(have).await? {
             return Ok(());
         }
-        self.order(MoveOrder::Take { version, chunk: &read.chunk }).await?;
+        self.order(MigrationOrder::Take { version, chunk: &read.chunk }).await?;
         let share = Duration::from_secs_f64(read.chunk.len() as f64 / COPY_BYTES_PER_SECOND as f64);
         if !read.last {
             tokio::time::sleep_until(begun + share).await;
@@ -293,7 +293,7 @@ impl MigrationTarget {
             }
             return Ok(false);
         }
-        self.order(MoveOrder::Open { version, rest: &closed.rest }).await?;
+        self.order(MigrationOrder::Open { version, rest: &closed.rest }).await?;
         let (shard, took) = (self.shard.id(), begun.elapsed());
         tracing::info!(database = %self.database, %shard, ?took, "slots of a database were taken over");
         Ok(true)

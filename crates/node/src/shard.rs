@@ -266,7 +266,7 @@ impl Replica for Shard {
                 {
                     LocalReadReply::Queue
                 }
-                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => LocalReadReply::Aside,
+                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => LocalReadReply::Slow,
             };
         if answer != LocalReadReply::Done {
             replies.truncate(start);
@@ -274,14 +274,14 @@ impl Replica for Shard {
         answer
     }
 
-    fn read_aside(&self, batch: Batch) -> Result<(), Outcome> {
+    fn read_blocking(&self, batch: Batch) -> Result<(), Outcome> {
         if !self.state.clock().is_known() {
             return self.enqueue(batch);
         }
         // Take the lock before any later command is queued, so that no later command sees an older state than this
         // read.
-        let Some(turn) = self.state.read_aside() else { return self.enqueue(batch) };
-        tokio::spawn(long_read::LongRead::new(self, batch, turn).run());
+        let Some(guard) = self.state.read_blocking() else { return self.enqueue(batch) };
+        tokio::spawn(long_read::LongRead::new(self, batch, guard).run());
         Ok(())
     }
 
@@ -295,7 +295,7 @@ impl Replica for Shard {
         self.answer_follower_read(database, wanted, commands, replies)
     }
 
-    fn read_near_soon(
+    fn follower_read_soon(
         self: Arc<Self>,
         database: DatabaseId,
         wanted: ReadBound,

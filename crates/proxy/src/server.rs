@@ -118,7 +118,7 @@ impl Server {
         &self.db
     }
 
-    /// Serves until `drain` is cancelled, and briefly longer after [`ProcessState::send_clients_away`]. Then it stops
+    /// Serves until `drain` is cancelled, and briefly longer after [`ProcessState::begin_redirecting_clients`]. Then it stops
     /// accepting connections, finishes and answers in-flight commands, and closes the connections that remain after
     /// `shutdown-timeout`.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {

@@ -198,7 +198,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
         let kept = offload(move || store.keep(data)).await?;
         let (machine, progress, last) =
             (Arc::clone(&self.machine), Arc::clone(&self.progress), meta.last_log_id);
-        progress.restoring(RestoreStatus::UnderWay);
+        progress.restoring(RestoreStatus::InFlight);
         tokio::spawn(async move {
             let restored = offload(move || {
                 let restore = AssertUnwindSafe(|| machine.restore(&mut kept.chunks()?));

@@ -19,7 +19,7 @@ const SIZE_CHECK_ENTRIES: u64 = 32;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RestoreStatus {
     Done,
-    UnderWay,
+    InFlight,
     Failed(String),
 }
 
@@ -128,7 +128,7 @@ impl ApplyProgress {
             return Ok(());
         }
         let mut restoring = self.restoring.subscribe();
-        let ended = restoring.wait_for(|now| *now != RestoreStatus::UnderWay).await;
+        let ended = restoring.wait_for(|now| *now != RestoreStatus::InFlight).await;
         match ended.as_deref() {
             Ok(RestoreStatus::Failed(why)) => Err(why.clone()),
             _ => Ok(()),

@@ -15,7 +15,7 @@ pub(crate) struct SeededRuntime(TokioRuntime);
 
 impl fmt::Debug for SeededRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Runtime")
+        f.write_str("SeededRuntime")
     }
 }
 

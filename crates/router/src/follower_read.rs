@@ -74,7 +74,7 @@ impl Router {
             if self.distances.rests(node, shard) {
                 return None;
             }
-            let answer = replica.read_near_soon(database, wanted, commands).await;
+            let answer = replica.follower_read_soon(database, wanted, commands).await;
             if answer.is_none() {
                 self.distances.rest(node, shard, REPLICA_COOLDOWN);
             }

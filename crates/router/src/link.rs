@@ -521,14 +521,14 @@ impl Link {
         // A read that waits in the queue must not be overtaken by a later read of the same client.
         let is_queued = |other: &QueuedPart| other.client == item.client && !other.logged && !other.resolved;
         let overtakes = || state.items.range(..index).any(is_queued);
-        let mut aside = false;
+        let mut is_slow = false;
         if !item.logged && item.before == 0 && !overtakes() {
             let mut replies = Vec::with_capacity(item.commands.len() * 2 + 64);
             match replica.read(item.database, item.slot_version, &item.commands, &mut replies) {
                 LocalReadReply::Done => return Some(Some(Outcome::Done(replies.into()))),
                 LocalReadReply::Malformed => return Some(Some(Outcome::Malformed)),
                 LocalReadReply::Queue => {}
-                LocalReadReply::Aside => aside = true,
+                LocalReadReply::Slow => is_slow = true,
             }
         }
         let sink: Arc<dyn OutcomeSink> = self.this.upgrade()?;
@@ -544,7 +544,7 @@ impl Link {
             slot_version: item.slot_version,
             ticket: BatchTicket { sink, number: wire_ticket },
         };
-        let taken = if aside { replica.read_aside(batch) } else { replica.enqueue(batch) };
+        let taken = if is_slow { replica.read_blocking(batch) } else { replica.enqueue(batch) };
         Some(taken.err())
     }
 

@@ -90,8 +90,8 @@ pub enum LocalReadReply {
     Done,
     /// The reads must go through the log.
     Queue,
-    /// The reads are slow: use [`Replica::read_aside`].
-    Aside,
+    /// The reads are slow: use [`Replica::read_blocking`].
+    Slow,
     /// The bytes are not valid read commands.
     Malformed,
 }
@@ -121,7 +121,7 @@ pub struct ReadPoint {
 pub enum FollowerReadReply {
     /// The replies have been written to the buffer.
     Done(ReadPoint),
-    /// The replica cannot decide without waiting: use [`Replica::read_near_soon`].
+    /// The replica cannot decide without waiting: use [`Replica::follower_read_soon`].
     Later,
     /// Only the leader can serve the reads.
     Behind,
@@ -177,9 +177,9 @@ pub trait Replica: Send + Sync + Debug {
         FollowerReadReply::Behind
     }
 
-    /// Like `read_near`, but waits briefly for the replica to catch up. `None` means that only the leader can serve
+    /// Like `follower_read`, but waits briefly for the replica to catch up. `None` means that only the leader can serve
     /// the reads.
-    fn read_near_soon(
+    fn follower_read_soon(
         self: Arc<Self>,
         database: DatabaseId,
         wanted: ReadBound,
@@ -200,7 +200,7 @@ pub trait Replica: Send + Sync + Debug {
     ///
     /// # Errors
     /// The reason why the batch was not accepted. Its ticket is then not used.
-    fn read_aside(&self, batch: Batch) -> Result<(), Outcome> {
+    fn read_blocking(&self, batch: Batch) -> Result<(), Outcome> {
         self.enqueue(batch)
     }
 

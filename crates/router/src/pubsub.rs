@@ -1,11 +1,11 @@
 //! Delivers pub/sub messages across all processes of a cluster.
 //!
-//! Every node has a [`Hub`]. A process with subscribers is a client of every node's hub ([`Follower`]): it registers
+//! Every node has a [`Hub`]. A process with subscribers is a client of every node's hub ([`HubClient`]): it registers
 //! the channels and patterns of its subscribers, and receives the matching messages. A message is published at one
 //! hub, which forwards it, in publication order, to all interested processes and sums their receiver counts. Delivery
 //! is at most once, as in Redis: messages in flight are lost when a stream breaks.
 //!
-//! Queries about clients of other processes use the same streams ([`Answers`]): a process also registers with the hubs
+//! Queries about clients of other processes use the same streams ([`QueryHandler`]): a process also registers with the hubs
 //! the names under which it can be queried.
 
 mod client;

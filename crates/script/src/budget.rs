@@ -55,7 +55,7 @@ pub(crate) fn text_max() -> usize {
 /// What a run has used of its budget.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
-    /// See [`RunOptions::format`](crate::Terms::format).
+    /// See [`RunOptions::format`](crate::RunOptions::format).
     format: Rc<Cell<u8>>,
     /// As the first format counts. The other count is that of [`work`].
     used: Rc<Cell<u64>>,

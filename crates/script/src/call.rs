@@ -50,7 +50,7 @@ type Words<'a> = SmallVec<[Cow<'a, [u8]>; FEW]>;
 /// How scripts reach their host.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// See [`RunOptions::log`](crate::Terms::log).
+    /// See [`RunOptions::log`](crate::RunOptions::log).
     pub(crate) log: std::cell::RefCell<Option<crate::ScriptLog>>,
     /// What `redis.setresp` chose.
     pub(crate) protocol: Cell<Protocol>,

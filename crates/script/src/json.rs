@@ -53,13 +53,13 @@ impl Default for Config {
 }
 
 /// The settings of one table of functions.
-pub(crate) type Shared = Rc<Cell<Config>>;
+pub(crate) type SharedConfig = Rc<Cell<Config>>;
 
 /// What it takes to make the library.
 const LIBRARY_INSTRUCTIONS: usize = 2000;
 
 /// Makes the library.
-pub(crate) fn library(lua: &Lua, config: &Shared) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua, config: &SharedConfig) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
@@ -68,7 +68,7 @@ pub(crate) fn library(lua: &Lua, config: &Shared) -> mlua::Result<Table> {
         "new",
         lua.create_function(|lua, ()| {
             work::add(LIBRARY_INSTRUCTIONS);
-            library(lua, &Shared::default())
+            library(lua, &SharedConfig::default())
         })?,
     )?;
     let own = Rc::clone(config);
@@ -91,7 +91,7 @@ pub(crate) fn library(lua: &Lua, config: &Shared) -> mlua::Result<Table> {
     Ok(table)
 }
 
-fn settings(lua: &Lua, table: &Table, config: &Shared) -> mlua::Result<()> {
+fn settings(lua: &Lua, table: &Table, config: &SharedConfig) -> mlua::Result<()> {
     let number = |name: &'static str, range: RangeInclusive<i64>, field: fn(&mut Config) -> &mut i64| {
         let own = Rc::clone(config);
         let set = move |lua: &Lua, args: MultiValue| {

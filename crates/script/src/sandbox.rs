@@ -134,7 +134,7 @@ pub(crate) struct Sandbox {
     pub(crate) gate: Rc<Gate>,
     pub(crate) budget: Budget,
     random: Rc<Random>,
-    json: json::Shared,
+    json: json::SharedConfig,
     registry: Rc<Registry>,
     prelude: Prelude,
     /// Where runs happen until the state rests.
@@ -188,7 +188,7 @@ impl Sandbox {
         lua.gc_set_step_multiplier(0);
         let budget = Budget::default();
         let gate = Rc::new(Gate::new(&budget));
-        let (random, json) = (Rc::<Random>::default(), json::Shared::default());
+        let (random, json) = (Rc::<Random>::default(), json::SharedConfig::default());
         budget.watch(&lua)?;
         let native = native(&lua, &budget, &random, &json)?;
         native.raw_set("redis", api::table(&lua, &gate)?)?;
@@ -386,7 +386,12 @@ fn with_code(text: Vec<u8>) -> Vec<u8> {
 }
 
 /// What the prelude takes its parts from.
-fn native(lua: &Lua, budget: &Budget, random: &Rc<Random>, config: &json::Shared) -> mlua::Result<Table> {
+fn native(
+    lua: &Lua,
+    budget: &Budget,
+    random: &Rc<Random>,
+    config: &json::SharedConfig,
+) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("bit", bits::library(lua)?)?;
     table.raw_set("struct", structs::library(lua)?)?;

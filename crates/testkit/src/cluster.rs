@@ -27,11 +27,11 @@ pub use node::Node;
 pub use status::{Shard, Status};
 
 /// How long a cluster may take to be complete, on a machine that is busy with other tests.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command of a client may take in a test before it counts as lost.
-pub(crate) const REPLY_WITHIN: Duration = Duration::from_secs(20);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a process that was started may take to serve clients.
-const SERVES_WITHIN: Duration = Duration::from_secs(10);
+const SERVING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The binary under test: `MERIDIAN_BIN`, or the one that was built with the tests.
 ///
@@ -319,7 +319,7 @@ impl Cluster {
     pub fn init(&mut self) -> Result<()> {
         let node = &self.nodes[0];
         // Until it listens there is nobody to ask.
-        within(READY_WITHIN, "meridian init", || {
+        within(READY_TIMEOUT, "meridian init", || {
             let shards = self.setup.shards.to_string();
             let voters = self.setup.replication.to_string();
             let address = node.listen().to_string();
@@ -399,8 +399,8 @@ impl Cluster {
     /// If the node accepts none.
     pub fn client(&self, index: usize) -> Result<Client> {
         let node = &self.nodes[index];
-        let connected = within(SERVES_WITHIN, "a process that serves clients", || {
-            match Client::connect(node.client_listen(), REPLY_WITHIN) {
+        let connected = within(SERVING_TIMEOUT, "a process that serves clients", || {
+            match Client::connect(node.client_listen(), REPLY_TIMEOUT) {
                 Err(CallError::Unsent(error))
                     if error.kind() == io::ErrorKind::ConnectionRefused && node.process_id().is_some() =>
                 {
@@ -434,7 +434,7 @@ impl Cluster {
     /// If that takes too long.
     pub fn wait_ready(&self) -> Result<()> {
         let mut last = anyhow!("nothing was asked");
-        within(READY_WITHIN, "a complete cluster", || self.check_ready().map_err(|error| last = error).ok())
+        within(READY_TIMEOUT, "a complete cluster", || self.check_ready().map_err(|error| last = error).ok())
             .map_err(|error| error.context(format!("{last:#}")))
     }
 

@@ -14,12 +14,12 @@ use tempfile::TempDir;
 
 use crate::{
     Client, Process,
-    cluster::{self, REPLY_WITHIN, binary, without_settings},
+    cluster::{self, REPLY_TIMEOUT, binary, without_settings},
     wait::until,
 };
 
 /// How long it may take to be ready, on a machine that is busy with other tests.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running `meridian dev`.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Dev {
         let mut process = Process::new("meridian dev".to_owned(), folder.path().join("log"));
         process.start(&mut command, Some(Stdio::from(File::create(&stdout)?)))?;
         let mut dev = Dev { binary, process, stdout, greeting: String::new(), _folder: folder };
-        until(READY_WITHIN, "the greeting", || {
+        until(READY_TIMEOUT, "the greeting", || {
             dev.greeting = fs::read_to_string(&dev.stdout).unwrap_or_default();
             dev.process.has_ended() || dev.greeting.contains("redis-cli")
         })?;
@@ -139,7 +139,7 @@ impl Dev {
     /// If it accepts none.
     pub fn client(&self) -> Result<Client> {
         let address: SocketAddr = self.said("clients")?.parse()?;
-        Ok(Client::connect(address, REPLY_WITHIN)?)
+        Ok(Client::connect(address, REPLY_TIMEOUT)?)
     }
 }
 

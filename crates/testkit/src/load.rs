@@ -21,7 +21,7 @@ use anyhow::{Result, anyhow};
 use meridian_resp::Value;
 use rand::{RngExt, rng};
 
-use crate::{CallError, Client, cluster::REPLY_WITHIN, wait::until};
+use crate::{CallError, Client, cluster::REPLY_TIMEOUT, wait::until};
 
 pub use record::{Outcome, Record, Write};
 
@@ -59,7 +59,7 @@ impl LoadOptions {
             targets,
             writers,
             rate: 400.0,
-            timeout: REPLY_WITHIN,
+            timeout: REPLY_TIMEOUT,
             prefix,
             value_bytes: 64,
             authority: None,

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::{Addresses, Client, skip, wait::until};
 
 /// How long the server may take to answer its first command.
-const START_WITHIN: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running redis-server without persistence, at an address of its own. Dropping it ends it.
 #[derive(Debug)]
@@ -89,10 +89,10 @@ impl RedisServer {
 
     fn wait_ready(&mut self) -> Result<()> {
         let mut ended = None;
-        until(START_WITHIN, "redis-server", || {
+        until(START_TIMEOUT, "redis-server", || {
             ended = self.process.try_wait().ok().flatten();
             let answers =
-                || Client::connect(self.address, START_WITHIN).and_then(|mut client| client.call(&["PING"]));
+                || Client::connect(self.address, START_TIMEOUT).and_then(|mut client| client.call(&["PING"]));
             ended.is_some() || answers().is_ok()
         })?;
         anyhow::ensure!(ended.is_none(), "redis-server ended: {ended:?}");

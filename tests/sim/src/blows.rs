@@ -89,8 +89,8 @@ impl Watch {
         let (mut from, mut to) = (None, None);
         for running in world.nodes.lock().values() {
             for shard in running.shards.all() {
-                match shard.move_step(database) {
-                    Some(MigrationStep::Coming) => to = Some(shard.id()),
+                match shard.migration_step(database) {
+                    Some(MigrationStep::Importing) => to = Some(shard.id()),
                     Some(step) => from = Some((shard.id(), step)),
                     None => {}
                 }
@@ -99,7 +99,7 @@ impl Watch {
         let step = match (from.map(|(_, step)| step), to) {
             (None, None) => return None,
             (None, Some(_)) => Step::Expect,
-            (Some(MigrationStep::Lent), _) => {
+            (Some(MigrationStep::Migrating), _) => {
                 self.lent += 1;
                 if self.lent > COPYING { Step::Copy } else { Step::Lend }
             }

@@ -111,7 +111,7 @@ fn unsettled(nodes: &BTreeMap<NodeId, Running>, scenario: &Scenario) -> Option<S
             return Some(format!("node {}: {migration:?}", running.id));
         }
         for shard in running.shards.all() {
-            if let Some(step) = shard.move_step(id) {
+            if let Some(step) = shard.migration_step(id) {
                 return Some(format!("shard {} on node {}: {step:?}", shard.id(), running.id));
             }
             let holds = shard.holds(id);

@@ -6,7 +6,7 @@ use super::{Engine, redirect};
 use crate::{
     entry::FORMAT_OF_OWNERSHIP,
     keyspace::DB_COUNT,
-    migration::{HostingState, MigrationChunk, NoSuchMove},
+    migration::{HostingState, MigrationChunk, NoSuchMigration},
 };
 
 /// What has become of a move in the log of the shard that is to have the slots.
@@ -15,8 +15,8 @@ pub enum ImportState {
     /// Nothing yet.
     Unknown,
     /// It is being copied.
-    Coming {
-        /// For [`Engine::lent`] of the other shard.
+    Importing {
+        /// For [`Engine::migration_chunk`] of the other shard.
         position: Vec<u8>,
         /// All changes with lower numbers are here.
         have: u64,
@@ -33,9 +33,9 @@ pub enum ImportState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationStep {
     /// It is to have slots, and copies them.
-    Coming,
-    /// It lends them.
-    Lent,
+    Importing,
+    /// It is the source, and logs the changes to the slots.
+    Migrating,
     /// It has closed them.
     Closed,
     /// It frees what is left of them.
@@ -44,10 +44,10 @@ pub enum MigrationStep {
 
 impl Engine {
     /// How far a move is of which the log of this shard knows.
-    pub fn move_step(&self, database: DatabaseId) -> Option<MigrationStep> {
+    pub fn migration_step(&self, database: DatabaseId) -> Option<MigrationStep> {
         match &self.store.databases.get(&database.0)?.home.standing {
-            HostingState::Importing(_) => Some(MigrationStep::Coming),
-            HostingState::Migrating(_) => Some(MigrationStep::Lent),
+            HostingState::Importing(_) => Some(MigrationStep::Importing),
+            HostingState::Migrating(_) => Some(MigrationStep::Migrating),
             HostingState::Closed(_) => Some(MigrationStep::Closed),
             HostingState::Freeing(_) => Some(MigrationStep::Freeing),
             HostingState::Here | HostingState::Gone(_) => None,
@@ -60,10 +60,10 @@ impl Engine {
             return ImportState::Unknown;
         };
         match &home.standing {
-            HostingState::Importing(coming) if coming.version == version => ImportState::Coming {
-                position: coming.position.encode(),
-                have: coming.position.changes,
-                is_whole: coming.position.is_whole(),
+            HostingState::Importing(importing) if importing.version == version => ImportState::Importing {
+                position: importing.position.encode(),
+                have: importing.position.changes,
+                is_whole: importing.position.is_whole(),
             },
             _ if home.last < version => ImportState::Unknown,
             _ if home.is_served() && home.changed >= version => ImportState::Arrived,
@@ -71,25 +71,25 @@ impl Engine {
         }
     }
 
-    /// Reads on, behind a position of [`ImportState::Coming`], in a database that this shard lends: about `budget` bytes. Any
+    /// Reads on, behind a position of [`ImportState::Importing`], in a database that this shard lends: about `budget` bytes. Any
     /// replica may answer: what it does not know yet has a number that is still to be read.
     ///
     /// # Errors
     /// If the shard does not lend the database by this move, or does no more.
-    pub fn lent(
+    pub fn migration_chunk(
         &self,
         database: DatabaseId,
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<MigrationChunk, NoSuchMove> {
-        self.store.lent(database.0, version, position, budget)
+    ) -> Result<MigrationChunk, NoSuchMigration> {
+        self.store.migration_chunk(database.0, version, position, budget)
     }
 
     /// The slots of databases that were closed for another shard, and are not dropped yet.
     pub fn closed(&self) -> impl Iterator<Item = (DatabaseId, SlotOwner, &[SlotRange])> {
         self.store.databases.iter().filter_map(|(id, database)| match &database.home.standing {
-            HostingState::Closed(lend) => Some((DatabaseId(*id), lend.to, &lend.runs[..])),
+            HostingState::Closed(change_log) => Some((DatabaseId(*id), change_log.to, &change_log.runs[..])),
             _ => None,
         })
     }

@@ -8,7 +8,7 @@ use crate::budget::Meter;
 /// How many elements are looked at unless told.
 const COUNT: usize = 10;
 
-/// See the module.
+/// The cursor and options of HSCAN, SSCAN or ZSCAN.
 #[derive(Debug)]
 pub(crate) struct ScanOptions<'a> {
     pub(crate) count: usize,

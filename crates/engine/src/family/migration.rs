@@ -23,7 +23,7 @@ const KEYS_FREED: usize = 2000;
 /// No command for all shards keeps slots where they are for longer without being renewed.
 const HELD_MS_MAX: u64 = 3_600_000;
 
-const NO_SUCH_MOVE: ReplyError = ReplyError::new("ERR the shard knows of no such move, or it is over");
+const NO_SUCH_MIGRATION: ReplyError = ReplyError::new("ERR the shard knows of no such move, or it is over");
 const RUNS: ReplyError = ReplyError::new("ERR these are no runs of slots that can move");
 const SERVED: ReplyError = ReplyError::new("ERR the shard has keys of these slots and serves them");
 const INCOMPLETE: ReplyError = ReplyError::new("ERR the slots have not arrived yet");
@@ -36,8 +36,8 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     match MigrationOrder::decode(&args[0]).map_err(malformed)? {
         MigrationOrder::Expect { version, from, runs, joins } => {
             check_runs(&runs)?;
-            let coming = Importing { version, from, runs, joins, position: Position::beginning() };
-            if joins { expect_more(writer, coming) } else { expect(writer, coming) }?;
+            let importing = Importing { version, from, runs, joins, position: Position::beginning() };
+            if joins { expect_more(writer, importing) } else { expect(writer, importing) }?;
         }
         MigrationOrder::Take { version, chunk } => take(writer, version, chunk)?,
         MigrationOrder::Open { version, rest } => open(writer, version, rest)?,
@@ -69,7 +69,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 }
 
 /// See the row of WHERE-SLOTS.
-pub(crate) fn whereabouts(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+pub(crate) fn where_slots(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let absent = reader.home().map(Home::absent).unwrap_or_default();
     reply.array(1 + 4 * absent.iter().len());
     reply.integer(reader.home().map_or(0, |home| home.changed).cast_signed());
@@ -111,66 +111,66 @@ fn check_runs(runs: &[SlotRange]) -> Outcome {
 }
 
 /// The shard has nothing of the database yet.
-fn expect(writer: &mut Writer<'_>, coming: Importing) -> Outcome {
+fn expect(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     let home = writer.home();
-    if home.knows(coming.version) {
+    if home.knows(importing.version) {
         return Ok(());
     }
     if home.is_served() && writer.has_keys(&[all_slots()]) {
         return Err(SERVED);
     }
     writer.forget_database();
-    writer.home().standing = HostingState::Importing(Box::new(coming));
+    writer.home().standing = HostingState::Importing(Box::new(importing));
     Ok(())
 }
 
 /// The shard has other slots, which it serves on.
-fn expect_more(writer: &mut Writer<'_>, coming: Importing) -> Outcome {
+fn expect_more(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     let home = writer.home();
-    if home.knows(coming.version) {
+    if home.knows(importing.version) {
         return Ok(());
     }
     if !matches!(home.standing, HostingState::Here | HostingState::Migrating(_)) {
         return Err(BUSY);
     }
-    if writer.has_keys(&coming.runs) {
+    if writer.has_keys(&importing.runs) {
         return Err(SERVED);
     }
-    writer.home().standing = HostingState::Importing(Box::new(coming));
+    writer.home().standing = HostingState::Importing(Box::new(importing));
     Ok(())
 }
 
 /// Whether slots come by this move; not if that was decided before.
 fn comes(home: &Home, version: u64) -> Result<Option<&Importing>, ReplyError> {
     match &home.standing {
-        HostingState::Importing(coming) if coming.version == version => Ok(Some(coming)),
+        HostingState::Importing(importing) if importing.version == version => Ok(Some(importing)),
         _ if version <= home.last => Ok(None),
-        _ => Err(NO_SUCH_MOVE),
+        _ => Err(NO_SUCH_MIGRATION),
     }
 }
 
 fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
-    let Some(coming) = comes(writer.home(), version)? else { return Ok(()) };
+    let Some(importing) = comes(writer.home(), version)? else { return Ok(()) };
     let mut input = Input::new(chunk);
-    if input.bytes().map_err(malformed)? != coming.position.encode() {
+    if input.bytes().map_err(malformed)? != importing.position.encode() {
         // Another leader has proposed it, or what comes instead of it; or it has to come again.
         return Ok(());
     }
     let next = Position::decode(input.bytes().map_err(malformed)?).map_err(malformed)?;
     let items = items(&mut Input::new(input.bytes().map_err(malformed)?)).map_err(malformed)?;
     writer.take_over(items);
-    if let HostingState::Importing(coming) = &mut writer.home().standing {
-        coming.position = next;
+    if let HostingState::Importing(importing) = &mut writer.home().standing {
+        importing.position = next;
     }
     Ok(())
 }
 
 fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
-    let Some(coming) = comes(writer.home(), version)? else { return Ok(()) };
-    if !coming.position.is_whole() {
+    let Some(importing) = comes(writer.home(), version)? else { return Ok(()) };
+    if !importing.position.is_whole() {
         return Err(INCOMPLETE);
     }
-    let (runs, joins) = (coming.runs.clone(), coming.joins);
+    let (runs, joins) = (importing.runs.clone(), importing.joins);
     let rest = MigrationTail::read(rest).map_err(malformed)?;
     let items = items(&mut Input::new(rest.items)).map_err(malformed)?;
     writer.take_rest(&rest, items, joins).map_err(malformed)?;
@@ -203,8 +203,8 @@ fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
         return Ok(());
     }
     home.last = from.version;
-    if let HostingState::Importing(coming) = &home.standing {
-        let runs = coming.runs.clone();
+    if let HostingState::Importing(importing) = &home.standing {
+        let runs = importing.runs.clone();
         home.away.set(&runs, &from);
         home.standing = HostingState::Freeing(runs);
     }
@@ -213,14 +213,14 @@ fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
 
 fn lend(home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outcome {
     match &mut home.standing {
-        HostingState::Migrating(lend) | HostingState::Closed(lend) if lend.to == to => {
-            lend.forget_before(have)
+        HostingState::Migrating(change_log) | HostingState::Closed(change_log) if change_log.to == to => {
+            change_log.forget_before(have)
         }
         HostingState::Here | HostingState::Migrating(_) if to.version > home.last => {
             home.standing = HostingState::Migrating(Box::new(ChangeLog::new(to, runs)));
         }
         HostingState::Freeing(_) => return Err(BUSY),
-        _ => return Err(NO_SUCH_MOVE),
+        _ => return Err(NO_SUCH_MIGRATION),
     }
     Ok(())
 }
@@ -228,26 +228,29 @@ fn lend(home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outc
 fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (left, now_ms) = (writer.bytes_left(have, CLOSE_BYTES), writer.time_ms());
     let home = writer.home();
-    let lends = matches!(&home.standing, HostingState::Migrating(lend) if lend.to.version == version);
-    if lends && home.is_held(now_ms) {
+    let is_source =
+        matches!(&home.standing, HostingState::Migrating(change_log) if change_log.to.version == version);
+    if is_source && home.is_held(now_ms) {
         return Err(HELD);
     }
     home.standing = match std::mem::take(&mut home.standing) {
-        HostingState::Migrating(lend) if lends && left <= CLOSE_BYTES => {
-            if !lend.is_all() {
+        HostingState::Migrating(change_log) if is_source && left <= CLOSE_BYTES => {
+            if !change_log.is_all() {
                 // Whoever has sent a command before may have sent others that are refused from now on.
                 (home.since, home.changed) = (version, version);
             }
-            HostingState::Closed(lend)
+            HostingState::Closed(change_log)
         }
         other => other,
     };
     match &home.standing {
-        HostingState::Closed(lend) if lend.to.version == version => reply.bulk(&writer.rest(have)),
-        HostingState::Migrating(lend) if lend.to.version == version => {
+        HostingState::Closed(change_log) if change_log.to.version == version => {
+            reply.bulk(&writer.rest(have))
+        }
+        HostingState::Migrating(change_log) if change_log.to.version == version => {
             reply.integer(i64::try_from(left).unwrap_or(i64::MAX));
         }
-        _ => return Err(NO_SUCH_MOVE),
+        _ => return Err(NO_SUCH_MIGRATION),
     }
     Ok(())
 }
@@ -260,14 +263,16 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
         return Err(HELD);
     }
     match &home.standing {
-        HostingState::Closed(lend) if lend.to.version == version => {
+        HostingState::Closed(change_log) if change_log.to.version == version => {
             home.since = version;
             home.standing = HostingState::Here;
         }
-        HostingState::Migrating(lend) if lend.to.version == version => home.standing = HostingState::Here,
+        HostingState::Migrating(change_log) if change_log.to.version == version => {
+            home.standing = HostingState::Here
+        }
         _ if home.is_served() => {}
         _ if version <= home.last => return Ok(()),
-        _ => return Err(NO_SUCH_MOVE),
+        _ => return Err(NO_SUCH_MIGRATION),
     }
     // What is still on its way of the move counts no more.
     home.last = home.last.max(version);
@@ -278,10 +283,12 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
 fn drop_slots(writer: &mut Writer<'_>, version: u64, keeps: bool) -> Outcome {
     let home = writer.home();
     let (to, runs) = match &home.standing {
-        HostingState::Closed(lend) if lend.to.version == version => (lend.to, lend.runs.clone()),
+        HostingState::Closed(change_log) if change_log.to.version == version => {
+            (change_log.to, change_log.runs.clone())
+        }
         HostingState::Gone(_) => return Ok(()),
         _ if version <= home.last => return Ok(()),
-        _ => return Err(NO_SUCH_MOVE),
+        _ => return Err(NO_SUCH_MIGRATION),
     };
     if keeps {
         home.away.set(&runs, &to);

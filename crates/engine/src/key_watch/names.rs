@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// See the module.
+/// A map from keys, qualified by their database, to values.
 #[derive(Debug)]
 pub(super) struct Names<T> {
     spaces: BTreeMap<(u32, u8), Space<T>>,

@@ -138,7 +138,7 @@ impl Waiter {
 /// A late reply and when it was made.
 type Late = (Bytes, u64);
 
-/// See the module.
+/// The blocked clients of a shard, in order of arrival.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     next: u64,

@@ -23,7 +23,7 @@ pub(crate) struct Watch {
     watched_ms: u64,
 }
 
-/// See the module.
+/// The keys under WATCH, with the moment of their last change.
 #[derive(Debug, Default)]
 pub(crate) struct Watched {
     moment: u64,

@@ -20,7 +20,7 @@ const NEW_KEY_USES: u8 = 5;
 /// The bits there are.
 const MASK: u32 = (1 << 24) - 1;
 
-/// See the module.
+/// Maintains the LRU or LFU bits of records.
 #[derive(Debug)]
 pub(crate) struct Access {
     /// Uses are counted, not timed.

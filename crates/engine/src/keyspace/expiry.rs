@@ -81,7 +81,7 @@ fn wait_of(hash: u32, wait_ms: u64) -> u64 {
 /// Bytes that an entry takes, on the average fill of a tree's nodes.
 const ENTRY_BYTES: usize = 32;
 
-/// See the module.
+/// An index of keys by expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryIndex {
     entries: BTreeSet<Entry>,

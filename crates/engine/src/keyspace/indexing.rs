@@ -30,7 +30,7 @@ impl StoreContext {
         }
         if expiring > self.expiries.iter().map(ExpiryIndex::len).sum::<usize>() / 8 {
             let cleared = self.expiries.each_mut().map(|index| index.clear(database, db_index));
-            cleared.into_iter().for_each(|cleared| self.garbage.add_expiries(cleared));
+            cleared.into_iter().for_each(|cleared| self.lazy_free.add_expiries(cleared));
             return;
         }
         for (slot, table) in keyspace.tables() {

@@ -14,7 +14,9 @@ use super::{KeyLocation, Keyspace, Placing, Record};
 /// So many keys of a batch are looked at: more might push each other out of the second-level cache again.
 const KEYS: usize = 512;
 
-/// See the module. What is no key costs a look and nothing else.
+/// Loads the records of `keys` into the processor's cache.
+///
+/// What is no key costs a look and nothing else.
 pub(crate) fn prefetch_keys<'a, 'k>(placing: &Placing, keys: impl Iterator<Item = (&'a Keyspace, &'k [u8])>) {
     let keys: SmallVec<[(&Keyspace, &[u8]); 16]> = keys.take(KEYS).collect();
     if keys.len() < 2 {

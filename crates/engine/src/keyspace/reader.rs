@@ -30,7 +30,7 @@ use crate::{
     value::{Collection, ValueRef},
 };
 
-/// See the module.
+/// A read-only command's view of one numbered database.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     /// The number of the database, which need not have held anything yet.
@@ -320,7 +320,10 @@ impl<'a> Reader<'a> {
     }
 
     /// A key's collection; an error if it holds something else.
-    pub(crate) fn collection<T: Collection>(&self, key: &[u8]) -> Result<Option<T::Seen<'a>>, ReplyError> {
+    pub(crate) fn collection<T: Collection>(
+        &self,
+        key: &[u8],
+    ) -> Result<Option<T::CollectionRef<'a>>, ReplyError> {
         match self.find(key) {
             None => Ok(None),
             Some(record) => record.collection::<T>().map(Some).ok_or(ReplyError::WRONG_TYPE),

@@ -119,7 +119,7 @@ fn drop_key(keyspace: &mut Keyspace, shared: &mut StoreContext, due: Due, positi
     shared.key_changed(due.database, due.db_index, record.key());
     shared.effects.push(|| Effect::Expired(at()));
     shared.effects.event(EventClass::Expired, "expired", at);
-    shared.garbage.add(record);
+    shared.lazy_free.add(record);
 }
 
 /// Reclaims parts of a value, and its key if nothing is left of it. How many it were, and false if more is due at the
@@ -153,7 +153,7 @@ fn drop_parts(
     shared.effects.event(EventClass::Hash, "hexpired", at);
     if empty {
         if let Some(record) = keyspace.take(due.place.slot, position) {
-            shared.garbage.add(record);
+            shared.lazy_free.add(record);
         }
         let (table, left) = (keyspace.table(due.place.slot), [old[KEYS], None]);
         shared.reindex(table, left, [None; 2], |at_ms| Due { at_ms, ..due });

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::{
     local::{Footprint, Local},
-    value::{Collection, Seen, StringForm, StringValue, Value, ValueRef},
+    value::{Collection, CollectionRef, StringForm, StringValue, Value, ValueRef},
 };
 
 /// A key with its value, as it stands in a table.
@@ -214,15 +214,15 @@ impl Record {
     }
 
     /// The collection it holds, if it is of that type.
-    pub(crate) fn collection<T: Collection>(&self) -> Option<T::Seen<'_>> {
+    pub(crate) fn collection<T: Collection>(&self) -> Option<T::CollectionRef<'_>> {
         match &self.body {
             Body::Blob(blob) => match self.shape().collection(blob)? {
                 (kind, form, bytes) if kind == T::KIND => {
-                    T::from_small_parts(form, bytes).and_then(Seen::copied)
+                    T::from_small_parts(form, bytes).and_then(CollectionRef::copied)
                 }
                 _ => None,
             },
-            Body::Object(object) => T::of(&object.value).map(Seen::borrowed),
+            Body::Object(object) => T::of(&object.value).map(CollectionRef::borrowed),
         }
     }
 

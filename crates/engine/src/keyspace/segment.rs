@@ -10,7 +10,9 @@
 use super::record::Record;
 use crate::search::first_from;
 
-/// See the module. The highest `PART_BITS` of all hashes in it are the same.
+/// An open-addressing table of records, ordered by hash.
+///
+/// The highest `PART_BITS` of all hashes in it are the same.
 #[derive(Debug, Default)]
 pub(crate) struct Segment<const PART_BITS: u32> {
     entries: Vec<Record>,

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use super::{Database, Store};
 
-/// See the module. All in bytes.
+/// The disk usage of a database on one replica.
+///
+/// All in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Storage {
     snapshot: u64,

@@ -8,7 +8,7 @@ use meridian_topology::CopyOnWrite;
 
 use super::{record::Record, segment::Segment};
 
-/// See the module.
+/// The keys of one slot, ordered by hash.
 #[derive(Debug)]
 pub(crate) enum Table<const PART_BITS: u32 = 10> {
     /// One key.

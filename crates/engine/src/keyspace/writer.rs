@@ -55,7 +55,7 @@ impl Uses {
     }
 }
 
-/// See the module.
+/// A writing command's view of one numbered database.
 #[derive(Debug)]
 pub(crate) struct Writer<'a> {
     database: &'a mut Database,
@@ -267,7 +267,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn collection<T: Collection>(
         &mut self,
         key: Key<'_>,
-    ) -> Result<Option<T::Seen<'_>>, ReplyError> {
+    ) -> Result<Option<T::CollectionRef<'_>>, ReplyError> {
         match self.find(key) {
             None => Ok(None),
             Some(record) => record.collection::<T>().map(Some).ok_or(ReplyError::WRONG_TYPE),
@@ -361,7 +361,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn put_collection<T: Collection>(&mut self, key: Key<'_>, value: T, expiry: Option<u64>) {
         let used = self.remove(key).map(|replaced| {
             let used = replaced.used();
-            self.shared.garbage.add(replaced);
+            self.shared.lazy_free.add(replaced);
             used
         });
         if value.is_empty() {
@@ -407,7 +407,7 @@ impl<'a> Writer<'a> {
                     access.touch(record, now_ms);
                 }
                 let (size, old, was_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
-                self.shared.garbage.add_value_of(record);
+                self.shared.lazy_free.add_value_of(record);
                 record.set_string(value, form, expiry);
                 let grown = record.heap_size();
                 keyspace.resized(size, grown);
@@ -577,7 +577,7 @@ impl<'a> Writer<'a> {
     /// Takes a key out and frees it; false if it is absent.
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.take(key) else { return false };
-        self.shared.garbage.add(record);
+        self.shared.lazy_free.add(record);
         true
     }
 
@@ -612,7 +612,7 @@ impl<'a> Writer<'a> {
         self.shared.touch_contents(id, db_index, &[&keyspace]);
         self.shared.forget_expiries(id, db_index, &keyspace);
         if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
-            self.shared.garbage.add_keyspace(unneeded);
+            self.shared.lazy_free.add_keyspace(unneeded);
         }
     }
 

@@ -32,7 +32,7 @@ impl Change {
     }
 }
 
-/// See the module.
+/// The changes to migrating slots since the target began to copy them.
 #[derive(Debug)]
 pub(crate) struct ChangeLog {
     /// Where the slots go.
@@ -116,8 +116,9 @@ impl ChangeLog {
     }
 
     pub(super) fn decode(runs: Vec<SlotRange>, input: &mut Input<'_>) -> Result<ChangeLog, CorruptSnapshot> {
-        let mut lend = ChangeLog::new(SlotOwner { shard: shard(input)?, version: input.varint()? }, runs);
-        lend.next = input.varint()?;
+        let mut change_log =
+            ChangeLog::new(SlotOwner { shard: shard(input)?, version: input.varint()? }, runs);
+        change_log.next = input.varint()?;
         for _ in 0..input.varint()? {
             let number = input.varint()?;
             let change = match input.byte()? {
@@ -130,12 +131,12 @@ impl ChangeLog {
                 2 => Change::Answer { key: Bytes::copy_from_slice(input.bytes()?) },
                 _ => return Err(CorruptSnapshot::Malformed),
             };
-            let is_new = lend.numbers.insert(change.clone(), number).is_none();
-            if number >= lend.next || !is_new || lend.by_number.insert(number, change).is_some() {
+            let is_new = change_log.numbers.insert(change.clone(), number).is_none();
+            if number >= change_log.next || !is_new || change_log.by_number.insert(number, change).is_some() {
                 return Err(CorruptSnapshot::Malformed);
             }
         }
-        Ok(lend)
+        Ok(change_log)
     }
 }
 
@@ -149,33 +150,33 @@ mod tests {
         Change::Place { db_index, slot: 5, hash }
     }
 
-    fn numbers(lend: &ChangeLog) -> Vec<u64> {
-        lend.since(0).map(|(number, _)| number).collect()
+    fn numbers(change_log: &ChangeLog) -> Vec<u64> {
+        change_log.since(0).map(|(number, _)| number).collect()
     }
 
     #[test]
     fn what_changes_again_comes_last_and_a_space_takes_its_places_with_it() {
-        let mut lend = ChangeLog::new(SlotOwner::default(), vec![all_slots()]);
+        let mut change_log = ChangeLog::new(SlotOwner::default(), vec![all_slots()]);
         for change in [place(0, 1), place(0, 2), place(1, 1), place(0, 1)] {
-            lend.note(change);
+            change_log.note(change);
         }
-        assert_eq!(numbers(&lend), [2, 3, 4]);
-        lend.note(Change::Space { db_index: 0 });
-        assert_eq!(numbers(&lend), [3, 5]);
+        assert_eq!(numbers(&change_log), [2, 3, 4]);
+        change_log.note(Change::Space { db_index: 0 });
+        assert_eq!(numbers(&change_log), [3, 5]);
         let mut bytes = Vec::new();
-        lend.encode(&mut bytes);
+        change_log.encode(&mut bytes);
         let restored = ChangeLog::decode(vec![all_slots()], &mut Input::new(&bytes)).unwrap();
-        assert_eq!((restored.by_number, restored.next), (lend.by_number.clone(), lend.next));
-        lend.forget_before(5);
-        assert_eq!((numbers(&lend), lend.numbers.len()), (vec![5], 1));
+        assert_eq!((restored.by_number, restored.next), (change_log.by_number.clone(), change_log.next));
+        change_log.forget_before(5);
+        assert_eq!((numbers(&change_log), change_log.numbers.len()), (vec![5], 1));
     }
 
     #[test]
     fn what_stays_is_not_noted() {
         let first = SlotRange { first: Slot::default(), last: Slot::default() };
-        let mut lend = ChangeLog::new(SlotOwner::default(), vec![first]);
-        lend.note(place(0, 1));
-        lend.note(Change::Place { db_index: 0, slot: 0, hash: 1 });
-        assert_eq!(numbers(&lend), [1]);
+        let mut change_log = ChangeLog::new(SlotOwner::default(), vec![first]);
+        change_log.note(place(0, 1));
+        change_log.note(Change::Place { db_index: 0, slot: 0, hash: 1 });
+        assert_eq!(numbers(&change_log), [1]);
     }
 }

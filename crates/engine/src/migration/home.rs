@@ -21,7 +21,9 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
 
-/// See the module. A database of which the log has never said anything is served: the cluster map names the shard.
+/// The ownership of a database's slots, according to this shard's log.
+///
+/// A database of which the log has never said anything is served: the cluster map names the shard.
 #[derive(Debug, Default)]
 pub(crate) struct Home {
     /// Commands that were planned with an earlier version do not count: others that were sent before them may have been
@@ -100,17 +102,17 @@ impl Home {
 
     /// Whether the log has had to do with a move by which slots come, or has decided about it already.
     pub(crate) fn knows(&self, version: u64) -> bool {
-        let is_coming =
-            matches!(&self.standing, HostingState::Importing(coming) if coming.version == version);
-        is_coming || version <= self.last
+        let is_importing =
+            matches!(&self.standing, HostingState::Importing(importing) if importing.version == version);
+        is_importing || version <= self.last
     }
 
     /// Whether the shard serves slots of the database.
     pub(crate) fn is_served(&self) -> bool {
         match &self.standing {
             HostingState::Here | HostingState::Migrating(_) | HostingState::Freeing(_) => true,
-            HostingState::Closed(lend) => !lend.is_all(),
-            HostingState::Importing(coming) => coming.joins,
+            HostingState::Closed(change_log) => !change_log.is_all(),
+            HostingState::Importing(importing) => importing.joins,
             HostingState::Gone(_) => false,
         }
     }
@@ -123,8 +125,8 @@ impl Home {
     /// The slots whose keys are here and not served, of a database that is.
     pub(crate) fn hidden(&self) -> &[SlotRange] {
         match &self.standing {
-            HostingState::Closed(lend) if !lend.is_all() => &lend.runs,
-            HostingState::Importing(coming) if coming.joins => &coming.runs,
+            HostingState::Closed(change_log) if !change_log.is_all() => &change_log.runs,
+            HostingState::Importing(importing) if importing.joins => &importing.runs,
             HostingState::Freeing(runs) => runs,
             _ => &[],
         }
@@ -149,8 +151,8 @@ impl Home {
     /// that of their log entry.
     pub(crate) fn refusal(&self, format: u8, version: u64, commands: &[u8]) -> Option<SlotOwner> {
         match &self.standing {
-            HostingState::Closed(lend) if lend.is_all() => return Some(lend.to),
-            HostingState::Importing(coming) if !coming.joins => return Some(coming.here()),
+            HostingState::Closed(change_log) if change_log.is_all() => return Some(change_log.to),
+            HostingState::Importing(importing) if !importing.joins => return Some(importing.here()),
             HostingState::Gone(to) => return Some(*to),
             _ => {}
         }
@@ -167,7 +169,7 @@ impl Home {
             return None;
         }
         // A proxy may be wrong about the slots although it has the right version.
-        let owner = |key: &[u8]| self.whereabouts_of(slot_of(key), checks_away);
+        let owner = |key: &[u8]| self.owner_of(slot_of(key), checks_away);
         let refusal = |call: Record<'_>| match call.head.command {
             EngineCommand::Scan if format >= FORMAT_OF_OWNERSHIP => {
                 let scanned = scanned(&call)?;
@@ -179,13 +181,13 @@ impl Home {
     }
 
     /// Who serves a slot that is hidden here, or with `checks_away` one that is not here at all.
-    fn whereabouts_of(&self, slot: Slot, checks_away: bool) -> Option<SlotOwner> {
+    fn owner_of(&self, slot: Slot, checks_away: bool) -> Option<SlotOwner> {
         if !have_slot(self.hidden(), slot) {
             return self.away.get(slot).copied().filter(|_| checks_away);
         }
         Some(match &self.standing {
-            HostingState::Closed(lend) => lend.to,
-            HostingState::Importing(coming) => coming.here(),
+            HostingState::Closed(change_log) => change_log.to,
+            HostingState::Importing(importing) => importing.here(),
             _ => self.away.get(slot).copied().unwrap_or_default(),
         })
     }
@@ -194,10 +196,10 @@ impl Home {
     pub(crate) fn absent(&self) -> SlotRuns<SlotOwner> {
         let mut absent = self.away.clone();
         match &self.standing {
-            HostingState::Closed(lend) => absent.set(&lend.runs, &lend.to),
-            HostingState::Importing(coming) => {
-                let runs = if coming.joins { &coming.runs[..] } else { &[all_slots()] };
-                absent.set(runs, &coming.here());
+            HostingState::Closed(change_log) => absent.set(&change_log.runs, &change_log.to),
+            HostingState::Importing(importing) => {
+                let runs = if importing.joins { &importing.runs[..] } else { &[all_slots()] };
+                absent.set(runs, &importing.here());
             }
             HostingState::Gone(to) => {
                 // What went before went elsewhere, perhaps.
@@ -219,9 +221,9 @@ impl Home {
     pub(crate) fn progress(&self) -> u64 {
         let (standing, changes) = match &self.standing {
             HostingState::Here => (HERE, 0),
-            HostingState::Migrating(lend) => (LENT, lend.next()),
-            HostingState::Closed(lend) => (CLOSED, lend.next()),
-            HostingState::Importing(coming) => (COMING, coming.position.changes),
+            HostingState::Migrating(change_log) => (LENT, change_log.next()),
+            HostingState::Closed(change_log) => (CLOSED, change_log.next()),
+            HostingState::Importing(importing) => (COMING, importing.position.changes),
             HostingState::Gone(_) => (GONE, 0),
             HostingState::Freeing(_) => (FREEING, 0),
         };
@@ -230,15 +232,15 @@ impl Home {
 
     /// Notes a change for the shard that copies slots of the database, if one does.
     pub(crate) fn note(&mut self, change: impl FnOnce() -> Change) {
-        if let HostingState::Migrating(lend) | HostingState::Closed(lend) = &mut self.standing {
-            lend.note(change());
+        if let HostingState::Migrating(change_log) | HostingState::Closed(change_log) = &mut self.standing {
+            change_log.note(change());
         }
     }
 
     /// The keys of a numbered database are no more those that have come from another shard: they have to come again.
     pub(crate) fn begin_again(&mut self, db_index: u8) {
-        if let HostingState::Importing(coming) = &mut self.standing {
-            coming.position.spaces.insert(db_index, (0, 0));
+        if let HostingState::Importing(importing) = &mut self.standing {
+            importing.position.spaces.insert(db_index, (0, 0));
         }
     }
 
@@ -267,8 +269,8 @@ impl Home {
     fn is_whole(&self) -> bool {
         let is_whole = match &self.standing {
             HostingState::Here | HostingState::Gone(_) => true,
-            HostingState::Migrating(lend) | HostingState::Closed(lend) => lend.is_all(),
-            HostingState::Importing(coming) => coming.is_all(),
+            HostingState::Migrating(change_log) | HostingState::Closed(change_log) => change_log.is_all(),
+            HostingState::Importing(importing) => importing.is_all(),
             HostingState::Freeing(_) => false,
         };
         is_whole && self.changed == self.since.max(self.last) && self.away.is_empty() && self.held.is_empty()
@@ -280,9 +282,9 @@ impl Home {
         let in_runs = if self.is_whole() { 0 } else { IN_RUNS };
         let (number, runs) = match &self.standing {
             HostingState::Here => (HERE, None),
-            HostingState::Migrating(lend) => (LENT, Some(&lend.runs)),
-            HostingState::Closed(lend) => (CLOSED, Some(&lend.runs)),
-            HostingState::Importing(coming) => (COMING, Some(&coming.runs)),
+            HostingState::Migrating(change_log) => (LENT, Some(&change_log.runs)),
+            HostingState::Closed(change_log) => (CLOSED, Some(&change_log.runs)),
+            HostingState::Importing(importing) => (COMING, Some(&importing.runs)),
             HostingState::Gone(_) => (GONE, None),
             HostingState::Freeing(runs) => (FREEING, Some(runs)),
         };
@@ -292,9 +294,9 @@ impl Home {
         }
         match &self.standing {
             HostingState::Here | HostingState::Freeing(_) => {}
-            HostingState::Migrating(lend) | HostingState::Closed(lend) => lend.encode(out),
-            HostingState::Importing(coming) => coming.encode(out),
-            HostingState::Gone(to) => put_whereabouts(out, *to),
+            HostingState::Migrating(change_log) | HostingState::Closed(change_log) => change_log.encode(out),
+            HostingState::Importing(importing) => importing.encode(out),
+            HostingState::Gone(to) => put_slot_owner(out, *to),
         }
     }
 
@@ -303,14 +305,14 @@ impl Home {
         put_varint(out, self.away.iter().len() as u64);
         for (run, to) in self.away.iter() {
             put_runs(out, &[run]);
-            put_whereabouts(out, *to);
+            put_slot_owner(out, *to);
         }
         put_varint(out, self.held.len() as u64);
         for (token, hold) in &self.held {
             put_varint(out, *token);
             put_varint(out, hold.until_ms << 1 | u64::from(hold.is_last));
         }
-        let joins = matches!(&self.standing, HostingState::Importing(coming) if coming.joins);
+        let joins = matches!(&self.standing, HostingState::Importing(importing) if importing.joins);
         out.push(u8::from(joins));
         put_runs(out, runs);
     }
@@ -324,7 +326,7 @@ impl Home {
             home.changed = input.varint()?;
             for _ in 0..input.varint()? {
                 let run = runs(input)?;
-                home.away.set(&run, &whereabouts(input)?);
+                home.away.set(&run, &read_slot_owner(input)?);
             }
             for _ in 0..input.varint()? {
                 let (token, until) = (input.varint()?, input.varint()?);
@@ -338,7 +340,7 @@ impl Home {
             LENT => HostingState::Migrating(Box::new(ChangeLog::decode(in_runs, input)?)),
             CLOSED => HostingState::Closed(Box::new(ChangeLog::decode(in_runs, input)?)),
             COMING => HostingState::Importing(Box::new(Importing::decode(joins, in_runs, input)?)),
-            GONE => HostingState::Gone(whereabouts(input)?),
+            GONE => HostingState::Gone(read_slot_owner(input)?),
             FREEING => HostingState::Freeing(in_runs),
             _ => return Err(CorruptSnapshot::Malformed),
         };
@@ -354,12 +356,12 @@ fn scanned(call: &Record<'_>) -> Option<SlotRange> {
     (first <= last).then_some(SlotRange { first, last })
 }
 
-fn put_whereabouts(out: &mut Vec<u8>, to: SlotOwner) {
+fn put_slot_owner(out: &mut Vec<u8>, to: SlotOwner) {
     put_varint(out, to.shard.0.into());
     put_varint(out, to.version);
 }
 
-fn whereabouts(input: &mut Input<'_>) -> Result<SlotOwner, CorruptSnapshot> {
+fn read_slot_owner(input: &mut Input<'_>) -> Result<SlotOwner, CorruptSnapshot> {
     Ok(SlotOwner { shard: shard(input)?, version: input.varint()? })
 }
 

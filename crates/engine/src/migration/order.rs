@@ -19,7 +19,7 @@ pub enum MigrationOrder<'a> {
         /// The shard serves other slots of the database.
         joins: bool,
     },
-    /// What that shard has told, see [`crate::Engine::lent`].
+    /// What that shard has told, see [`crate::Engine::migration_chunk`].
     Take {
         /// Which move.
         version: u64,

@@ -23,7 +23,7 @@ pub struct MigrationChunk {
 /// The shard lends no slots of the database under that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the shard knows of no such move, or it is over")]
-pub struct NoSuchMove;
+pub struct NoSuchMigration;
 
 /// What the last order hands over besides keys.
 #[derive(Debug)]
@@ -68,16 +68,16 @@ impl<'a> MigrationTail<'a> {
 pub(crate) fn encode_changes(
     database: &Database,
     answers: &IdempotencyRecords,
-    lend: &ChangeLog,
+    change_log: &ChangeLog,
     have: u64,
 ) -> Vec<u8> {
     let mut changed = Vec::new();
-    for (_, change) in lend.since(have) {
+    for (_, change) in change_log.since(have) {
         match change {
             Change::Space { db_index } => {
                 items::put_space(&mut changed, *db_index);
                 if let Some(keyspace) = database.keyspace(*db_index) {
-                    put_from(&mut changed, *db_index, keyspace, &lend.runs, 0, 0, usize::MAX);
+                    put_from(&mut changed, *db_index, keyspace, &change_log.runs, 0, 0, usize::MAX);
                 }
             }
             change => put_change(&mut changed, database, answers, change),
@@ -90,12 +90,12 @@ pub(crate) fn encode_changes(
 pub(crate) fn bytes_left(
     database: &Database,
     answers: &IdempotencyRecords,
-    lend: &ChangeLog,
+    change_log: &ChangeLog,
     have: u64,
     enough: usize,
 ) -> usize {
     let (mut left, mut encoded) = (0, Vec::new());
-    for (_, change) in lend.since(have) {
+    for (_, change) in change_log.since(have) {
         encoded.clear();
         match change {
             Change::Place { db_index, slot, hash } => {
@@ -109,7 +109,7 @@ pub(crate) fn bytes_left(
             }
             Change::Space { db_index } => {
                 if let Some(keyspace) = database.keyspace(*db_index) {
-                    put_from(&mut encoded, *db_index, keyspace, &lend.runs, 0, 0, enough + 1);
+                    put_from(&mut encoded, *db_index, keyspace, &change_log.runs, 0, 0, enough + 1);
                 }
             }
             Change::Answer { .. } => put_change(&mut encoded, database, answers, change),
@@ -124,9 +124,9 @@ pub(crate) fn bytes_left(
 
 /// The measure of entries before format 5: the memory of those changes, which may differ between replicas.
 #[expect(clippy::disallowed_methods, reason = "entries of released formats keep their meaning")]
-pub(crate) fn memory_left(database: &Database, lend: &ChangeLog, have: u64) -> usize {
+pub(crate) fn memory_left(database: &Database, change_log: &ChangeLog, have: u64) -> usize {
     let size = |record: &Record| Footprint::of(record.key().len()) + record.heap_size();
-    let sizes = lend.since(have).map(|(_, change)| match change {
+    let sizes = change_log.since(have).map(|(_, change)| match change {
         Change::Place { db_index, slot, hash } => {
             at(database, *db_index, *slot, *hash).map(|(_, record)| size(record)).sum::<Footprint>()
                 + Footprint::of(16)
@@ -200,22 +200,24 @@ fn put_from(
 }
 
 impl Store {
-    /// See [`crate::Engine::lent`].
-    pub(crate) fn lent(
+    /// See [`crate::Engine::migration_chunk`].
+    pub(crate) fn migration_chunk(
         &self,
         id: u32,
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<MigrationChunk, NoSuchMove> {
-        let database = self.databases.get(&id).ok_or(NoSuchMove)?;
-        let (HostingState::Migrating(lend) | HostingState::Closed(lend)) = &database.home.standing else {
-            return Err(NoSuchMove);
+    ) -> Result<MigrationChunk, NoSuchMigration> {
+        let database = self.databases.get(&id).ok_or(NoSuchMigration)?;
+        let (HostingState::Migrating(change_log) | HostingState::Closed(change_log)) =
+            &database.home.standing
+        else {
+            return Err(NoSuchMigration);
         };
-        if lend.to.version != version {
-            return Err(NoSuchMove);
+        if change_log.to.version != version {
+            return Err(NoSuchMigration);
         }
-        let mut next = Position::decode(position).map_err(|_| NoSuchMove)?;
+        let mut next = Position::decode(position).map_err(|_| NoSuchMigration)?;
         let (mut found, mut is_last) = (Vec::new(), false);
         while found.len() < budget && !is_last {
             if let Some((db_index, from)) = next.spaces.pop_first() {
@@ -225,7 +227,7 @@ impl Store {
                 }
                 let keyspace = database.keyspace(db_index);
                 let behind = keyspace.and_then(|keyspace| {
-                    put_from(&mut found, db_index, keyspace, &lend.runs, from.0, from.1, budget)
+                    put_from(&mut found, db_index, keyspace, &change_log.runs, from.0, from.1, budget)
                 });
                 next.spaces.extend(behind.map(|behind| (db_index, behind)));
             } else if let Some(after) = next.answers.take() {
@@ -236,7 +238,7 @@ impl Store {
                         break;
                     }
                 }
-            } else if let Some((number, change)) = lend.since(next.changes).next() {
+            } else if let Some((number, change)) = change_log.since(next.changes).next() {
                 if let Change::Space { db_index } = change {
                     next.spaces.insert(*db_index, (0, 0));
                 } else {

@@ -3,8 +3,8 @@
 use meridian_topology::Slot;
 
 use super::{
-    ANSWERS, ATTENTION, CONSISTENCY, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS,
-    THROTTLE, VERSION, WITHOUT_SETTINGS,
+    CONSISTENCY, END, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS, PIECE, RECORDS,
+    SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, WITHOUT_SETTINGS,
     codec::{self, Input},
 };
 use crate::{
@@ -119,8 +119,10 @@ impl Restorer {
             match (self.state, input.byte()?) {
                 (State::Start, HEAD) => self.head(&mut input)?,
                 (State::Records, RECORDS) => self.records(&mut input)?,
-                (State::Records, ATTENTION) => self.store.shared.key_watch = KeyWatch::decode(&mut input)?,
-                (State::Records, LOOKS) => self.store.shared.key_watch.waiters.decode_looks(&mut input)?,
+                (State::Records, KEY_WATCH) => self.store.shared.key_watch = KeyWatch::decode(&mut input)?,
+                (State::Records, WAITER_RETRIES) => {
+                    self.store.shared.key_watch.waiters.decode_looks(&mut input)?
+                }
                 (State::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (State::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
                 (State::Records, HOMES) => self.store.decode_homes(&mut input)?,
@@ -130,7 +132,7 @@ impl Restorer {
                     self.store.shared.verdict = Verdict::decode(&mut input)?;
                 }
                 (State::Records, PIECE) => self.piece(&mut input)?,
-                (State::Records, ANSWERS) => {
+                (State::Records, IDEMPOTENCY_RECORDS) => {
                     for _ in 0..input.varint()? {
                         self.store.shared.answers.decode(&mut input)?;
                     }

@@ -14,8 +14,8 @@ use std::{
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
-    ANSWERS, ATTENTION, CONSISTENCY, END, HEAD, HOMES, LOOKS, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS,
-    THROTTLE, VERSION, codec, put_bytes,
+    CONSISTENCY, END, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS, PIECE, RECORDS,
+    SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
 };
 use crate::{
     idempotency::RecordsSnapshot,
@@ -24,7 +24,7 @@ use crate::{
     value::{Cursor, Frozen},
 };
 
-/// See the module.
+/// An incremental snapshot in progress.
 #[derive(Debug)]
 pub(crate) struct Walk {
     /// Only this database is written.
@@ -116,11 +116,11 @@ impl Walk {
         shared.settings.encode(&mut ready);
         codec::encode_sessions(&mut ready, sessions);
         if !shared.key_watch.is_empty() {
-            ready.push(ATTENTION);
+            ready.push(KEY_WATCH);
             shared.key_watch.encode(&mut ready);
         }
         if shared.key_watch.waiters.has_looks() {
-            ready.push(LOOKS);
+            ready.push(WAITER_RETRIES);
             shared.key_watch.waiters.encode_looks(&mut ready);
         }
         if !shared.scripts.is_empty() {
@@ -275,7 +275,7 @@ impl Walk {
         let mut chunk = std::mem::take(&mut self.ready);
         chunk.reserve(budget.min(CHUNK_RESERVED_MAX));
         if !self.answers.is_empty() && chunk.len() < budget {
-            chunk.push(ANSWERS);
+            chunk.push(IDEMPOTENCY_RECORDS);
             self.answers.chunk(&mut chunk, budget);
         }
         while chunk.len() < budget && (self.piece(&mut chunk) || self.step(databases, &mut chunk, budget)) {}

@@ -8,7 +8,9 @@ use crate::keyspace::{KeyLocation, Keyspace, Table};
 /// The number of the snapshot of the whole shard.
 pub(crate) const WHOLE: u64 = 0;
 
-/// See the module. Each of them has a number.
+/// The snapshots and exports in progress.
+///
+/// Each of them has a number.
 #[derive(Debug, Default)]
 pub(crate) struct Walks {
     in_flight: BTreeMap<u64, Walk>,

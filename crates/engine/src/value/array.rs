@@ -31,7 +31,7 @@ const SLICE_END: u16 = SLICE as u16 - 1;
 /// The last index: one more, and the length of an array would have no number.
 pub(crate) const INDEX_MAX: u64 = u64::MAX - 1;
 
-/// See the module.
+/// A sparse array of strings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Array {
     /// Shared with the snapshots that still need them.

@@ -13,7 +13,7 @@ use crate::{
     value::{StringForm, ValueRef},
 };
 
-/// See the module.
+/// A large collection of strings with values and optional expiries, ordered by keyed hash.
 #[derive(Clone, Debug)]
 pub(crate) struct Dictionary {
     /// In many parts: a write during a snapshot copies one of them.

@@ -22,7 +22,7 @@ use crate::{
     value::Amount,
 };
 
-/// See the module.
+/// A hash in one of its three encodings.
 #[derive(Clone, Debug)]
 pub(crate) enum Hash {
     /// Field, value, field, value ...

@@ -2,7 +2,9 @@
 
 use crate::snapshot::{CorruptSnapshot, Input, put_varint};
 
-/// See the module. The first byte is the width, the others are the numbers, little endian; no bytes for none.
+/// A sorted set of integers of equal width.
+///
+/// The first byte is the width, the others are the numbers, little endian; no bytes for none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IntSet {
     bytes: Box<[u8]>,

@@ -25,7 +25,7 @@ const INTEGER: u8 = 0xC0;
 const WIDTHS: [usize; 5] = [1, 2, 3, 4, 8];
 const LONG: u8 = 0xC8;
 
-/// See the module.
+/// A list of small strings in one allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Packed {
     bytes: Box<[u8]>,

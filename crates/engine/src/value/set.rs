@@ -18,7 +18,7 @@ use crate::{
     value::Amount,
 };
 
-/// See the module.
+/// A set in one of its three encodings.
 #[derive(Clone, Debug)]
 pub(crate) enum Set {
     Integers(IntSet),

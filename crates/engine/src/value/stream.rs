@@ -69,7 +69,7 @@ pub(crate) enum NotAdded {
     TooLarge,
 }
 
-/// See the module.
+/// A stream with its consumer groups.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     /// Shared with the snapshots that still need them.

@@ -76,7 +76,7 @@ mod timed {
             let began = processor_ns();
             let applied = apply(&mut engine, entry);
             let took = processor_ns() - began;
-            assert!(!applied.garbage.is_empty(), "{}", case.name);
+            assert!(!applied.lazy_free.is_empty(), "{}", case.name);
             assert!(engine.data_bytes() < before / 10, "{}", case.name);
             drop(applied);
             let freed = processor_ns() - began - took;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Engine, ImportState, MoveAnswer, MoveOrder, ReadError, SectionResult, Waiting,
+    Engine, ImportState, MigrationOrder, MigrationReply, ReadError, SectionResult, Waiting,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
@@ -34,15 +34,15 @@ fn internal(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
     record
 }
 
-fn order(engine: &mut Engine, time_ms: u64, order: &MoveOrder<'_>) -> Said {
+fn order(engine: &mut Engine, time_ms: u64, order: &MigrationOrder<'_>) -> Said {
     let record = internal(EngineCommand::MoveSlots, &[&order.encode()]);
     let applied = apply(engine, &entry(time_ms, 1, SHOP, &[record]));
     let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
-    match MoveAnswer::read(&unframed(replies)[0]) {
-        MoveAnswer::Done => Said::Done,
-        MoveAnswer::Rest(rest) => Said::Rest(rest.to_vec()),
-        MoveAnswer::Left(bytes) => Said::Left(bytes),
-        MoveAnswer::Refused(_) => Said::Refused,
+    match MigrationReply::read(&unframed(replies)[0]) {
+        MigrationReply::Done => Said::Done,
+        MigrationReply::Rest(rest) => Said::Rest(rest.to_vec()),
+        MigrationReply::Left(bytes) => Said::Left(bytes),
+        MigrationReply::Refused(_) => Said::Refused,
     }
 }
 
@@ -64,15 +64,15 @@ impl Shards {
 
     fn begin(&mut self, time_ms: u64) {
         let (version, runs, joins) = (self.version, self.runs.clone(), self.joins);
-        let expect = MoveOrder::Expect { version, from: FROM, runs: runs.clone(), joins };
+        let expect = MigrationOrder::Expect { version, from: FROM, runs: runs.clone(), joins };
         assert_eq!(order(&mut self.to, time_ms, &expect), Said::Done);
-        let lend = MoveOrder::Lend { version, to: TO, runs, have: 0 };
+        let lend = MigrationOrder::Lend { version, to: TO, runs, have: 0 };
         assert_eq!(order(&mut self.from, time_ms, &lend), Said::Done);
     }
 
     fn position(&self) -> (Vec<u8>, u64, bool) {
         match self.to.arrival(DatabaseId(SHOP), self.version) {
-            ImportState::Coming { position, have, is_whole } => (position, have, is_whole),
+            ImportState::Importing { position, have, is_whole } => (position, have, is_whole),
             other => panic!("{other:?}"),
         }
     }
@@ -80,17 +80,18 @@ impl Shards {
     /// Copies one chunk; whether nothing else had changed.
     fn copy(&mut self, time_ms: u64, budget: usize) -> bool {
         let (position, ..) = self.position();
-        let lent = self.from.lent(DatabaseId(SHOP), self.version, &position, budget).unwrap();
-        let take = MoveOrder::Take { version: self.version, chunk: &lent.chunk };
+        let migration_chunk =
+            self.from.migration_chunk(DatabaseId(SHOP), self.version, &position, budget).unwrap();
+        let take = MigrationOrder::Take { version: self.version, chunk: &migration_chunk.chunk };
         assert_eq!(order(&mut self.to, time_ms, &take), Said::Done);
         // Once more, as after a change of leader: it has come already.
         assert_eq!(order(&mut self.to, time_ms, &take), Said::Done);
-        lent.is_last
+        migration_chunk.is_last
     }
 
     fn close(&mut self, time_ms: u64) -> Said {
         let (_, have, _) = self.position();
-        order(&mut self.from, time_ms, &MoveOrder::Close { version: self.version, have })
+        order(&mut self.from, time_ms, &MigrationOrder::Close { version: self.version, have })
     }
 
     /// Hands the database over.
@@ -99,14 +100,14 @@ impl Shards {
         let Said::Rest(rest) = self.close(time_ms) else { panic!("not closed") };
         // Asked again, by another leader, it says the same.
         assert_eq!(self.close(time_ms), Said::Rest(rest.clone()));
-        let open = MoveOrder::Open { version: self.version, rest: &rest };
+        let open = MigrationOrder::Open { version: self.version, rest: &rest };
         assert_eq!(order(&mut self.to, time_ms, &open), Said::Done);
         assert_eq!(self.to.arrival(DatabaseId(SHOP), self.version), ImportState::Arrived);
         let keeps = self.runs != [all_slots()];
-        let drop = MoveOrder::Drop { version: self.version, keeps };
+        let drop = MigrationOrder::Drop { version: self.version, keeps };
         assert_eq!(order(&mut self.from, time_ms, &drop), Said::Done);
         while self.from.freeing().next().is_some() {
-            order(&mut self.from, time_ms, &MoveOrder::Free);
+            order(&mut self.from, time_ms, &MigrationOrder::Free);
         }
         assert!(keeps || !self.from.holds(DatabaseId(SHOP)));
     }
@@ -204,10 +205,10 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     let refused = [SectionResult::Moved(there)];
     assert_eq!(apply(&mut shards.from, &section(1, 1)).sections, refused);
     // The other shard does not want it: it is served again, but not to those who were sent away.
-    let refuse = MoveOrder::Refuse { version: 2, from: FROM, runs: vec![all_slots()], joins: false };
+    let refuse = MigrationOrder::Refuse { version: 2, from: FROM, runs: vec![all_slots()], joins: false };
     assert_eq!(order(&mut shards.to, 1, &refuse), Said::Done);
     assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), ImportState::Refused);
-    assert_eq!(order(&mut shards.from, 1, &MoveOrder::Reopen { version: 2 }), Said::Done);
+    assert_eq!(order(&mut shards.from, 1, &MigrationOrder::Reopen { version: 2 }), Said::Done);
     assert_eq!(apply(&mut shards.from, &section(1, 1)).sections, refused);
     assert_eq!(apply(&mut shards.from, &section(3, 1)).sections, [SectionResult::Moved(here)]);
     let done = apply(&mut shards.from, &section(5, 2)).sections;
@@ -215,11 +216,11 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     // Nothing that is still on its way of the move has any effect.
     let (version, runs) = (2, vec![all_slots()]);
     assert_eq!(
-        order(&mut shards.from, 1, &MoveOrder::Lend { version, to: TO, runs, have: 0 }),
+        order(&mut shards.from, 1, &MigrationOrder::Lend { version, to: TO, runs, have: 0 }),
         Said::Refused
     );
-    assert_eq!(order(&mut shards.from, 1, &MoveOrder::Close { version, have: 0 }), Said::Refused);
-    assert_eq!(order(&mut shards.to, 1, &MoveOrder::Open { version, rest: b"" }), Said::Done);
+    assert_eq!(order(&mut shards.from, 1, &MigrationOrder::Close { version, have: 0 }), Said::Refused);
+    assert_eq!(order(&mut shards.to, 1, &MigrationOrder::Open { version, rest: b"" }), Said::Done);
     assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), ImportState::Refused);
     assert_eq!(run(&mut shards.to, 1, 1, 0, &[b"GET", b"n"]), Err(SlotOwner { shard: FROM, version: 2 }));
     assert!(!shards.to.holds(DatabaseId(SHOP)));
@@ -233,7 +234,7 @@ fn what_had_expired_stays_gone_where_time_is_behind() {
     while !shards.copy(500, 100) {}
     assert_eq!(say(&mut shards.from, 1050, "GET k"), "$-1\r\n");
     let Said::Rest(rest) = shards.close(1060) else { panic!("not closed") };
-    assert_eq!(order(&mut shards.to, 510, &MoveOrder::Open { version: 2, rest: &rest }), Said::Done);
+    assert_eq!(order(&mut shards.to, 510, &MigrationOrder::Open { version: 2, rest: &rest }), Said::Done);
     assert_eq!(shards.to.time_ms(), 1060);
     assert_eq!(say(&mut shards.to, 520, "GET k"), "$-1\r\n");
 }
@@ -389,16 +390,16 @@ fn slots_that_are_refused_are_freed_and_the_others_stay() {
     while !shards.copy(1, 50) {}
     assert_eq!(say(&mut shards.to, 1, "DBSIZE"), has, "what is coming is not there yet");
     assert!(matches!(shards.close(1), Said::Rest(_)));
-    let refuse = MoveOrder::Refuse { version: 5, from: FROM, runs: shards.runs.clone(), joins: true };
+    let refuse = MigrationOrder::Refuse { version: 5, from: FROM, runs: shards.runs.clone(), joins: true };
     assert_eq!(order(&mut shards.to, 1, &refuse), Said::Done);
     assert_eq!(shards.to.arrival(DatabaseId(SHOP), 5), ImportState::Refused);
     let replica = restored(&mut shards.to);
     assert_eq!(replica.digest(), shards.to.digest());
     while shards.to.freeing().next().is_some() {
-        order(&mut shards.to, 1, &MoveOrder::Free);
+        order(&mut shards.to, 1, &MigrationOrder::Free);
     }
     assert_eq!(format!(":{}\r\n", shards.to.key_counts().0), has);
-    assert_eq!(order(&mut shards.from, 1, &MoveOrder::Reopen { version: 5 }), Said::Done);
+    assert_eq!(order(&mut shards.from, 1, &MigrationOrder::Reopen { version: 5 }), Said::Done);
     let all = say(&mut shards.from, 1, "DBSIZE");
     let count = |size: &str| size[1..].trim().parse::<usize>().unwrap();
     assert_eq!(count(&all) + count(&has), 40);
@@ -419,7 +420,7 @@ fn a_command_for_all_shards_keeps_slots_where_they_are() {
     };
     assert!(hold(&mut shards.from, 1, 100));
     assert_eq!(shards.close(50), Said::Refused);
-    let reopen = MoveOrder::Reopen { version: 2 };
+    let reopen = MigrationOrder::Reopen { version: 2 };
     assert_eq!(order(&mut shards.from, 50, &reopen), Said::Refused, "it would send the command away");
     let replica = restored(&mut shards.from);
     assert_eq!(replica.digest(), shards.from.digest());
@@ -646,9 +647,9 @@ fn stray_keys_of_an_earlier_format_are_found_and_swept() {
     builder.section(head, &call(&words("SET {a}goes astray")));
     apply(&mut shards.from, &builder.finish());
     assert_eq!(shards.from.strays().collect::<Vec<_>>(), [(DatabaseId(SHOP), shards.runs.clone())]);
-    assert_eq!(order(&mut shards.from, 3, &MoveOrder::Sweep { runs: shards.runs.clone() }), Said::Done);
+    assert_eq!(order(&mut shards.from, 3, &MigrationOrder::Sweep { runs: shards.runs.clone() }), Said::Done);
     while shards.from.freeing().next().is_some() {
-        order(&mut shards.from, 3, &MoveOrder::Free);
+        order(&mut shards.from, 3, &MigrationOrder::Free);
     }
     assert_eq!((shards.from.strays().count(), shards.from.key_counts().0), (0, 1));
 }

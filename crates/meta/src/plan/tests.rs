@@ -49,7 +49,7 @@ fn open(map: &ClusterMap, present: &BTreeSet<NodeId>) -> BTreeSet<(NodeId, Shard
 
 /// The planner's input other than the map.
 #[derive(Clone, Default)]
-struct Known {
+struct NodeFacts {
     present: BTreeSet<NodeId>,
     troubles: BTreeMap<NodeId, NodeTrouble>,
     lost: BTreeSet<NodeId>,
@@ -58,9 +58,9 @@ struct Known {
     busy: BTreeMap<ShardId, Option<NodeId>>,
 }
 
-impl Known {
+impl NodeFacts {
     fn plan(&self, map: &ClusterMap, open: &BTreeSet<(NodeId, ShardId)>) -> Vec<Step> {
-        let Known { present, troubles, lost, forgetful, slow, busy } = self;
+        let NodeFacts { present, troubles, lost, forgetful, slow, busy } = self;
         plan(&View {
             map,
             present,
@@ -77,7 +77,7 @@ impl Known {
 }
 
 fn steps(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Vec<Step> {
-    Known { present: present.clone(), ..Known::default() }.plan(map, &open(map, present))
+    NodeFacts { present: present.clone(), ..NodeFacts::default() }.plan(map, &open(map, present))
 }
 
 /// Applies a step to the map, as the driver and Raft would.
@@ -157,7 +157,7 @@ fn a_replica_votes_only_after_it_was_opened() {
     }
     let mut opened = open(&map, &present);
     opened.remove(&(NodeId(3), ShardId(1)));
-    let planned = Known { present, ..Known::default() }.plan(&map, &opened);
+    let planned = NodeFacts { present, ..NodeFacts::default() }.plan(&map, &opened);
     assert_eq!(planned.iter().map(Step::shard).collect::<Vec<_>>(), [ShardId::META]);
 }
 
@@ -200,10 +200,10 @@ fn a_silent_new_replica_does_not_keep_the_other_from_voting() {
 #[test]
 fn a_wrong_clock_costs_no_copy_and_leads_nothing() {
     let mut map = new_cluster(6, 3, &[("a", "1"), ("b", "1"), ("c", "1")]);
-    let known = Known {
+    let known = NodeFacts {
         present: all(&map),
         troubles: [(NodeId(3), NodeTrouble::WrongClock)].into(),
-        ..Known::default()
+        ..NodeFacts::default()
     };
     for _ in 0..10 {
         known.plan(&map, &open(&map, &known.present)).iter().for_each(|step| perform(&mut map, step));
@@ -315,7 +315,7 @@ fn a_busy_shard_takes_no_step_and_counts_where_it_goes() {
         perform(&mut map, step);
     }
     let busy = map.shards.keys().map(|shard| (*shard, None)).collect();
-    let known = Known { present: present.clone(), busy, ..Known::default() };
+    let known = NodeFacts { present: present.clone(), busy, ..NodeFacts::default() };
     assert_eq!(known.plan(&map, &open(&map, &present)), []);
     for step in steps(&map, &present) {
         perform(&mut map, &step);
@@ -326,7 +326,7 @@ fn a_busy_shard_takes_no_step_and_counts_where_it_goes() {
         Step::MoveLeader { shard, target, .. } => (*shard, Some(*target)),
         other => panic!("{other:?}"),
     });
-    let known = Known { busy: moving.collect(), ..known };
+    let known = NodeFacts { busy: moving.collect(), ..known };
     assert_eq!(known.plan(&map, &open(&map, &present)), []);
 }
 
@@ -446,7 +446,7 @@ fn leaders_leave_a_slow_disk_but_not_their_region() {
     let target = at_home.into_iter().find(|node| *node != leader).unwrap();
     let with_slow = |slow: &[NodeId]| {
         let slow = slow.iter().copied().collect();
-        Known { present: present.clone(), slow, ..Known::default() }.plan(&map, &open(&map, &present))
+        NodeFacts { present: present.clone(), slow, ..NodeFacts::default() }.plan(&map, &open(&map, &present))
     };
     assert_eq!(with_slow(&[leader]), [Step::MoveLeader { shard, leader, target }]);
     assert_eq!(with_slow(&at_home), []);
@@ -474,7 +474,7 @@ fn a_lost_reader_is_replaced_in_its_region_and_one_that_is_silent_is_not() {
     };
     let first = reader(&map).expect("there is one");
     let without: BTreeSet<NodeId> = present.iter().copied().filter(|node| *node != first).collect();
-    let mut known = Known { present: without, ..Known::default() };
+    let mut known = NodeFacts { present: without, ..NodeFacts::default() };
     assert_eq!(known.plan(&map, &open(&map, &known.present)), []);
     known.lost.insert(first);
     for _ in 0..10 {

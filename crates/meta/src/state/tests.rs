@@ -316,7 +316,7 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     let shop = DatabaseId(1);
     let begin = |to| command(Kind::BeginMove(meta::BeginMove { database: shop.0, to, runs: Vec::new() }));
     assert!(state.apply(begin(2)).unwrap().changed);
-    assert!(matches!(state.apply(begin(3)), Err(Refused::Moves(MigrationError::Moving(..)))));
+    assert!(matches!(state.apply(begin(3)), Err(Refused::Migration(MigrationError::Moving(..)))));
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
     // Dropped during a migration, the database ends up where the target shard decides.
     state.apply(command(Kind::DropDatabase(meta::DropDatabase { name: "shop".into() }))).unwrap();
@@ -500,7 +500,7 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
     let begin = meta::BeginMove { database: a.0, to: 2, runs: Vec::new() };
     state.apply(command(Kind::BeginMove(begin))).unwrap();
     let alter = command(Kind::SetPlacement(lives_in("a", &region)));
-    assert!(matches!(state.apply(alter), Err(Refused::Moves(MigrationError::Moving(..)))));
+    assert!(matches!(state.apply(alter), Err(Refused::Migration(MigrationError::Moving(..)))));
     let end = meta::EndMove { database: a.0, version: 2, arrived: true, ..Default::default() };
     state.apply(command(Kind::EndMove(end))).unwrap();
     let database = &state.map.databases[&a];

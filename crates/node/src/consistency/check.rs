@@ -17,7 +17,7 @@ use super::{
     judge::{CheckCause, CheckRound, judge},
     not_proposed, numbers,
 };
-use crate::{Shard, shard::consistency::SlotRuns};
+use crate::{Shard, shard::consistency::DatabaseRuns};
 
 /// Rate limits for scanning a replica's state: for routine checks, and for all others.
 const ROUTINE_BYTES_PER_SECOND: u64 = 8 << 20;
@@ -65,7 +65,7 @@ impl Checker {
         let status = shard.group().status();
         let rate =
             if cause == CheckCause::Routine { ROUTINE_BYTES_PER_SECOND } else { URGENT_BYTES_PER_SECOND };
-        let digests = self.digests(shard, &SlotRuns::new(), rate).await?;
+        let digests = self.digests(shard, &DatabaseRuns::new(), rate).await?;
         let round = CheckRound {
             leader: self.node,
             term: status.term,
@@ -120,7 +120,7 @@ impl Checker {
         shard: &Arc<Shard>,
         differing: &BTreeSet<NodeId>,
         trusted: NodeId,
-        runs: &SlotRuns,
+        runs: &DatabaseRuns,
     ) -> BTreeSet<NodeId> {
         let save = async |node: NodeId| {
             if node == self.node {

@@ -16,7 +16,7 @@ use meridian_topology::{DatabaseId, NodeId};
 use tonic::{Status, Streaming};
 
 use super::{Checker, RPC_TIMEOUT, members, not_proposed};
-use crate::{Shard, grpc::peers::within, shard::consistency::SlotRuns};
+use crate::{Shard, grpc::peers::within, shard::consistency::DatabaseRuns};
 
 /// Timeout between messages of a digest stream. A replica sends a keepalive every second while it computes.
 const DIGEST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,7 +37,7 @@ impl Checker {
     pub(super) async fn digests(
         &self,
         shard: &Shard,
-        detail: &SlotRuns,
+        detail: &DatabaseRuns,
         bytes_per_second: u64,
     ) -> Result<ReplicaDigests, Status> {
         let id = random::next_u64() | 1;
@@ -134,7 +134,7 @@ impl ReplicaDigests {
     }
 
     /// The runs of slots among the [differences](ReplicaDigests::differences).
-    pub(super) fn differing_runs(&self, trusted: NodeId) -> SlotRuns {
+    pub(super) fn differing_runs(&self, trusted: NodeId) -> DatabaseRuns {
         let run = |part: &DigestPart| match part {
             DigestPart::Slots { database, first } => Some((*database, *first)),
             _ => None,

@@ -9,7 +9,7 @@ use std::{
 
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
-use meridian_engine::{MoveOrder, RUN_SLOTS};
+use meridian_engine::{MigrationOrder, RUN_SLOTS};
 use meridian_rt::{blocking, disk::Disk};
 use meridian_topology::{DatabaseId, Slot, have_slot};
 use tonic::Status;
@@ -17,7 +17,7 @@ use tonic::Status;
 use super::Checker;
 use crate::{
     Shard,
-    shard::{consistency::SlotRuns, export::ReplicaExport},
+    shard::{consistency::DatabaseRuns, export::ReplicaExport},
 };
 
 /// The name of the folder, inside the data directory.
@@ -49,7 +49,11 @@ impl SalvageFolder {
     }
 
     /// Writes a replica's keys in these slot runs, one file per database. Returns the paths.
-    pub(super) async fn save_runs(&self, shard: &Arc<Shard>, runs: &SlotRuns) -> Result<Vec<String>, Status> {
+    pub(super) async fn save_runs(
+        &self,
+        shard: &Arc<Shard>,
+        runs: &DatabaseRuns,
+    ) -> Result<Vec<String>, Status> {
         let mut databases: BTreeMap<DatabaseId, BTreeSet<Slot>> = BTreeMap::new();
         for (database, first) in runs {
             databases
@@ -130,7 +134,7 @@ impl Checker {
                 "stray keys are exported and removed: an earlier version wrote them after the shard had handed their slots over"
             );
             shard
-                .order(database, MoveOrder::Sweep { runs })
+                .order(database, MigrationOrder::Sweep { runs })
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?;
         }

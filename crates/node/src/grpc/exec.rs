@@ -422,7 +422,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         return Some(response(shard_id, number, Outcome::Malformed));
     }
     let database = DatabaseId(request.database);
-    let mut aside = false;
+    let mut is_slow = false;
     // Read directly only if that overtakes no queued read. A read with a condition (`first_sequence`) always goes
     // through the queue.
     if request.session == 0 && request.first_sequence == 0 && lane.queued_reads == 0 {
@@ -431,7 +431,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
             LocalReadReply::Done => return Some(response(shard_id, number, Outcome::Done(replies.into()))),
             LocalReadReply::Malformed => return Some(response(shard_id, number, Outcome::Malformed)),
             LocalReadReply::Queue => {}
-            LocalReadReply::Aside => aside = true,
+            LocalReadReply::Slow => is_slow = true,
         }
     }
     let local = lanes.note(QueuedBatch {
@@ -451,7 +451,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         slot_version: request.slot_version,
         ticket: BatchTicket { sink: Arc::clone(sink) as Arc<dyn OutcomeSink>, number: local },
     };
-    let taken = if aside { shard.read_aside(batch) } else { shard.enqueue(batch) };
+    let taken = if is_slow { shard.read_blocking(batch) } else { shard.enqueue(batch) };
     match taken {
         Ok(()) => None,
         Err(outcome) => {

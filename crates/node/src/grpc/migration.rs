@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
-use meridian_engine::MoveOrder;
+use meridian_engine::MigrationOrder;
 use meridian_meta::control;
 use meridian_proto::{
     meta::{self, command::Kind},
@@ -22,7 +22,7 @@ use crate::{
     member::Member,
     shard::{
         Shard,
-        migration::{MigrationError, MigrationOutcome},
+        migration::{MigrationOrderError, MigrationOutcome},
     },
 };
 
@@ -68,10 +68,10 @@ impl Slots for MigrationHandler {
 }
 
 /// Converts a refused migration order into a status for a remote caller.
-pub(crate) fn status(refused: MigrationError) -> Status {
+pub(crate) fn status(refused: MigrationOrderError) -> Status {
     match refused {
-        MigrationError::Unsure => Status::unavailable(refused.to_string()),
-        MigrationError::Wrong(why) => Status::failed_precondition(why),
+        MigrationOrderError::Unsure => Status::unavailable(refused.to_string()),
+        MigrationOrderError::Wrong(why) => Status::failed_precondition(why),
     }
 }
 
@@ -86,28 +86,28 @@ fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseI
 
 pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    if shard.move_step(database).is_none() && shard.verdict().is_suspect() {
+    if shard.migration_step(database).is_none() && shard.verdict().is_suspect() {
         return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
     }
     let (to, runs) = (request.to, request.runs);
     let in_flight = SlotMigration::try_from(meta::Move { version, runs, to, given_up: false });
     let SlotMigration { to, runs, .. } =
         in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let order = MoveOrder::Lend { version, to, runs, have: request.have };
+    let order = MigrationOrder::Lend { version, to, runs, have: request.have };
     shard.order(database, order).await.map_err(status)?;
     Ok(LendResponse {})
 }
 
 pub(crate) async fn read(member: &Member, request: ReadRequest) -> Result<ReadResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    let lent = shard.lent(database, version, &request.position, CHUNK_BYTES);
+    let lent = shard.migration_chunk(database, version, &request.position, CHUNK_BYTES);
     let lent = lent.map_err(|error| Status::failed_precondition(error.to_string()))?;
     Ok(ReadResponse { chunk: lent.chunk.into(), last: lent.is_last })
 }
 
 pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<CloseResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    let order = MoveOrder::Close { version, have: request.have };
+    let order = MigrationOrder::Close { version, have: request.have };
     match shard.order(database, order).await.map_err(status)? {
         MigrationOutcome::Rest(rest) => Ok(CloseResponse { rest, left_bytes: 0 }),
         MigrationOutcome::Left(left_bytes) => Ok(CloseResponse { left_bytes, ..CloseResponse::default() }),
@@ -119,7 +119,7 @@ pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<Clos
 
 pub(crate) async fn reopen(member: &Member, request: ReopenRequest) -> Result<ReopenResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    shard.order(database, MoveOrder::Reopen { version }).await.map_err(status)?;
+    shard.order(database, MigrationOrder::Reopen { version }).await.map_err(status)?;
     Ok(ReopenResponse {})
 }
 

@@ -24,7 +24,7 @@ use super::{Shard, ShardState, hashes::RollingHashes, proposer::own_entry};
 const CHECK_ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs of slots, by database and first slot.
-pub(crate) type SlotRuns = BTreeSet<(DatabaseId, u16)>;
+pub(crate) type DatabaseRuns = BTreeSet<(DatabaseId, u16)>;
 
 /// A replica's consistency state, kept outside the engine so that reading it needs no engine lock.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ pub(super) struct ReplicaConsistency {
 
 #[derive(Debug)]
 struct ExpectedCheck {
-    detail: SlotRuns,
+    detail: DatabaseRuns,
     begun: oneshot::Sender<(ExportHandle, Digest)>,
 }
 
@@ -154,7 +154,7 @@ impl Shard {
 
     /// Arranges for a digest to start when the entry of check `id` is applied, with per-key checksums for the slot
     /// runs in `detail`.
-    pub(crate) fn expect_check(&self, id: u64, detail: SlotRuns) -> PendingDigest {
+    pub(crate) fn expect_check(&self, id: u64, detail: DatabaseRuns) -> PendingDigest {
         let (sender, begun) = oneshot::channel();
         self.state.consistency().expected.lock().insert(id, ExpectedCheck { detail, begun: sender });
         PendingDigest { state: Arc::clone(&self.state), id, begun }

@@ -57,15 +57,15 @@ impl<T> EngineLock<T> {
 
     /// Locks for reading, unless that takes longer than `SHORT_LOCK_TIMEOUT` or the lock is poisoned.
     pub(super) fn read_soon(&self) -> Option<RwLockReadGuard<'_, T>> {
-        let mut turn = self.lock.try_read();
-        if turn.is_none() && !self.long.load(Ordering::Relaxed) {
-            turn = self.lock.try_read_for(SHORT_LOCK_TIMEOUT);
+        let mut guard = self.lock.try_read();
+        if guard.is_none() && !self.long.load(Ordering::Relaxed) {
+            guard = self.lock.try_read_for(SHORT_LOCK_TIMEOUT);
             // Let later readers fail fast: many that each wait briefly would tie up all threads.
-            self.long.store(turn.is_none(), Ordering::Relaxed);
-        } else if turn.is_some() && self.long.load(Ordering::Relaxed) {
+            self.long.store(guard.is_none(), Ordering::Relaxed);
+        } else if guard.is_some() && self.long.load(Ordering::Relaxed) {
             self.long.store(false, Ordering::Relaxed);
         }
-        turn.filter(|_| !self.broken.load(Ordering::Acquire))
+        guard.filter(|_| !self.broken.load(Ordering::Acquire))
     }
 
     /// Returns a guard to hold while changing the value. After a panic it makes `read_soon` and `read_blocking` fail.
@@ -102,15 +102,15 @@ mod tests {
 
     #[test]
     fn nobody_reads_what_a_panic_has_left_half_changed() {
-        let turns = EngineLock::new(1);
-        assert!(turns.read_soon().is_some() && turns.read_blocking().is_some());
+        let lock = EngineLock::new(1);
+        assert!(lock.read_soon().is_some() && lock.read_blocking().is_some());
         let change = catch_unwind(AssertUnwindSafe(|| {
-            let mut value = turns.write();
-            let _whole = turns.keep_whole();
+            let mut value = lock.write();
+            let _whole = lock.keep_whole();
             *value = 2;
             panic!("half-way");
         }));
         assert!(change.is_err());
-        assert!(turns.read_soon().is_none() && turns.read_blocking().is_none());
+        assert!(lock.read_soon().is_none() && lock.read_blocking().is_none());
     }
 }

@@ -134,8 +134,8 @@ impl Evictions {
     pub(super) fn begin(&self, builder: &mut Builder) -> usize {
         let mut by_database: BTreeMap<DatabaseId, BTreeMap<u8, Vec<&[u8]>>> = BTreeMap::new();
         for victim in &self.victims {
-            let db_index = by_database.entry(victim.database).or_default();
-            db_index.entry(victim.db_index).or_default().push(&victim.key);
+            let by_db_index = by_database.entry(victim.database).or_default();
+            by_db_index.entry(victim.db_index).or_default().push(&victim.key);
         }
         let mut sections = by_database.len();
         for (database, by_number) in by_database {

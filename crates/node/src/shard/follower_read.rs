@@ -110,13 +110,14 @@ impl Shard {
     ) -> Option<(Bytes, ReadPoint)> {
         let permit = self.state.fairness().permit(database).await?;
         let age = self.fresh(wanted).filter(|_| self.serves_since(database, wanted))?;
-        let turn = self.state.read_aside()?;
+        let guard = self.state.read_blocking()?;
         // No entry is applied while the read guard is held.
         let (index, moment) = (self.state.index(), self.moment(wanted, age));
         let state = Arc::clone(&self.state);
         let read = tokio::task::spawn_blocking(move || {
             let (mut replies, _permit) = (Vec::new(), permit);
-            let read = |mode| turn.read(database, wanted.slot_version, moment, mode, &commands, &mut replies);
+            let read =
+                |mode| guard.read(database, wanted.slot_version, moment, mode, &commands, &mut replies);
             let looked = state.fairness().read(database, true, read).ok()?;
             // Refuse a partly deferred batch: only the link to the leader can resend it in slices.
             deferred::find(&replies).is_none().then_some((replies, looked))

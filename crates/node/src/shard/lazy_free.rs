@@ -25,15 +25,15 @@ impl Drop for LazyFreeBatch {
 }
 
 impl LazyFreeCounters {
-    /// Frees `garbage` in the background.
-    pub(super) fn free(self: &Arc<LazyFreeCounters>, garbage: LazyFree) {
-        if garbage.is_empty() {
+    /// Frees `lazy_free` in the background.
+    pub(super) fn free(self: &Arc<LazyFreeCounters>, lazy_free: LazyFree) {
+        if lazy_free.is_empty() {
             return;
         }
-        let values = garbage.values() as u64;
+        let values = lazy_free.values() as u64;
         self.begun.fetch_add(values, Ordering::Relaxed);
         // Tuple fields drop in order, so the values are counted only after they are freed.
-        blocking::discard((garbage, LazyFreeBatch(Arc::clone(self), values)));
+        blocking::discard((lazy_free, LazyFreeBatch(Arc::clone(self), values)));
     }
 
     /// The number of values freed, and the number still pending.

@@ -27,7 +27,7 @@ pub(super) fn all_deferred(count: u32) -> Outcome {
 /// A long read that holds the engine's read lock.
 pub(super) struct LongRead {
     batch: Batch,
-    turn: OwnedReadGuard<ReplicatedState>,
+    guard: OwnedReadGuard<ReplicatedState>,
     now_ms: u64,
     state: Arc<ShardState>,
     group: Group,
@@ -38,14 +38,14 @@ pub(super) struct LongRead {
 }
 
 impl LongRead {
-    pub(super) fn new(shard: &Shard, batch: Batch, turn: OwnedReadGuard<ReplicatedState>) -> LongRead {
+    pub(super) fn new(shard: &Shard, batch: Batch, guard: OwnedReadGuard<ReplicatedState>) -> LongRead {
         // Later commands may execute before this read is done, so it cannot restart when it finds an expired key.
         // Instead it treats such keys as gone, and its reply waits until the log's time has caught up.
         let now_ms = shard.state.clock().fix_ms();
         LongRead {
-            proposer: turn.may_be_due(now_ms).then(|| Arc::clone(&shard.proposer)),
+            proposer: guard.may_be_due(now_ms).then(|| Arc::clone(&shard.proposer)),
             batch,
-            turn,
+            guard,
             now_ms,
             state: Arc::clone(&shard.state),
             group: shard.group.clone(),
@@ -58,8 +58,8 @@ impl LongRead {
     pub(super) async fn run(self) {
         let permit = self.state.fairness().permit(self.batch.database).await;
         if permit.is_none() && self.batch.lane != 0 {
-            let LongRead { batch, turn, .. } = self;
-            drop(turn);
+            let LongRead { batch, guard, .. } = self;
+            drop(guard);
             return batch.ticket.sink.complete(batch.ticket.number, all_deferred(batch.count));
         }
         tokio::task::spawn_blocking(move || {
@@ -69,10 +69,10 @@ impl LongRead {
     }
 
     fn read(self) {
-        let LongRead { batch, turn, now_ms, state, group, hub, needs_tick, proposer } = self;
+        let LongRead { batch, guard, now_ms, state, group, hub, needs_tick, proposer } = self;
         let mut replies = Vec::new();
         let read = |mode| {
-            turn.read(
+            guard.read(
                 batch.database,
                 batch.slot_version,
                 Moment::Ahead(now_ms),
@@ -83,7 +83,7 @@ impl LongRead {
         };
         let read =
             state.scripts().unless_given_up(|| state.fairness().read(batch.database, batch.lane != 0, read));
-        drop(turn);
+        drop(guard);
         let outcome = match read {
             // A killed script is answered even without the lease, so that it is not retried on another leader.
             Some(Ok(looked)) if group.can_read() || looked.killed && batch.count == 1 => {

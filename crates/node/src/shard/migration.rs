@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    ImportState, MigrationChunk, MigrationStep, MoveAnswer, MoveOrder, NoSuchMove, SectionResult,
-    entry::SectionHead,
+    ImportState, MigrationChunk, MigrationOrder, MigrationReply, MigrationStep, NoSuchMigration,
+    SectionResult, entry::SectionHead,
 };
 use meridian_raft::ProposeError;
 use meridian_router::limits::PART_BYTES;
@@ -30,7 +30,7 @@ pub(crate) enum MigrationOutcome {
 
 /// Why an order was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MigrationError {
+pub(crate) enum MigrationOrderError {
     /// The outcome is unknown: the order may have been applied, or may be yet. Orders are idempotent, so a retry is
     /// safe.
     #[error("this node does not lead the shard, or cannot confirm that it does")]
@@ -45,32 +45,34 @@ impl Shard {
     pub(crate) async fn order(
         &self,
         database: DatabaseId,
-        order: MoveOrder<'_>,
-    ) -> Result<MigrationOutcome, MigrationError> {
+        order: MigrationOrder<'_>,
+    ) -> Result<MigrationOutcome, MigrationOrderError> {
         if !self.group.can_propose() {
-            return Err(MigrationError::Unsure);
+            return Err(MigrationOrderError::Unsure);
         }
         let mut commands = Vec::new();
         let head = wire::Head { command: EngineCommand::MoveSlots, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut commands, head, std::iter::once(&order.encode()[..]));
         if commands.len() > PART_BYTES {
-            return Err(MigrationError::Wrong(
+            return Err(MigrationOrderError::Wrong(
                 "a value is larger than an entry of the log may be".to_owned(),
             ));
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         builder.section(SectionHead { database, count: 1, ..SectionHead::default() }, &commands);
         let applied =
-            self.commit(builder.finish()).await.map_err(|_: ProposeError| MigrationError::Unsure)?;
+            self.commit(builder.finish()).await.map_err(|_: ProposeError| MigrationOrderError::Unsure)?;
         let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {
-            return Err(MigrationError::Wrong("the order was not carried out".to_owned()));
+            return Err(MigrationOrderError::Wrong("the order was not carried out".to_owned()));
         };
         let reply = reply.slice(4.min(reply.len())..);
-        match MoveAnswer::read(&reply) {
-            MoveAnswer::Done => Ok(MigrationOutcome::Nothing),
-            MoveAnswer::Rest(rest) => Ok(MigrationOutcome::Rest(reply.slice_ref(rest))),
-            MoveAnswer::Left(bytes) => Ok(MigrationOutcome::Left(bytes)),
-            MoveAnswer::Refused(why) => Err(MigrationError::Wrong(String::from_utf8_lossy(why).into_owned())),
+        match MigrationReply::read(&reply) {
+            MigrationReply::Done => Ok(MigrationOutcome::Nothing),
+            MigrationReply::Rest(rest) => Ok(MigrationOutcome::Rest(reply.slice_ref(rest))),
+            MigrationReply::Left(bytes) => Ok(MigrationOutcome::Left(bytes)),
+            MigrationReply::Refused(why) => {
+                Err(MigrationOrderError::Wrong(String::from_utf8_lossy(why).into_owned()))
+            }
         }
     }
 
@@ -85,8 +87,8 @@ impl Shard {
     }
 
     /// The current step of a migration of the database's slots, according to this replica's applied state.
-    pub fn move_step(&self, database: DatabaseId) -> Option<MigrationStep> {
-        self.state.with_engine(|engine| engine.move_step(database))
+    pub fn migration_step(&self, database: DatabaseId) -> Option<MigrationStep> {
+        self.state.with_engine(|engine| engine.migration_step(database))
     }
 
     /// The state of a migration into this shard.
@@ -95,14 +97,14 @@ impl Shard {
     }
 
     /// Reads the chunk after `position` from a database that is being migrated away from this shard.
-    pub(crate) fn lent(
+    pub(crate) fn migration_chunk(
         &self,
         database: DatabaseId,
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<MigrationChunk, NoSuchMove> {
-        self.state.with_engine(|engine| engine.lent(database, version, position, budget))
+    ) -> Result<MigrationChunk, NoSuchMigration> {
+        self.state.with_engine(|engine| engine.migration_chunk(database, version, position, budget))
     }
 
     /// The databases with stray keys, each with the slots that this shard's log and the map both give to other shards.
@@ -123,7 +125,7 @@ impl Shard {
         });
         let mut done = true;
         for (database, to, keeps) in closed {
-            let dropped = self.order(database, MoveOrder::Drop { version: to.version, keeps }).await;
+            let dropped = self.order(database, MigrationOrder::Drop { version: to.version, keeps }).await;
             match &dropped {
                 Ok(_) => {
                     let (shard, to) = (self.id, to.shard);
@@ -140,7 +142,7 @@ impl Shard {
     pub(crate) async fn free_moved(&self) -> bool {
         let freeing: Vec<DatabaseId> = self.state.with_engine(|engine| engine.freeing().collect());
         for database in freeing {
-            while let MigrationOutcome::Left(_) = match self.order(database, MoveOrder::Free).await {
+            while let MigrationOutcome::Left(_) = match self.order(database, MigrationOrder::Free).await {
                 Ok(outcome) => outcome,
                 Err(_) => return false,
             } {

@@ -102,7 +102,7 @@ pub(super) struct ReplicatedState {
 }
 
 impl ReplicatedState {
-    /// Executes reads that were routed with `slot_version`. Fails with `Elsewhere` if their slots have moved since.
+    /// Executes reads that were routed with `slot_version`. Fails with `Moved` if their slots have moved since.
     pub(super) fn read(
         &self,
         database: DatabaseId,
@@ -191,7 +191,7 @@ impl ShardState {
     }
 
     /// A read guard on the current state for use on another thread, if the lock is available right now.
-    pub(super) fn read_aside(&self) -> Option<OwnedReadGuard<ReplicatedState>> {
+    pub(super) fn read_blocking(&self) -> Option<OwnedReadGuard<ReplicatedState>> {
         self.engine.read_blocking()
     }
 
@@ -423,7 +423,7 @@ impl StateMachine for ShardState {
         let corrupted = corrupted(payload);
         let payload = corrupted.as_ref().unwrap_or(payload);
         let begun = Instant::now();
-        let (mut outcome, late, garbage, next_due) = {
+        let (mut outcome, late, lazy_free, next_due) = {
             let mut state = self.engine.write();
             let _whole = self.engine.keep_whole();
             state.applied = index;
@@ -454,11 +454,11 @@ impl StateMachine for ShardState {
             self.questions.note(&state.engine);
             let (sections, effects) = (applied.sections, applied.effects);
             let outcome = AppliedEntry { sections, read: Vec::new(), effects, took: Duration::ZERO };
-            (outcome, applied.late, applied.garbage, state.engine.next_due_ms())
+            (outcome, applied.late, applied.lazy_free, state.engine.next_due_ms())
         };
         // Invalidations must go out before any reply.
         self.trackers.invalidate(&outcome.effects);
-        self.freeing.free(garbage);
+        self.freeing.free(lazy_free);
         self.hand_out(late);
         self.note_due(next_due);
         // Last, as it may take long.

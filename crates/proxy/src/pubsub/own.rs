@@ -24,7 +24,7 @@ use crate::{
 pub(crate) struct ClientSubscriptions {
     pubsub: Arc<PubSub>,
     subscriber: Arc<Subscriber>,
-    /// The subscribed names, indexed in the order of [`Space`].
+    /// The subscribed names, indexed in the order of [`ChannelSpace`].
     names: [BTreeSet<Bytes>; 3],
     /// On a cluster listener: for each shard channel, the other node that led its slot at the time of subscription.
     leaders: BTreeMap<Bytes, Option<NodeId>>,

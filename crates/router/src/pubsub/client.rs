@@ -1,7 +1,7 @@
 //! Registers this process's subscriptions and query names with the hubs of all nodes, and receives their messages.
 //!
 //! The streams to the nodes are opened with the first registration, and reopened when they break. A subscriber is
-//! guaranteed to get a message if it is published at a reachable node after [`Follower::known`] has returned.
+//! guaranteed to get a message if it is published at a reachable node after [`HubClient::known`] has returned.
 
 use std::{
     collections::BTreeMap,
@@ -73,7 +73,7 @@ impl HubClient {
     }
 
     /// Sets the handler of queries about this process's clients, which arrive under the names given to
-    /// [`Follower::answer_to`]. Only the first call has an effect.
+    /// [`HubClient::answer_to`]. Only the first call has an effect.
     pub fn attach(&self, answers: Weak<dyn QueryHandler>) {
         if let Some(hub) = &self.hub {
             hub.attach_answers(Weak::clone(&answers));

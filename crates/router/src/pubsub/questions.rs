@@ -59,7 +59,7 @@ pub struct InFlightQuery {
 
 impl Debug for InFlightQuery {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Asking").field("is_here", &self.is_here).finish_non_exhaustive()
+        f.debug_struct("InFlightQuery").field("is_here", &self.is_here).finish_non_exhaustive()
     }
 }
 

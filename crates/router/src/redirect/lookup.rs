@@ -29,7 +29,7 @@ pub(super) struct SlotLookup {
     /// Shards that are being polled. Commands for them wait.
     asked: BTreeSet<ShardId>,
     /// By shard, the slots that are migrating to it and that it does not serve yet.
-    coming: BTreeMap<ShardId, Vec<SlotRange>>,
+    importing: BTreeMap<ShardId, Vec<SlotRange>>,
     /// The highest slot version that each shard has reported.
     reported: BTreeMap<ShardId, u64>,
 }
@@ -54,7 +54,7 @@ impl SlotLookup {
     fn forget(&mut self, shard: ShardId) {
         self.reported.clear();
         self.asked.remove(&shard);
-        self.coming.remove(&shard);
+        self.importing.remove(&shard);
     }
 
     /// Whether any shard is being polled.
@@ -69,11 +69,11 @@ impl SlotLookup {
         }
         planned.pieces.iter().all(|piece| {
             let shard = table.link(piece.link).shard();
-            match self.coming.get(&shard) {
+            match self.importing.get(&shard) {
                 // The shard has responded, and serves all its slots except the incoming ones.
-                Some(coming) => !Records::new(&piece.commands).flatten().any(|call| {
+                Some(importing) => !Records::new(&piece.commands).flatten().any(|call| {
                     let keys = call.keys();
-                    keys.is_empty() || keys.into_iter().any(|key| have_slot(coming, slot_of(key)))
+                    keys.is_empty() || keys.into_iter().any(|key| have_slot(importing, slot_of(key)))
                 }),
                 None => !self.asked.contains(&shard),
             }
@@ -84,14 +84,14 @@ impl SlotLookup {
     fn record_report(&mut self, shard: ShardId, report: &SlotReport) -> bool {
         let versions = report.absent.iter().map(|(_, to)| to.version);
         self.reported.insert(shard, versions.max().unwrap_or_default().max(report.changed));
-        let coming = report.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
-        let coming: Vec<SlotRange> = coming.map(|(run, _)| *run).collect();
-        if coming.is_empty() {
-            self.coming.remove(&shard);
+        let importing = report.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
+        let importing: Vec<SlotRange> = importing.map(|(run, _)| *run).collect();
+        if importing.is_empty() {
+            self.importing.remove(&shard);
             self.asked.remove(&shard);
             return true;
         }
-        self.coming.insert(shard, coming);
+        self.importing.insert(shard, importing);
         false
     }
 }

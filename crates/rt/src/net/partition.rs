@@ -99,7 +99,7 @@ impl PartitionGuard {
 
 impl fmt::Debug for PartitionGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hold").field("is_cut", &self.0.is_none()).finish()
+        f.debug_struct("PartitionGuard").field("is_cut", &self.0.is_none()).finish()
     }
 }
 

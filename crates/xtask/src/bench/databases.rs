@@ -17,7 +17,7 @@ use super::{
 
 /// The user `rest` with the password `secret`, as a token.
 const TOKEN: &str = "cmVzdDpzZWNyZXQ=";
-const WITHIN: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections that send commands at the same time, each in the next database.
 const CLIENTS: usize = 50;
 /// Commands that a connection sends at once.
@@ -70,11 +70,12 @@ impl Databases {
         let leader = *cluster.leaders()?.get(1).context("no shard")?;
         cluster.client(leader)?.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
         let address = cluster.nodes()[leader].http_listen();
-        until(WITHIN, "the user for HTTP", || {
-            let answered = HttpClient::connect(address, TOKEN, WITHIN).and_then(|mut http| http.get("/ping"));
+        until(WAIT_TIMEOUT, "the user for HTTP", || {
+            let answered =
+                HttpClient::connect(address, TOKEN, WAIT_TIMEOUT).and_then(|mut http| http.get("/ping"));
             answered.is_ok_and(|reply| reply.status == 200)
         })?;
-        let http = HttpClient::connect(address, TOKEN, WITHIN)?;
+        let http = HttpClient::connect(address, TOKEN, WAIT_TIMEOUT)?;
         Ok(Databases { cluster, leader, http, users: Vec::new() })
     }
 
@@ -123,7 +124,7 @@ impl Databases {
     fn client(&self, number: usize) -> Result<Client> {
         let mut client = self.cluster.client(self.leader)?;
         let (user, password) = &self.users[number * self.users.len() / CLIENTS % self.users.len()];
-        until(WITHIN, "the user of a new database", || client.call(&["AUTH", user, password]).is_ok())?;
+        until(WAIT_TIMEOUT, "the user of a new database", || client.call(&["AUTH", user, password]).is_ok())?;
         Ok(client)
     }
 

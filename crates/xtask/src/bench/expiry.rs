@@ -19,7 +19,7 @@ use rand::{RngExt, rng};
 
 use super::{
     Effort,
-    open_loop::{Answer, Load},
+    open_loop::{Load, TimedReply},
     setup,
     stalls::{Stalls, Watch},
     table::{Goal, Spread, Table},
@@ -35,12 +35,12 @@ const HASHES: u64 = 10_000;
 /// Between two requests of a probe, and between two looks at what is there.
 const PROBE_EVERY: Duration = Duration::from_millis(4);
 const PROBE_CONNECTIONS: usize = 10;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Keys at which one look looks.
 const LOOKED_AT: usize = 20;
 /// Memory has followed when no more than this share of it is left.
 const LEFT: f64 = 0.01;
-const WITHIN: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What falls due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,9 +159,9 @@ struct Latencies {
     stalled: usize,
 }
 
-impl Run<Vec<Answer>> {
+impl Run<Vec<TimedReply>> {
     fn without(self, stalls: &Stalls) -> Run {
-        let counted = |answers: Vec<Answer>| {
+        let counted = |answers: Vec<TimedReply>| {
             let counted = answers.iter().filter(|answer| !stalls.met(answer));
             let mut ms: Vec<f64> = counted.map(|answer| answer.latency.as_secs_f64() * 1e3).collect();
             ms.sort_by(f64::total_cmp);
@@ -171,10 +171,10 @@ impl Run<Vec<Answer>> {
     }
 }
 
-fn run(addresses: &[SocketAddr], kind: Kind, effort: Effort) -> Result<Run<Vec<Answer>>> {
+fn run(addresses: &[SocketAddr], kind: Kind, effort: Effort) -> Result<Run<Vec<TimedReply>>> {
     let seconds = (effort.seconds * 2.0).max(1.0);
     let count = (RATE as f64 * seconds) as u64;
-    let mut looker = Client::connect(addresses[0], WITHIN)?;
+    let mut looker = Client::connect(addresses[0], WAIT_TIMEOUT)?;
     looker.call(&["SET", "probe", "v"])?;
     // How fast keys are written says how long before its time the first has to be.
     let began = Instant::now();
@@ -200,7 +200,7 @@ fn write(addresses: &[SocketAddr], schedule: Schedule) -> Result<()> {
     let writer = |writer: u64| {
         let address = addresses[writer as usize % addresses.len()];
         thread::spawn(move || -> Result<()> {
-            let mut client = Client::connect(address, WITHIN)?;
+            let mut client = Client::connect(address, WAIT_TIMEOUT)?;
             let numbers: Vec<u64> = (writer..schedule.count).step_by(WRITERS as usize).collect();
             for batch in numbers.chunks(BATCH as usize) {
                 let commands: Vec<Vec<String>> = batch.iter().map(|number| schedule.write(*number)).collect();
@@ -215,7 +215,7 @@ fn write(addresses: &[SocketAddr], schedule: Schedule) -> Result<()> {
     writers.into_iter().try_for_each(|writer| writer.join().map_err(|_| anyhow!("a writer panicked"))?)
 }
 
-type Probe = JoinHandle<Result<Vec<Answer>>>;
+type Probe = JoinHandle<Result<Vec<TimedReply>>>;
 
 /// A reading and a writing probe until a time.
 fn start_probes(addresses: &[SocketAddr], until_ms: u64) -> [Probe; 2] {
@@ -230,12 +230,12 @@ fn start_probes(addresses: &[SocketAddr], until_ms: u64) -> [Probe; 2] {
     [get, set]
 }
 
-fn finish(probes: [Probe; 2]) -> Result<[Vec<Answer>; 2]> {
+fn finish(probes: [Probe; 2]) -> Result<[Vec<TimedReply>; 2]> {
     let [reads, writes] = probes.map(|probe| probe.join().map_err(|_| anyhow!("a probe panicked"))?);
     Ok([reads?, writes?])
 }
 
-fn probe(addresses: &[SocketAddr], until_ms: u64) -> Result<[Vec<Answer>; 2]> {
+fn probe(addresses: &[SocketAddr], until_ms: u64) -> Result<[Vec<TimedReply>; 2]> {
     finish(start_probes(addresses, until_ms))
 }
 
@@ -255,8 +255,12 @@ fn follow(looker: &mut Client, schedule: Schedule, empty: u64, full: u64) -> Res
         if used <= LEFT && late_ms > 0.0 {
             return Ok(behind_ms);
         }
-        ensure!(late_ms < WITHIN.as_secs_f64() * 1e3, "{:.1} % of the memory is not freed", used * 100.0);
-        thread::sleep(LOOK_EVERY);
+        ensure!(
+            late_ms < WAIT_TIMEOUT.as_secs_f64() * 1e3,
+            "{:.1} % of the memory is not freed",
+            used * 100.0
+        );
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -283,7 +287,7 @@ fn look(looker: &mut Client, schedule: Schedule) -> Result<()> {
 /// Waits until all of a schedule is gone, and its memory is free.
 fn until_gone(looker: &mut Client, schedule: Schedule) -> Result<()> {
     sleep_until_ms(schedule.end_ms());
-    meridian_testkit::within(WITHIN, "what is due is reclaimed", || {
+    meridian_testkit::within(WAIT_TIMEOUT, "what is due is reclaimed", || {
         let reply = looker.call(&["DBSIZE"]).ok()?;
         (reply == Value::Integer(1)).then_some(())
     })

@@ -18,7 +18,7 @@ use super::{
 
 /// How long the writers go on before and after a fault.
 const AROUND: u64 = 400;
-const WITHIN: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest gap in acknowledged writes around a kill of the busiest node, and around its graceful stop.
 pub(super) fn failover(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
@@ -39,7 +39,7 @@ pub(super) fn failover(binary: &Path, effort: Effort, table: &mut Table) -> Resu
 
 /// Ends a node as service managers do.
 pub(super) fn stop(cluster: &mut Cluster, node: usize) -> Result<()> {
-    let exit = cluster.node(node).stop(WITHIN)?;
+    let exit = cluster.node(node).stop(WAIT_TIMEOUT)?;
     ensure!(exit.code == Some(0), "a graceful stop ends with {:?}", exit.code);
     Ok(())
 }
@@ -51,10 +51,10 @@ fn gap(cluster: &mut Cluster, end: impl FnOnce(&mut Cluster, usize) -> Result<()
     targets.remove(node);
     let all: Vec<usize> = (0..targets.len()).collect();
     let load = Load::start(LoadOptions { rate: 1000.0, ..LoadOptions::new(targets) });
-    load.wait_acknowledged(AROUND, WITHIN)?;
+    load.wait_acknowledged(AROUND, WAIT_TIMEOUT)?;
     let from = load.now();
     end(cluster, node)?;
-    load.wait_acknowledged(AROUND, WITHIN)?;
+    load.wait_acknowledged(AROUND, WAIT_TIMEOUT)?;
     let record = load.stop()?;
     let failures = record.failures(&all);
     ensure!(failures.is_empty(), "clients saw errors: {:?}", failures.first());
@@ -74,7 +74,7 @@ pub(super) fn restart(binary: &Path, effort: Effort, table: &mut Table) -> Resul
         cluster.node(0).kill();
         let begun = Instant::now();
         cluster.start_node(0)?;
-        until(WITHIN, "a restarted node", || {
+        until(WAIT_TIMEOUT, "a restarted node", || {
             let served =
                 cluster.client(0).and_then(|mut client| Ok(client.call(&["GET", "mem:000000000000"])?));
             let caught_up = || {

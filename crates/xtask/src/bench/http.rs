@@ -25,7 +25,7 @@ const VALUE_BYTES: usize = 64;
 /// Connections that send requests at the same time.
 const CLIENTS: usize = 50;
 const STREAMS: usize = 1000;
-const WITHIN: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const MEGABYTE: f64 = 1e6;
 
 /// Measures all of it.
@@ -40,7 +40,7 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Ta
     let mut client = cluster.client(leader)?;
     client.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
     client.call(&["SET", "key", &value])?;
-    until(WITHIN, "the user for HTTP", || {
+    until(WAIT_TIMEOUT, "the user for HTTP", || {
         let answered = connect(http).and_then(|mut client| client.post("/", &[], r#"["PING"]"#));
         answered.is_ok_and(|reply| reply.status == 200)
     })?;
@@ -67,7 +67,8 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Ta
 fn idle(
     cluster: &Cluster,
     leader: usize,
-    rounds: usize, connections: usize,
+    rounds: usize,
+    connections: usize,
     table: &mut Table,
 ) -> Result<()> {
     allow_many_files()?;
@@ -102,7 +103,7 @@ fn idle(
 }
 
 fn connect(address: SocketAddr) -> Result<HttpClient> {
-    HttpClient::connect(address, TOKEN, WITHIN)
+    HttpClient::connect(address, TOKEN, WAIT_TIMEOUT)
 }
 
 /// The program that makes the load, `crates/http/examples/load.rs`: the one beside the binary, if that was built by hand.

@@ -16,7 +16,7 @@ use super::{Effort, table::Spread};
 const RATE: u32 = 1000;
 const KEYS: u64 = 100_000;
 /// A reply that takes longer is a stall.
-const REPLY_WITHIN: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Requests at a fixed rate, in turns over some connections.
 pub(super) struct Load {
@@ -28,7 +28,7 @@ pub(super) struct Load {
 }
 
 /// An answered request.
-pub(super) struct Answer {
+pub(super) struct TimedReply {
     /// When it was to be sent.
     pub(super) due: Instant,
     /// How long after that the answer had come.
@@ -64,22 +64,22 @@ pub(super) fn round(address: SocketAddr, effort: Effort) -> Result<[f64; 2]> {
 
 impl Load {
     /// Sends the requests, and waits for all answers.
-    pub(super) fn run(&self, address: SocketAddr, request: impl Fn() -> String) -> Result<Vec<Answer>> {
+    pub(super) fn run(&self, address: SocketAddr, request: impl Fn() -> String) -> Result<Vec<TimedReply>> {
         let mut senders = Vec::new();
         let mut readers = Vec::new();
         for _ in 0..self.connections {
             let stream = TcpStream::connect(address)?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(REPLY_WITHIN))?;
+            stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
             let (due, dues) = mpsc::channel::<Instant>();
             let mut replies = stream.try_clone()?;
             let expected = self.reply.as_bytes();
-            readers.push(thread::spawn(move || -> Result<Vec<Answer>> {
+            readers.push(thread::spawn(move || -> Result<Vec<TimedReply>> {
                 let mut answers = Vec::new();
                 let mut reply = vec![0; expected.len()];
                 for due in dues {
                     replies.read_exact(&mut reply)?;
-                    answers.push(Answer { due, latency: due.elapsed() });
+                    answers.push(TimedReply { due, latency: due.elapsed() });
                     ensure!(reply == expected, "open loop: {:?}", String::from_utf8_lossy(&reply));
                 }
                 Ok(answers)

@@ -22,7 +22,7 @@ const CLUSTER: [&str; 6] =
     ["--nodes", "9", "--regions", "fra,iad,sin", "--wan", "fra:iad=100ms,fra:sin=80ms,iad:sin=120ms"];
 /// From `fra` to the nearest other region and back, in milliseconds.
 const ROUND_TRIP: f64 = 80.0;
-const WITHIN: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Commands of one round of a latency.
 const COMMANDS: usize = 1000;
 
@@ -57,7 +57,9 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Resul
         // The other database lives there alone, and is away meanwhile.
         lost.push(gap(&dev, &ledger, &["region-loss", "fra", "--force"])?);
         let begun = Instant::now();
-        until(WITHIN, "a leader at home", || ledger.leader_region(&dev).is_ok_and(|region| region == "fra"))?;
+        until(WAIT_TIMEOUT, "a leader at home", || {
+            ledger.leader_region(&dev).is_ok_and(|region| region == "fra")
+        })?;
         home.push(begun.elapsed().as_secs_f64());
     }
     let name = "region lost, 80 ms to the next: gap ms";
@@ -73,7 +75,7 @@ fn latencies(dev: &Dev, shop: &Database, ledger: &Database, effort: Effort, tabl
     let [home, away] = [shop.client(dev, 0)?, shop.client(dev, 1)?];
     let (mut home, mut away, mut writer) = (home, away, ledger.client(dev, 0)?);
     home.call(&["SET", "key", "value"])?;
-    until(WITHIN, "reads in the other region", || {
+    until(WAIT_TIMEOUT, "reads in the other region", || {
         let begun = Instant::now();
         away.call(&["GET", "key"]).is_ok() && begun.elapsed() < Duration::from_millis(20)
     })?;
@@ -192,8 +194,8 @@ impl Database {
         let clients = dev.greeting().lines().filter_map(|line| line.trim_start().strip_prefix("clients"));
         let line = clients.into_iter().nth(region).context("a region has a proxy")?;
         let address: SocketAddr = line.split_whitespace().next().context("an address")?.parse()?;
-        let mut client = Client::connect(address, WITHIN)?;
-        until(WITHIN, "the user", || client.call(&["AUTH", &self.user, &self.password]).is_ok())?;
+        let mut client = Client::connect(address, WAIT_TIMEOUT)?;
+        until(WAIT_TIMEOUT, "the user", || client.call(&["AUTH", &self.user, &self.password]).is_ok())?;
         Ok(client)
     }
 

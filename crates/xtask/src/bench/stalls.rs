@@ -19,7 +19,7 @@ use std::{
 
 use anyhow::{Result, anyhow};
 
-use super::open_loop::Answer;
+use super::open_loop::TimedReply;
 
 /// A sync that takes so long has met a stall: the usual one takes a few tenths of a millisecond.
 const STALL: Duration = Duration::from_millis(5);
@@ -63,7 +63,7 @@ pub(super) struct Stalls(Vec<Range<Instant>>);
 
 impl Stalls {
     /// Whether the disk stalled while the answer was waited for.
-    pub(super) fn met(&self, answer: &Answer) -> bool {
+    pub(super) fn met(&self, answer: &TimedReply) -> bool {
         let answered = answer.due + answer.latency;
         self.0.iter().any(|stall| stall.start < answered && answer.due < stall.end)
     }
@@ -78,7 +78,7 @@ mod tests {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
         let stalls = Stalls(vec![at(10)..at(20), at(50)..at(60)]);
-        let met = |due, ms| stalls.met(&Answer { due: at(due), latency: Duration::from_millis(ms) });
+        let met = |due, ms| stalls.met(&TimedReply { due: at(due), latency: Duration::from_millis(ms) });
         assert_eq!(
             [met(0, 10), met(0, 11), met(19, 1), met(20, 30), met(20, 31)],
             [false, true, true, false, true]

@@ -26,7 +26,7 @@ const REQUESTS_MAX: u64 = 1_500_000;
 const SAMPLE: usize = 400;
 /// Connections and commands per connection when keys are written before a run.
 const PREFILL: (usize, u64) = (20, 100);
-const REPLY_WITHIN: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What clients do.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +110,7 @@ impl<T> Endpoint<T> {
     }
 
     fn connect(&self) -> Result<Client> {
-        Ok(Client::connect(self.address, REPLY_WITHIN)?)
+        Ok(Client::connect(self.address, REPLY_TIMEOUT)?)
     }
 
     /// Sets every key to a value that nobody else has, unless they are as the last call left them.

@@ -24,7 +24,7 @@ const DEPTHS: [u32; 2] = [1, 16];
 const KEYS: u64 = 10_000;
 /// The most requests of a run.
 const REQUESTS_MAX: u64 = 500_000;
-const REPLY_WITHIN: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Requests at each depth, times it, when they are only exercised.
 const EXERCISE: u64 = 5000;
 /// Elements that every list has at first. An LPOP that finds nothing changes nothing: redis does not sync it.
@@ -136,7 +136,7 @@ fn fill(address: SocketAddr) -> Result<()> {
         push.resize(2 + LIST_LENGTH, "xxxxxxxx".to_owned());
         [words(&["SET", &format!("k:{number:012}"), "x"]), push]
     });
-    let mut client = Client::connect(address, REPLY_WITHIN)?;
+    let mut client = Client::connect(address, REPLY_TIMEOUT)?;
     for reply in client.pipeline(&members.chain(keys).collect::<Vec<_>>())? {
         ensure!(!matches!(reply, Value::Error(_)), "{reply:?}");
     }
@@ -175,7 +175,7 @@ fn transactions(address: SocketAddr, depth: u32, requests: u64) -> Result<f64> {
 }
 
 fn transact(address: SocketAddr, number: usize, depth: u32, times: u64) -> Result<()> {
-    let mut client = Client::connect(address, REPLY_WITHIN)?;
+    let mut client = Client::connect(address, REPLY_TIMEOUT)?;
     let keys: Vec<String> = (0..5).map(|key| format!("{{t{number}}}{key}")).collect();
     for _ in 0..times {
         for _ in 0..depth {

@@ -17,7 +17,11 @@ enum Credential<'a> {
 }
 
 /// Runs a command with this credential alone. Returns its standard output, or its standard error if it fails.
-fn run(cluster: &mut Cluster, credential: Credential<'_>, arguments: &[&str]) -> Result<Result<String, String>> {
+fn run(
+    cluster: &mut Cluster,
+    credential: Credential<'_>,
+    arguments: &[&str],
+) -> Result<Result<String, String>> {
     cluster.set_environment(&[match credential {
         Credential::ClusterSecret(secret) => ("MERIDIAN_CLUSTER_SECRET", secret),
         Credential::AdminToken(token) => ("MERIDIAN_ADMIN_TOKEN", token),

@@ -25,7 +25,7 @@ const NEIGHBOUR_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long the attack of one seed lasts.
 const ATTACK: Duration = Duration::from_secs(20);
 /// The attacker leaves a connection that is silent for this long, with whatever still runs for it.
-const WAIT_TIMEOUT: Duration = Duration::from_millis(150);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(150);
 /// The reply that ends a round.
 const END: &str = "end-of-the-round";
 
@@ -100,8 +100,8 @@ fn http_request(application: &Application, calls: &[Call], is_atomic: bool) -> V
 /// All that comes back. The server may close the connection or fall silent at any time: the attacker has asked for it.
 fn exchange(address: SocketAddr, request: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address).with_context(|| format!("{address} is gone"))?;
-    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
-    stream.set_write_timeout(Some(WAIT_TIMEOUT))?;
+    stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
+    stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
     let (mut answer, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
     let is_sent = stream.write_all(request).is_ok();
     let is_whole = |answer: &[u8]| answer.ends_with(format!("{END}\r\n").as_bytes());

@@ -86,7 +86,9 @@ fn happen(
     event: Event,
     live: &mut [usize],
     slot: usize,
-    clock: &WallClock, load: &Load, reader: &Reader,
+    clock: &WallClock,
+    load: &Load,
+    reader: &Reader,
 ) -> Result<()> {
     let node = live[slot];
     match event {

@@ -1,7 +1,7 @@
 //! The twin test. The state after an entry is a function of the entries: replicas that apply the same ones have the same replies,
 //! effects, digest, rolling hash and snapshot after every entry, whatever else they have done.
 //!
-//! The leaders of two shards make the entries ([`log`]) while slots move between them ([`moves`]), and each has two [`twins`].
+//! The leaders of two shards make the entries ([`log`]) while slots move between them ([`migration`]), and each has two [`twins`].
 //! `MERIDIAN_DIGESTS=FILE` writes the digests to a file, or compares them with those that another build of the same sources has
 //! left there (`cargo xtask soak` does that).
 
@@ -88,9 +88,9 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
             writeln!(digests, "{seed} {at} {one:032x} {other:032x}").expect("a string takes everything");
         }
     }
-    let moves =
+    let migration =
         [("moves", mover.finished), ("moves given up", mover.given_up), ("late closes", mover.postponed)];
-    for (event, count) in logs.iter().flat_map(|log| log.seen.counts()).chain(moves) {
+    for (event, count) in logs.iter().flat_map(|log| log.seen.counts()).chain(migration) {
         *coverage.happened.entry(event).or_default() += count;
     }
     for log in logs {

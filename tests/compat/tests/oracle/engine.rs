@@ -44,7 +44,7 @@ const CALLS_PER_SEED: usize = 1500;
 /// Every so many calls some keys fall due, and everything is compared.
 const CALLS_PER_WAVE: usize = 150;
 /// The numbered databases that are used.
-const DB_INDEX: u8 = 3;
+const DB_COUNT: u8 = 3;
 
 /// How replies of a command are compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -284,7 +284,7 @@ impl Pair {
 
     /// Compares everything that can be seen of every key. Looking also makes Redis forget what has expired.
     fn compare_state(&mut self) {
-        for db_index in 0..DB_INDEX {
+        for db_index in 0..DB_COUNT {
             self.select(db_index);
             let mut lines: Vec<Vec<&[u8]>> = Vec::new();
             for key in KEYS.map(str::as_bytes) {
@@ -431,7 +431,7 @@ fn run(redis: &Redis, protocol: Protocol, seed: u64) {
     let mut pair = Pair::new(redis, protocol, seed);
     for step in 1..=CALLS_PER_SEED {
         if random.random_bool(0.1) {
-            pair.select(random.random_range(0..DB_INDEX));
+            pair.select(random.random_range(0..DB_COUNT));
         }
         pair.bare.read_outside = random.random_bool(0.5);
         let command = EngineCommand::ALL[random.random_range(0..EngineCommand::ALL.len())];

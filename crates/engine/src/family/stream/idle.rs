@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Who waits for entries to become idle looks again after this, if none is waiting for an acknowledgement now.
-const LOOK_MS_MIN: u64 = 100;
+const RECHECK_DELAY_MS_MIN: u64 = 100;
 
 /// Writes an entry, how long it was idle in milliseconds, and how often it was delivered before.
 pub(super) fn reply_entry(entry: &Entry<'_>, idle_ms: u64, deliveries: u64, reply: &mut ReplyWriter<'_>) {
@@ -71,7 +71,7 @@ pub(super) fn look_after_ms(
     min_ms: u64,
 ) -> Result<u64, ReplyError> {
     let now_ms = writer.time_ms();
-    let mut next_ms = min_ms.max(LOOK_MS_MIN);
+    let mut next_ms = min_ms.max(RECHECK_DELAY_MS_MIN);
     for key in keys {
         let first = change_beside(writer, writer.key(key), |stream| (pending(stream, group).next(), false))?;
         if let Some((_, Pending { delivered_ms, .. })) = first.flatten() {

@@ -72,8 +72,8 @@ impl Writer<'_> {
                 Item::Space { db_index } => {
                     self.select(db_index);
                     match &self.database.home.standing {
-                        HostingState::Importing(coming) if coming.joins => {
-                            let runs = coming.runs.clone();
+                        HostingState::Importing(importing) if importing.joins => {
+                            let runs = importing.runs.clone();
                             self.free_runs(&runs, usize::MAX);
                         }
                         _ => self.empty(),
@@ -111,7 +111,7 @@ impl Writer<'_> {
             let taken = found.and_then(|position| keyspace?.take(place.slot, position));
             let Some(record) = taken else { break };
             self.reindex(place, dues(&record), [None; 2]);
-            self.shared.garbage.add(record);
+            self.shared.lazy_free.add(record);
         }
         for record in records {
             let dues = dues(&record);
@@ -131,7 +131,7 @@ impl Writer<'_> {
         let Some(keyspace) = self.database.keyspaces[usize::from(db_index)].take() else { return };
         self.shared.forget_expiries(id, db_index, &keyspace);
         if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
-            self.shared.garbage.add_keyspace(unneeded);
+            self.shared.lazy_free.add_keyspace(unneeded);
         }
     }
 
@@ -155,11 +155,11 @@ impl Writer<'_> {
     /// database.
     pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
         match &self.database.home.standing {
-            HostingState::Migrating(lend) if self.format() < FORMAT_OF_CONTENTS => {
-                memory_left(self.database, lend, have)
+            HostingState::Migrating(change_log) if self.format() < FORMAT_OF_CONTENTS => {
+                memory_left(self.database, change_log, have)
             }
-            HostingState::Migrating(lend) => {
-                bytes_left(self.database, &self.shared.answers, lend, have, enough)
+            HostingState::Migrating(change_log) => {
+                bytes_left(self.database, &self.shared.answers, change_log, have, enough)
             }
             _ => 0,
         }
@@ -169,8 +169,8 @@ impl Writer<'_> {
     /// no watch of one holds.
     pub(crate) fn rest(&mut self, have: u64) -> Vec<u8> {
         let id = self.database.id;
-        let HostingState::Closed(lend) = &self.database.home.standing else { return Vec::new() };
-        let goes = |key: &[u8]| have_slot(&lend.runs, slot_of(key));
+        let HostingState::Closed(change_log) = &self.database.home.standing else { return Vec::new() };
+        let goes = |key: &[u8]| have_slot(&change_log.runs, slot_of(key));
         self.shared.key_watch.end_some(self.shared.format, id, goes);
         let (mut settings, mut scripts) = (Vec::new(), Vec::new());
         if id == DatabaseId::DEFAULT.0 {
@@ -179,7 +179,7 @@ impl Writer<'_> {
             self.database.own_settings().unwrap_or_default().encode(&mut settings);
         }
         self.shared.scripts.encode_of(id, &mut scripts);
-        let items = encode_changes(self.database, &self.shared.answers, lend, have);
+        let items = encode_changes(self.database, &self.shared.answers, change_log, have);
         let moment = self.shared.key_watch.watched.moment();
         MigrationTail { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }
             .encode()

@@ -10,7 +10,7 @@ use crate::{
     value::{Amount, Collection},
 };
 
-/// See the module.
+/// A JSON document with its memory usage.
 #[derive(Clone, Debug)]
 pub(crate) struct Document {
     root: Box<Json>,

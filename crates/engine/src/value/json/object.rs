@@ -15,7 +15,7 @@ pub(crate) struct Member {
     pub(crate) value: Json,
 }
 
-/// See the module.
+/// A JSON object that keeps its members in insertion order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Object {
     members: Vec<Member>,

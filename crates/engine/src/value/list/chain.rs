@@ -18,7 +18,7 @@ struct Node {
     count: usize,
 }
 
-/// See the module.
+/// A long list, as a queue of packed nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
     /// Shared with the snapshots that still need them.

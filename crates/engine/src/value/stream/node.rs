@@ -21,7 +21,7 @@ const SAME_FIELDS: u8 = 1 << 1;
 /// Bytes of a listpack's header and of its end.
 const LISTPACK_FRAME: usize = 7;
 
-/// See the module.
+/// Consecutive stream entries in one allocation.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     /// The id of the first entry, deleted or not.

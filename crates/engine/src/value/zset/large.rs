@@ -17,7 +17,9 @@ struct Member {
     score: f64,
 }
 
-/// See the module. A member's number is where it stands in `members`, and no part of the state: where one goes, the last
+/// A large sorted set.
+///
+/// A member's number is where it stands in `members`, and no part of the state: where one goes, the last
 /// takes its place, so that no removal is dearer than others.
 #[derive(Clone, Debug)]
 pub(super) struct Large {

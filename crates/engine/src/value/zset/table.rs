@@ -10,7 +10,9 @@ pub(super) struct Cell {
     pub(super) id: u32,
 }
 
-/// See the module. A cell's home is monotone in its hash, no cell between a home and its cell is vacant, and the last
+/// The hash table that finds the members of a large sorted set.
+///
+/// A cell's home is monotone in its hash, no cell between a home and its cell is vacant, and the last
 /// cell always is.
 #[derive(Clone, Debug)]
 pub(super) struct Table {

@@ -13,7 +13,7 @@ pub(super) struct Entry {
     pub(super) id: u32,
 }
 
-/// See the module.
+/// A counted B-tree that orders the members of a large sorted set.
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     root: Node,

@@ -23,19 +23,19 @@ fn voters(map: &ClusterMap, shard: u32) -> BTreeSet<NodeId> {
 }
 
 /// A view in which the given nodes are lost and all others are present.
-fn without(map: &ClusterMap, lost: &[u64]) -> Known {
+fn without(map: &ClusterMap, lost: &[u64]) -> NodeFacts {
     let lost = ids(lost);
-    Known { present: all(map).difference(&lost).copied().collect(), lost, ..Known::default() }
+    NodeFacts { present: all(map).difference(&lost).copied().collect(), lost, ..NodeFacts::default() }
 }
 
 /// The voters of a shard that are alive and have lost no data.
-fn alive(voters: &BTreeSet<NodeId>, shard: ShardId, known: &Known) -> BTreeSet<NodeId> {
+fn alive(voters: &BTreeSet<NodeId>, shard: ShardId, known: &NodeFacts) -> BTreeSet<NodeId> {
     let counts = |node: &&NodeId| known.present.contains(node) && !known.forgetful.contains(&(**node, shard));
     voters.iter().filter(counts).copied().collect()
 }
 
 /// Groups with a quorum elect a live voter; the others have no leader.
-fn elect(map: &mut ClusterMap, known: &Known) {
+fn elect(map: &mut ClusterMap, known: &NodeFacts) {
     for (shard, info) in &mut map.shards {
         let voters: BTreeSet<NodeId> = info.voters().collect();
         let alive = alive(&voters, *shard, known);
@@ -47,7 +47,7 @@ fn elect(map: &mut ClusterMap, known: &Known) {
 
 /// Performs steps until none is left, and removes leaving nodes. Asserts that every membership change keeps a live
 /// majority, and does not reduce the copies on live, active nodes unless there is a surplus.
-fn heal(map: &mut ClusterMap, known: &mut Known) {
+fn heal(map: &mut ClusterMap, known: &mut NodeFacts) {
     for _ in 0..50 {
         elect(map, known);
         let steps = known.plan(map, &open(map, &known.present));
@@ -140,7 +140,7 @@ fn a_cluster_shrinks_node_by_node() {
 fn a_dead_node_can_be_taken_out_without_another_in_its_place() {
     let mut map = cluster(3, 2, 3);
     map.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Leaving;
-    let mut known = Known { lost: BTreeSet::new(), ..without(&map, &[2]) };
+    let mut known = NodeFacts { lost: BTreeSet::new(), ..without(&map, &[2]) };
     heal(&mut map, &mut known);
     assert_eq!((map.nodes.len(), voters(&map, 1)), (2, ids(&[1, 3])));
 }
@@ -150,7 +150,7 @@ fn nobody_leaves_while_the_rest_could_not_go_on() {
     let mut map = cluster(3, 1, 3);
     map.nodes.get_mut(&NodeId(3)).unwrap().state = NodeState::Leaving;
     // Node 2 is silent, and node 1 alone is no majority of the two that would remain.
-    let mut known = Known { lost: BTreeSet::new(), ..without(&map, &[2]) };
+    let mut known = NodeFacts { lost: BTreeSet::new(), ..without(&map, &[2]) };
     heal(&mut map, &mut known);
     assert_eq!(voters(&map, 1), ids(&[1, 2, 3]));
 }

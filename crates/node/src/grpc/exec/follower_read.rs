@@ -52,7 +52,7 @@ async fn read_at(
     let mut replies = Vec::with_capacity(commands.len() * 2 + 64);
     match shard.follower_read(database, wanted, &commands, &mut replies) {
         FollowerReadReply::Done(shown) => Some((replies.into(), shown)),
-        FollowerReadReply::Later => shard.read_near_soon(database, wanted, commands).await,
+        FollowerReadReply::Later => shard.follower_read_soon(database, wanted, commands).await,
         FollowerReadReply::Behind => None,
     }
 }

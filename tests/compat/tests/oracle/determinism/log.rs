@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use meridian_command::{Command, EngineCommand, Flags, Protocol, Route, resolve, wire};
 use meridian_engine::{
-    Applied, Dialect, Effect, Engine, EventClass, Evictor, MoveOrder, Plain, SectionResult, Verdict,
+    Applied, Dialect, Effect, Engine, EventClass, Evictor, MigrationOrder, Plain, SectionResult, Verdict,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, Format, NodeId};
@@ -229,7 +229,9 @@ impl Log {
             let call = self.any();
             let db_index = u8::from(self.random.random_bool(0.2)) * 2;
             let protocol = if self.random.random_bool(0.5) { Protocol::Resp2 } else { Protocol::Resp3 };
-            if let Some(record) = record(db_index, protocol, &call).filter(|(command, _)| self.knows(*command)) {
+            if let Some(record) =
+                record(db_index, protocol, &call).filter(|(command, _)| self.knows(*command))
+            {
                 return record;
             }
         }
@@ -285,7 +287,7 @@ impl Log {
                 make(EngineCommand::HoldSlots, &[&hold[0], &hold[1], &hold[2]])
             }
             17 => make(EngineCommand::RenewWaiters, &[&session, &[]]),
-            18 => make(EngineCommand::MoveSlots, &[&MoveOrder::Free.encode()]),
+            18 => make(EngineCommand::MoveSlots, &[&MigrationOrder::Free.encode()]),
             10 if self.format == Format::NEWEST => make(
                 EngineCommand::Setting,
                 &[b"batch-max-work", if self.random.random_bool(0.2) { b"150" } else { b"5000000" }],
@@ -339,9 +341,9 @@ impl Log {
         }
         let count = self.random.random_range(1..4);
         let one = |log: &mut Log| match log.random.random_range(0..20) {
-            0 | 3 => {
-                Some(log.of_proxies()).filter(|(command, _)| log.knows(*command)).unwrap_or_else(|| log.any_record())
-            }
+            0 | 3 => Some(log.of_proxies())
+                .filter(|(command, _)| log.knows(*command))
+                .unwrap_or_else(|| log.any_record()),
             1 | 2 => log.transaction(),
             _ => log.any_record(),
         };

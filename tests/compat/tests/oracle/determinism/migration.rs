@@ -2,7 +2,7 @@
 //! failover, moves are given up, and chunks come from any replica.
 
 use meridian_command::EngineCommand;
-use meridian_engine::{Engine, ImportState, MoveAnswer, MoveOrder};
+use meridian_engine::{Engine, ImportState, MigrationOrder, MigrationReply};
 use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -47,12 +47,12 @@ fn runs(half: Option<usize>) -> Vec<SlotRange> {
     vec![half.map_or_else(all_slots, |half| SlotMap::spread(&SHARDS).ranges()[half].0)]
 }
 
-fn order(log: &mut Log, order: &MoveOrder<'_>) -> Vec<u8> {
+fn order(log: &mut Log, order: &MigrationOrder<'_>) -> Vec<u8> {
     log.propose(&[make(EngineCommand::MoveSlots, &[&order.encode()])])
 }
 
 /// Proposes a step that cannot fail.
-fn done(log: &mut Log, step: &MoveOrder<'_>) {
+fn done(log: &mut Log, step: &MigrationOrder<'_>) {
     assert_eq!(String::from_utf8_lossy(&order(log, step)), "+OK\r\n", "{step:?}");
 }
 
@@ -73,17 +73,17 @@ impl Mover {
         current.stage = match current.stage.clone() {
             Stage::Copy | Stage::Open(_) if gives_up => Stage::Refuse,
             Stage::Expect => {
-                done(target, &MoveOrder::Expect { version, from: SHARDS[from], runs, joins });
+                done(target, &MigrationOrder::Expect { version, from: SHARDS[from], runs, joins });
                 Stage::Lend
             }
             Stage::Lend => {
-                done(source, &MoveOrder::Lend { version, to: SHARDS[1 - from], runs, have: 0 });
+                done(source, &MigrationOrder::Lend { version, to: SHARDS[1 - from], runs, have: 0 });
                 Stage::Copy
             }
             Stage::Copy => self.copy(source, target),
             Stage::Close => self.close(source, target),
             Stage::Open(rest) => {
-                done(target, &MoveOrder::Open { version, rest: &rest });
+                done(target, &MigrationOrder::Open { version, rest: &rest });
                 (0..2)
                     .filter(|at| half.is_none_or(|half| half == *at))
                     .for_each(|at| self.owners[at] = 1 - from);
@@ -91,21 +91,23 @@ impl Mover {
                 Stage::Drop
             }
             Stage::Drop => {
-                done(source, &MoveOrder::Drop { version, keeps });
+                done(source, &MigrationOrder::Drop { version, keeps });
                 Stage::Free
             }
             Stage::Refuse => {
-                done(target, &MoveOrder::Refuse { version, from: SHARDS[from], runs, joins });
+                done(target, &MigrationOrder::Refuse { version, from: SHARDS[from], runs, joins });
                 self.given_up += 1;
                 Stage::Reopen
             }
-            Stage::Reopen => match MoveAnswer::read(&order(source, &MoveOrder::Reopen { version })) {
-                MoveAnswer::Done => Stage::Free,
-                _ => Stage::Reopen,
-            },
+            Stage::Reopen => {
+                match MigrationReply::read(&order(source, &MigrationOrder::Reopen { version })) {
+                    MigrationReply::Done => Stage::Free,
+                    _ => Stage::Reopen,
+                }
+            }
             Stage::Free | Stage::Over => {
                 let freeing = [source, target].into_iter().find(|log| log.engine.freeing().next().is_some());
-                freeing.map(|log| order(log, &MoveOrder::Free)).map_or(Stage::Over, |_| Stage::Free)
+                freeing.map(|log| order(log, &MigrationOrder::Free)).map_or(Stage::Over, |_| Stage::Free)
             }
         };
         if matches!(current.stage, Stage::Drop | Stage::Free) {
@@ -123,7 +125,7 @@ impl Mover {
 
     fn position(&self, target: &Log) -> (Vec<u8>, u64, bool) {
         match target.engine.arrival(DatabaseId::DEFAULT, self.version) {
-            ImportState::Coming { position, have, is_whole } => (position, have, is_whole),
+            ImportState::Importing { position, have, is_whole } => (position, have, is_whole),
             other => panic!("the slots are {other:?}"),
         }
     }
@@ -131,33 +133,34 @@ impl Mover {
     fn copy(&mut self, source: &Log, target: &mut Log) -> Stage {
         let ((position, ..), version) = (self.position(target), self.version);
         let budget = 1 << self.random.random_range(8..20);
-        let lend = move |engine: &Engine| engine.lent(DatabaseId::DEFAULT, version, &position, budget);
-        let lent = match source.twins.get(self.random.random_range(0..3)) {
+        let lend =
+            move |engine: &Engine| engine.migration_chunk(DatabaseId::DEFAULT, version, &position, budget);
+        let migration_chunk = match source.twins.get(self.random.random_range(0..3)) {
             Some(twin) => twin.look(lend),
             None => lend(&source.engine),
         };
-        let chunk = lent.expect("the slots are lent").chunk;
+        let chunk = migration_chunk.expect("the slots are lent").chunk;
         for _ in 0..self.random.random_range(1..3) {
-            done(target, &MoveOrder::Take { version, chunk: &chunk });
+            done(target, &MigrationOrder::Take { version, chunk: &chunk });
         }
         if self.position(target).2 && self.random.random_bool(0.4) { Stage::Close } else { Stage::Copy }
     }
 
     fn close(&mut self, source: &mut Log, target: &Log) -> Stage {
-        let close = MoveOrder::Close { version: self.version, have: self.position(target).1 };
+        let close = MigrationOrder::Close { version: self.version, have: self.position(target).1 };
         // About as many changes as may be left, in a value whose capacity depends on how it has grown.
         if self.random.random_bool(0.3) {
             source.grow_large_value(self.random.random_range(600_000..1_200_000));
         }
-        match MoveAnswer::read(&order(source, &close)) {
-            MoveAnswer::Rest(rest) => Stage::Open(rest.to_vec()),
-            MoveAnswer::Left(_) => {
+        match MigrationReply::read(&order(source, &close)) {
+            MigrationReply::Rest(rest) => Stage::Open(rest.to_vec()),
+            MigrationReply::Left(_) => {
                 self.postponed += 1;
                 Stage::Copy
             }
             // A command for all shards holds the slots.
-            MoveAnswer::Refused(_) => Stage::Copy,
-            MoveAnswer::Done => panic!("CLOSE answers the last changes"),
+            MigrationReply::Refused(_) => Stage::Copy,
+            MigrationReply::Done => panic!("CLOSE answers the last changes"),
         }
     }
 }

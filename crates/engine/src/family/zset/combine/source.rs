@@ -9,7 +9,7 @@ use crate::{
     value::{Set, SortedSet, ValueRef},
 };
 
-/// See the module.
+/// An input of a union, intersection or difference of sorted sets.
 #[derive(Clone, Debug)]
 pub(super) enum Source<'a> {
     Absent,
