@@ -8,7 +8,7 @@ use meridian_proxy::DatabaseState;
 use meridian_resp::{Value, decode};
 use meridian_router::{
     AllShardsCall, Router,
-    local::{FollowerReadReply, ReadPoint, ReadBound},
+    local::{FollowerReadReply, ReadBound, ReadPoint},
 };
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 use tokio::sync::Mutex;
@@ -99,7 +99,8 @@ impl Client {
     /// Leaves every database one command in each entry, so that shards defer the others.
     async fn tighten_budget(self) {
         let commands = wire::record(EngineCommand::Setting, &[b"batch-max-work", b"1"]);
-        let call = AllShardsCall { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 1, commands };
+        let call =
+            AllShardsCall { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 1, commands };
         let result = Arc::clone(&self.router).call_all(call).await;
         self.world.note(format!("{} tightens the budget: {result:?}", self.host));
     }
@@ -150,7 +151,11 @@ impl Client {
     }
 
     /// Reads a counter near this host, as new as is wanted; from the leader if no replica can tell.
-    pub(crate) async fn follower_read(&self, key: &Bytes, wanted: ReadBound) -> Result<(i64, ReadPoint), NoReply> {
+    pub(crate) async fn follower_read(
+        &self,
+        key: &Bytes,
+        wanted: ReadBound,
+    ) -> Result<(i64, ReadPoint), NoReply> {
         let table = self.router.table();
         let database = self.world.scenario.database();
         let owner = table.owner(database, slot_of(key)).expect("the map has the database");
@@ -165,7 +170,9 @@ impl Client {
         let near = is_still.then(|| self.router.follower_read(link, database, wanted, &record, &mut replies));
         let answer = match near.unwrap_or(FollowerReadReply::Behind) {
             FollowerReadReply::Done(shown) => Some((Bytes::from(replies), shown)),
-            FollowerReadReply::Later => self.router.read_nearest_replica(link, database, wanted, 1, record.into()).await,
+            FollowerReadReply::Later => {
+                self.router.read_nearest_replica(link, database, wanted, 1, record.into()).await
+            }
             FollowerReadReply::Behind => None,
         };
         let Some((replies, shown)) = answer else {

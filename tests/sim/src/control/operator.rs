@@ -57,7 +57,8 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
     let (begun, survey) = (Instant::now(), Arc::default());
     let (maps, map) = watch::channel(Arc::default());
     tokio::spawn(look(Arc::clone(&world), maps, Arc::clone(&survey)));
-    let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: RPC_TIMEOUT });
+    let router =
+        Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: RPC_TIMEOUT });
     tokio::spawn(writer::write(Arc::clone(&world), Arc::clone(&router)));
     let mut operator = Operator {
         world: Arc::clone(&world),

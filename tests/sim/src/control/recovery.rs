@@ -18,7 +18,7 @@ use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    operator::{POLL_INTERVAL, Operator, ask, client},
+    operator::{Operator, POLL_INTERVAL, ask, client},
     world::{host_of, node_on},
 };
 use crate::invariants::Violation;

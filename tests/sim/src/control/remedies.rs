@@ -7,7 +7,7 @@ use meridian_topology::{DatabaseChange, NodeState};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    operator::{POLL_INTERVAL, Operator, Survey},
+    operator::{Operator, POLL_INTERVAL, Survey},
     recovery,
     scenario::Action,
     world::{host_of, node_on},
@@ -81,7 +81,8 @@ async fn settled(operator: &Operator) -> Result<Option<Survey>, Violation> {
         if unexplained.is_some() || state != last {
             (last, since) = (state, answered);
             open = unexplained.unwrap_or_else(|| format!("the map keeps changing: {:?}", survey.review));
-        } else if since.elapsed() >= if survey.review.blockers.is_empty() { STABLE_AND_CLEAN } else { STABLE_PERIOD }
+        } else if since.elapsed()
+            >= if survey.review.blockers.is_empty() { STABLE_AND_CLEAN } else { STABLE_PERIOD }
         {
             return Ok(Some(survey));
         }

@@ -29,7 +29,8 @@ impl<R> EqualStates<R> {
     pub(crate) fn watch(
         &mut self,
         shard: ShardId,
-        node: NodeId, replica: &Arc<R>,
+        node: NodeId,
+        replica: &Arc<R>,
         index: u64,
         digest: u128,
     ) -> Result<(), Violation> {

@@ -16,7 +16,8 @@ impl OneHome {
     /// `node` serves the part in that shard at that time, in milliseconds.
     pub(crate) fn watch(
         &mut self,
-        part: usize, shard: ShardId,
+        part: usize,
+        shard: ShardId,
         node: NodeId,
         now_ms: u64,
     ) -> Result<(), Violation> {

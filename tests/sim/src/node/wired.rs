@@ -3,7 +3,8 @@
 use std::{path::Path, sync::Arc};
 
 use meridian_node::{
-    Checker, Shards, grpc::exec,
+    Checker, Shards,
+    grpc::exec,
     shard::{Shard, ShardState},
 };
 use meridian_raft::{AddressBook, BootstrapError, Host, HostOptions};
