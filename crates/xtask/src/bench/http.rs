@@ -25,7 +25,7 @@ const VALUE_BYTES: usize = 64;
 /// Connections that send requests at the same time.
 const CLIENTS: usize = 50;
 const STREAMS: usize = 1000;
-const WITHIN: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const MEGABYTE: f64 = 1e6;
 
 /// Measures all of it.
@@ -40,7 +40,7 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Ta
     let mut client = cluster.client(leader)?;
     client.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
     client.call(&["SET", "key", &value])?;
-    until(WITHIN, "the user for HTTP", || {
+    until(WAIT_TIMEOUT, "the user for HTTP", || {
         let answered = connect(http).and_then(|mut client| client.post("/", &[], r#"["PING"]"#));
         answered.is_ok_and(|reply| reply.status == 200)
     })?;
@@ -60,14 +60,15 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Ta
     let above = Spread::of(pairs.iter().map(|[ours, theirs]| ours.median - theirs.median).collect());
     let name = "HTTP: GET over one connection, p50 above RESP, µs";
     table.noted(name, Goal::at_most(100.0, 50.0), above, rates(&pairs));
-    idle(&cluster, leader, (effort.rounds, if quick { 500 } else { 10_000 }), table)
+    idle(&cluster, leader, effort.rounds, if quick { 500 } else { 10_000 }, table)
 }
 
 /// What connections leave behind, and what they take that only listen.
 fn idle(
     cluster: &Cluster,
     leader: usize,
-    (rounds, connections): (usize, usize),
+    rounds: usize,
+    connections: usize,
     table: &mut Table,
 ) -> Result<()> {
     allow_many_files()?;
@@ -102,7 +103,7 @@ fn idle(
 }
 
 fn connect(address: SocketAddr) -> Result<HttpClient> {
-    HttpClient::connect(address, TOKEN, WITHIN)
+    HttpClient::connect(address, TOKEN, WAIT_TIMEOUT)
 }
 
 /// The program that makes the load, `crates/http/examples/load.rs`: the one beside the binary, if that was built by hand.
