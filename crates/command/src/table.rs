@@ -536,6 +536,7 @@ commands!(
         ClientTrackinginfo = 243 => connection::CLIENT_TRACKINGINFO,
         ClientIdempotency = 260 => connection::CLIENT_IDEMPOTENCY,
         ClientConsistency = 261 => connection::CLIENT_CONSISTENCY,
+        ClientMaintNotifications = 296 => connection::CLIENT_MAINT_NOTIFICATIONS,
         AclResttoken = 280 => administration::ACL_RESTTOKEN,
         AclGentoken = 281 => administration::ACL_GENTOKEN,
         HotkeysStart = 290 => introspection::HOTKEYS_START,

@@ -210,6 +210,7 @@ async fn serve(
             Err(Failure::usage(format!("{data} belongs to the cluster {}, but {stranger}", member.cluster)))
         }
     };
+    proxy.iter().for_each(Proxy::begin_departure);
     // Leaders first: clients that are still here follow them to where they go.
     member.hand_over().await;
     if let Some(proxy) = proxy {

@@ -56,6 +56,8 @@ bitflags! {
         const TLS = 1 << 13;
         /// The client is authenticated.
         const PROVEN = 1 << 14;
+        /// The client has subscribed to maintenance notifications at a cluster listener, not at its replica listener.
+        const MAINT_NOTIFICATIONS = 1 << 15;
     }
 }
 

@@ -28,8 +28,9 @@ mod transaction;
 pub use admission::quota::QuotaAllowance;
 pub use cluster::router_view::{REPLICA_TIMEOUT, RouterView};
 pub use cluster::view::{
-    AdvertisedNode, ClusterSummary, ClusterView, FollowerState, FollowerView, KeyspaceContents,
-    KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView, Topology,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, FollowerState, FollowerView,
+    KeyspaceContents, KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView,
+    Topology,
 };
 pub use config::{OutputLimit, OutputLimits, Settings, StoredSettings, settings_page};
 pub use connection::{CallError, Caller, Calls, LoginOutcome};

@@ -23,6 +23,7 @@ use crate::{
     ClusterView, DatabaseState, Identity, Listener, ProcessState, Settings,
     auth::users::follow,
     clients::ClientFlags,
+    cluster::departure,
     config::{Config, ListenInfo},
     connection,
     pubsub::leaders::leader_changes,
@@ -118,7 +119,7 @@ impl Server {
         &self.db
     }
 
-    /// Serves until `drain` is cancelled, and briefly longer after [`ProcessState::send_clients_away`]. Then it stops
+    /// Serves until `drain` is cancelled, and briefly longer after [`ProcessState::begin_redirecting_clients`]. Then it stops
     /// accepting connections, finishes and answers in-flight commands, and closes the connections that remain after
     /// `shutdown-timeout`.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
@@ -133,6 +134,9 @@ impl Server {
                     .any(|one| one.is_cluster())
                     .then(|| leader_changes(Arc::clone(&db.process.router))),
             };
+            if cluster_clients.leaders.is_some() {
+                departure::register(&db);
+            }
             let mut stop = std::pin::pin!(async {
                 drain.cancelled().await;
                 cluster_clients.linger(&db).await;
@@ -184,13 +188,17 @@ struct ClusterClients {
 }
 
 impl ClusterClients {
-    /// Gives the clients time to receive `MOVED` for the slots whose leadership was transferred, and to disconnect.
-    /// Some libraries fail a command when its connection closes, instead of retrying it on another node.
+    /// Gives the clients time to learn the new leaders, from a push or from `MOVED`, and to disconnect. Some libraries
+    /// fail a command when its connection closes, instead of retrying it on another node.
     async fn linger(&self, db: &DatabaseState) {
         self.connections.close();
         let longest =
             LINGER_TIMEOUT.min(Duration::from_secs(db.process.config.load().shutdown_timeout_seconds));
-        if db.process.is_leaving() && tokio::time::timeout(longest, self.connections.wait()).await.is_err() {
+        let disconnected = async {
+            departure::announce(db).await;
+            self.connections.wait().await;
+        };
+        if db.process.is_leaving() && tokio::time::timeout(longest, disconnected).await.is_err() {
             tracing::debug!(
                 connections = self.connections.len(),
                 "cluster clients did not disconnect in time"

@@ -13,10 +13,11 @@ use crate::{
     DatabaseState,
     auth::users::{Account, Accounts, Login, LoginProof, Users},
     clients::{Client, ClientFlags, ClientRegistry, Registration},
+    cluster::departure::MaintenanceSubscription,
     commands::SyncOptions,
     follower_read::level::SessionReads,
     idempotency::IdempotencyKey,
-    listener::Listener,
+    listener::{Listener, ListenerKind},
     pubsub::ClientSubscriptions,
     stats::{held_keys::HeldKeysGuard, monitor::MonitorGuard},
     tracking::{self, InFlightGuard, TrackedClient},
@@ -68,6 +69,7 @@ pub(crate) struct Session {
     wish: SyncOptions,
     /// The listener that accepted the connection.
     listener: Arc<Listener>,
+    maintenance: MaintenanceSubscription,
 }
 
 /// A pending switch of a connection to another database.
@@ -116,6 +118,7 @@ impl Session {
             reads: SessionReads::default(),
             wish: SyncOptions::default(),
             listener: Arc::default(),
+            maintenance: MaintenanceSubscription::Off,
         }
     }
 
@@ -127,6 +130,18 @@ impl Session {
     /// The listener that accepted the connection.
     pub(crate) fn listener(&self) -> &Arc<Listener> {
         &self.listener
+    }
+
+    /// The subscription made with `CLIENT MAINT_NOTIFICATIONS`.
+    pub(crate) fn maintenance(&self) -> MaintenanceSubscription {
+        self.maintenance
+    }
+
+    pub(crate) fn set_maintenance(&mut self, subscription: MaintenanceSubscription) {
+        self.maintenance = subscription;
+        let is_on = subscription != MaintenanceSubscription::Off;
+        self.client()
+            .set(ClientFlags::MAINT_NOTIFICATIONS, is_on && self.listener.kind == ListenerKind::Cluster);
     }
 
     /// Sets the idempotency key of the next command.
@@ -243,6 +258,10 @@ impl Session {
     pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client().set_protocol(protocol);
+        // A RESP2 client would take a push for a reply.
+        if protocol == Protocol::Resp2 {
+            self.set_maintenance(MaintenanceSubscription::Off);
+        }
     }
 
     /// The logical database chosen with `SELECT`.

@@ -242,6 +242,20 @@ pub(super) const CLIENT_CONSISTENCY: Row = Row::local("CLIENT|CONSISTENCY", Conn
          older. It is the same as `Upstash-Sync-Token` over HTTP.",
     );
 
+pub(super) const CLIENT_MAINT_NOTIFICATIONS: Row =
+    Row::local("CLIENT|MAINT_NOTIFICATIONS", Connection, AtLeast(3))
+        .flags(OWN)
+        .since_format(5)
+        .args(&[
+            Arg::one_of("status", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
+            Arg::string("type").token("MOVING-ENDPOINT-TYPE").optional(),
+        ])
+        .doc("none", "Chooses whether the client is notified when the node shuts down.", "O(1)")
+        .differs(
+            "Only Redis Enterprise has it. It needs RESP3 and a cluster listener. The only notification is `SMIGRATED`, at a \
+             [graceful shutdown](../develop/cluster-clients.md#graceful-shutdown).",
+        );
+
 pub(super) const CLIENT_TRACKINGINFO: Row = Row::local("CLIENT|TRACKINGINFO", Connection, Exactly(2))
     .flags(OWN)
     .doc("6.2.0", "Returns how the connection is told of changed keys.", "O(1)");

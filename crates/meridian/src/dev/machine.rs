@@ -196,6 +196,7 @@ impl Machine {
     /// Ends what a process of its own would take along.
     async fn end(&mut self, member: Arc<Member>, graceful: bool) {
         if graceful {
+            self.proxy.iter().for_each(Proxy::begin_departure);
             member.hand_over().await;
         }
         // Nothing of the node stays in memory.

@@ -51,6 +51,7 @@ impl QuotaRole {
                 | C::Asking
                 | C::ClientIdempotency
                 | C::ClientConsistency
+                | C::ClientMaintNotifications
                 | C::ClientReply
                 | C::ClientTracking
                 | C::ClientCaching

@@ -6,7 +6,7 @@
 //!
 //! No redirect is sent while a shard has no leader or its slots are migrating: the command waits for the next leader,
 //! as on other listeners. If the leader has no listener of the same name for clients to reach, this process forwards
-//! the command.
+//! the command. So does a node that is shutting down, for some clients: see [`crate::cluster::departure`].
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -113,6 +113,9 @@ fn redirect_to_leader(
     slot: Slot,
 ) -> Result<(), ReplyError> {
     let link = table.link(table.owner(db.id, slot).ok_or(ReplyError::NO_MAP)?);
+    if db.process.departure.note_command(session.maintenance()) {
+        return Ok(());
+    }
     let Some(leader) = db.process.router.remote_leader(link) else { return Ok(()) };
     let client = session.client();
     let may_follow = match command {

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use meridian_topology::{SLOT_COUNT, ShardId};
 
 use crate::{
-    AdvertisedNode, DatabaseState, Replication, ShardView, Topology,
+    AdvertisedNode, AdvertisedRange, DatabaseState, Replication, ShardView, Topology,
     clients::{Client, ClientFlags},
     cluster::view::replica_id,
     listener::{AdvertisedTopology, Listener, ListenerKind},
@@ -41,8 +41,8 @@ pub(crate) struct MasterGroup {
     pub(crate) id: String,
     pub(crate) master: usize,
     pub(crate) replicas: Vec<usize>,
-    /// First and last slot of each slot range, in ascending order.
-    pub(crate) runs: Vec<(u16, u16)>,
+    /// The slot ranges, in ascending order.
+    pub(crate) runs: Vec<AdvertisedRange>,
     /// The shards that the master represents.
     pub(crate) shards: Vec<ShardId>,
 }
@@ -207,19 +207,19 @@ fn single(members: &[AdvertisedNode], own: usize, shards: &[ShardView]) -> Vec<M
         id: first.id.clone(),
         master,
         replicas: (0..members.len()).filter(is_replica).collect(),
-        runs: vec![(0, SLOT_COUNT - 1)],
+        runs: vec![AdvertisedRange { first: 0, last: SLOT_COUNT - 1 }],
         shards: shards.iter().map(|shard| shard.shard).collect(),
     }]
 }
 
 /// Sorts slot ranges and merges adjacent ones.
-fn joined(mut runs: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
+fn joined(mut runs: Vec<AdvertisedRange>) -> Vec<AdvertisedRange> {
     runs.sort_unstable();
-    let mut joined: Vec<(u16, u16)> = Vec::new();
-    for (first, last) in runs {
+    let mut joined: Vec<AdvertisedRange> = Vec::new();
+    for run in runs {
         match joined.last_mut() {
-            Some(before) if before.1 + 1 == first => before.1 = last,
-            _ => joined.push((first, last)),
+            Some(before) if before.last + 1 == run.first => before.last = run.last,
+            _ => joined.push(run),
         }
     }
     joined
@@ -236,7 +236,11 @@ mod tests {
             .collect()
     }
 
-    fn shard(id: u32, run: (u16, u16), leader: Option<usize>, followers: &[usize]) -> ShardView {
+    fn range(first: u16, last: u16) -> AdvertisedRange {
+        AdvertisedRange { first, last }
+    }
+
+    fn shard(id: u32, run: AdvertisedRange, leader: Option<usize>, followers: &[usize]) -> ShardView {
         let (name, followers) = (id.to_string(), followers.to_vec());
         ShardView { shard: ShardId(id), id: name, runs: vec![run], leader, followers }
     }
@@ -245,14 +249,14 @@ mod tests {
     fn a_node_is_master_or_replica_and_masters_have_their_share_of_replicas() {
         let members = members(&["a", "b", "c", "d", "e"]);
         let shards = [
-            shard(1, (0, 99), Some(0), &[2, 3, 4]),
-            shard(2, (100, 199), Some(1), &[0, 2, 3]),
-            shard(3, (200, 299), Some(1), &[0, 2]),
+            shard(1, range(0, 99), Some(0), &[2, 3, 4]),
+            shard(2, range(100, 199), Some(1), &[0, 2, 3]),
+            shard(3, range(200, 299), Some(1), &[0, 2]),
         ];
         let advertised = groups(&members, 0, &shards);
         let seen: Vec<_> =
             advertised.iter().map(|group| (group.master, &group.replicas[..], &group.runs[..])).collect();
-        assert_eq!(seen, [(0, &[2, 4][..], &[(0, 99)][..]), (1, &[3], &[(100, 299)])]);
+        assert_eq!(seen, [(0, &[2, 4][..], &[range(0, 99)][..]), (1, &[3], &[range(100, 299)])]);
         assert_eq!(advertised[1].shards, [ShardId(2), ShardId(3)]);
     }
 
@@ -260,7 +264,7 @@ mod tests {
     fn all_processes_name_the_same_node_where_clients_cannot_reach_the_leader() {
         let mut members = members(&["a", "", "c", "d"]);
         members[0].lost = true;
-        let shards = [shard(1, (0, 99), Some(1), &[0, 3]), shard(2, (100, 199), Some(1), &[])];
+        let shards = [shard(1, range(0, 99), Some(1), &[0, 3]), shard(2, range(100, 199), Some(1), &[])];
         for own in [0, 2, 3] {
             let masters: Vec<usize> = shards.iter().map(|shard| master(&members, own, shard)).collect();
             assert_eq!(masters, [3, 2], "told by {own}");
@@ -270,10 +274,10 @@ mod tests {
     #[test]
     fn one_server_has_all_slots() {
         let members = members(&["a", "b", ""]);
-        let shards = [shard(2, (100, 16_383), Some(0), &[1]), shard(1, (0, 99), Some(1), &[0])];
+        let shards = [shard(2, range(100, 16_383), Some(0), &[1]), shard(1, range(0, 99), Some(1), &[0])];
         let advertised = single(&members, 0, &shards);
         assert_eq!((advertised.len(), advertised[0].master, &advertised[0].replicas[..]), (1, 1, &[0][..]));
-        assert_eq!(advertised[0].runs, [(0, 16_383)]);
+        assert_eq!(advertised[0].runs, [range(0, 16_383)]);
     }
 
     #[test]
@@ -284,9 +288,9 @@ mod tests {
                 (format!("0{}", member.host), Some((member.host.clone(), 7001)));
         }
         let shards = [
-            shard(1, (0, 9), Some(0), &[1, 2]),
-            shard(2, (10, 19), Some(1), &[0, 2]),
-            shard(3, (20, 29), Some(2), &[0, 1]),
+            shard(1, range(0, 9), Some(0), &[1, 2]),
+            shard(2, range(10, 19), Some(1), &[0, 2]),
+            shard(3, range(20, 29), Some(2), &[0, 1]),
         ];
         for (kind, own) in [(ListenerKind::Cluster, "0a"), (ListenerKind::Replica, "fa")] {
             let mut advertised = ClusterNodes {

@@ -8,9 +8,9 @@ use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
 
 use crate::{
-    AdvertisedNode, ClusterSummary, ClusterView, FollowerState, FollowerView, KeyspaceContents,
-    KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView, Topology,
-    cluster::view::host_and_port, listener::replica_listener,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, FollowerState, FollowerView,
+    KeyspaceContents, KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView,
+    Topology, cluster::view::host_and_port, listener::replica_listener,
 };
 
 /// A follower that has been silent for this long is no longer reported as a replica. A healthy one responds to its
@@ -175,7 +175,9 @@ impl ClusterView for RouterView {
             ShardView {
                 shard: *shard,
                 id: format!("{:032x}{:08x}", !map.cluster.0, shard.0),
-                runs: own.map(|(run, _)| (run.first.number(), run.last.number())).collect(),
+                runs: own
+                    .map(|(run, _)| AdvertisedRange { first: run.first.number(), last: run.last.number() })
+                    .collect(),
                 leader: leader.and_then(place),
                 followers: info
                     .replicas

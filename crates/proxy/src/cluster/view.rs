@@ -1,6 +1,6 @@
 //! The interface and data types through which the proxy queries the cluster for `INFO`, `CLUSTER` and `WAIT`.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use meridian_router::UsersChanged;
@@ -214,14 +214,28 @@ pub(crate) fn resolved(host: String, reached: IpAddr) -> String {
     if is_any { reached.to_canonical().to_string() } else { host }
 }
 
+/// An inclusive range of slot numbers. It is displayed as in `CLUSTER NODES`: `0-99`, or `7` for a single slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AdvertisedRange {
+    pub first: u16,
+    pub last: u16,
+}
+
+impl fmt::Display for AdvertisedRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let AdvertisedRange { first, last } = self;
+        if first == last { write!(f, "{first}") } else { write!(f, "{first}-{last}") }
+    }
+}
+
 /// A shard with its slots and replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardView {
     pub shard: ShardId,
     /// 40 hexadecimal digits.
     pub id: String,
-    /// First and last slot of each slot range, in ascending order.
-    pub runs: Vec<(u16, u16)>,
+    /// The slot ranges, in ascending order.
+    pub runs: Vec<AdvertisedRange>,
     /// The leader's index in [`Topology::members`].
     pub leader: Option<usize>,
     /// The indexes of all other nodes with a replica. While there is no leader, the previous leader is left out.

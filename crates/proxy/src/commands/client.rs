@@ -6,12 +6,13 @@ use futures_util::{
     FutureExt,
     future::{Either, join_all, ready},
 };
-use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
+use meridian_command::{Args, Protocol, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_rt::clock::Instant;
 
 use super::{HandlerContext, HandlerOutcome, ImmediateHandler, handshake::is_printable_word, on_or_off};
 use crate::{
     clients::{Client, ClientFilter, ClientKind, UnblockMode},
+    cluster::departure::MaintenanceSubscription,
     idempotency::key,
 };
 
@@ -156,6 +157,34 @@ pub(super) fn idempotency(
     reply: &mut ReplyWriter<'_>,
 ) -> ImmediateHandler {
     context.session.set_key(key(&args[0], 0)?);
+    reply.ok();
+    Ok(())
+}
+
+/// CLIENT MAINT_NOTIFICATIONS. The endpoint type is only validated: it concerns the push `MOVING`, which is never sent.
+pub(super) fn maintenance_notifications(
+    context: &mut HandlerContext<'_>,
+    args: &Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> ImmediateHandler {
+    const ENDPOINT_TYPES: [&[u8]; 5] =
+        [b"internal-ip", b"internal-fqdn", b"external-ip", b"external-fqdn", b"none"];
+    let on = on_or_off(&args[0])?;
+    match &args.as_slice()[1..] {
+        [] => {}
+        [option, kind]
+            if option.eq_ignore_ascii_case(b"moving-endpoint-type")
+                && ENDPOINT_TYPES.iter().any(|known| kind.eq_ignore_ascii_case(known)) => {}
+        _ => return Err(ReplyError::SYNTAX),
+    }
+    let session = &mut *context.session;
+    if !on {
+        session.set_maintenance(MaintenanceSubscription::Off);
+    } else if session.listener().is_cluster() && session.protocol() == Protocol::Resp3 {
+        session.set_maintenance(context.db.process.departure.subscribe());
+    } else {
+        return Err(ReplyError::new("ERR maintenance notifications need RESP3 and a cluster listener"));
+    }
     reply.ok();
     Ok(())
 }

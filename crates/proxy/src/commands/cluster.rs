@@ -1,14 +1,19 @@
 //! The CLUSTER subcommands. They report the topology that the client's listener advertises: see
 //! [`crate::cluster::nodes`].
 
+use std::sync::Arc;
+
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_router::DatabasePart;
 use meridian_topology::{SLOT_COUNT, slot_of};
 
-use super::{HandlerContext, ImmediateHandler};
+use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
 use crate::{
-    AdvertisedNode,
-    cluster::nodes::{ClusterNodes, MasterGroup},
+    AdvertisedNode, AdvertisedRange,
+    cluster::{
+        departure::MaintenanceSubscription,
+        nodes::{ClusterNodes, MasterGroup},
+    },
 };
 
 pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
@@ -80,8 +85,8 @@ impl ClusterNodes {
             None => ("master", "-"),
         };
         let mut line = format!("{id} {host}:{port}@0 {myself}{role}{failed} {master} 0 0 {epoch} {link}");
-        for (first, last) in self.led_by(place).iter().flat_map(|group| &group.runs) {
-            line += &if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
+        for run in self.led_by(place).iter().flat_map(|group| &group.runs) {
+            line += &format!(" {run}");
         }
         line
     }
@@ -99,13 +104,31 @@ pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
     Ok(())
 }
 
-pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
-    let nodes = cluster_nodes(context);
+/// CLUSTER SLOTS. A node that is shutting down may delay the reply: see [`crate::cluster::departure`].
+pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerOutcome {
+    let (listener, client) = (context.session.listener(), context.session.client());
+    // node-redis loads the topology over a separate connection, which does not subscribe.
+    let may_wait = listener.is_cluster() && context.session.maintenance() == MaintenanceSubscription::Off;
+    if !may_wait || context.db.process.departure.busy_until().is_none() {
+        write_slots(&cluster_nodes(context), reply);
+        return HandlerOutcome::Done;
+    }
+    let (db, listener, client) = (Arc::clone(context.db), Arc::clone(listener), Arc::clone(client));
+    let protocol = reply.protocol();
+    HandlerOutcome::Async(Box::pin(async move {
+        db.process.departure.quiet().await;
+        let mut bytes = Vec::new();
+        write_slots(&ClusterNodes::of(&db, &listener, &client), &mut ReplyWriter::new(&mut bytes, protocol));
+        bytes
+    }))
+}
+
+fn write_slots(nodes: &ClusterNodes, reply: &mut ReplyWriter<'_>) {
     let mut runs: Vec<_> =
         nodes.groups.iter().flat_map(|group| group.runs.iter().map(move |run| (*run, group))).collect();
     runs.sort_unstable_by_key(|(run, _)| *run);
     reply.array(runs.len());
-    for ((first, last), group) in runs {
+    for (AdvertisedRange { first, last }, group) in runs {
         let members = nodes.members_of(group, false);
         reply.array(2 + members.clone().count());
         reply.integer(i64::from(first));
@@ -118,7 +141,6 @@ pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -
             reply.map(0);
         }
     }
-    Ok(())
 }
 
 pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
@@ -128,7 +150,7 @@ pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
         reply.map(2);
         reply.bulk(b"slots");
         reply.array(group.runs.len() * 2);
-        for (first, last) in &group.runs {
+        for AdvertisedRange { first, last } in &group.runs {
             reply.integer(i64::from(*first));
             reply.integer(i64::from(*last));
         }

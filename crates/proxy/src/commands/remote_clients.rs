@@ -1,5 +1,5 @@
-//! Handles requests from other processes about this process's clients: CLIENT commands that name a client by id, and
-//! invalidation messages redirected to it.
+//! Handles requests from other processes about this process's clients: CLIENT commands that name a client by id,
+//! invalidation messages redirected to it, and the request of a node that is shutting down.
 //!
 //! A request is a list of words. An empty answer means that the client does not exist or that the request is
 //! malformed.
@@ -20,6 +20,7 @@ use super::{
 use crate::{
     DatabaseState,
     clients::{OF_DATABASE, UnblockMode, words_of},
+    cluster::departure::{REPLICA_READERS, replica_readers},
 };
 
 const YES: Bytes = Bytes::from_static(b"1");
@@ -73,6 +74,7 @@ impl DatabaseState {
             [b"INVALIDATE-ALL", id] => answer(
                 client(id).and_then(|client| self.tracking.deliver_redirected(&client, None).then_some(YES)),
             ),
+            [REPLICA_READERS] => answer(Some(replica_readers(self))),
             _ => {
                 tracing::debug!("malformed client request from another process");
                 answer(None)

@@ -23,7 +23,12 @@ use super::{
     requests::{InputFill, Requests},
 };
 use crate::{
-    DatabaseState, Listener, admission::gate, clients::Registration, commands, session::Session,
+    DatabaseState, Listener,
+    admission::gate,
+    clients::Registration,
+    cluster::departure::{self, MaintenanceSubscription},
+    commands,
+    session::Session,
     state::buffer_pool::BufferLease,
 };
 
@@ -221,9 +226,15 @@ impl Connection {
             let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
             let Socket { reader, parser, input, leaders, .. } = socket;
             let follows_leaders = self.session.subscriptions_by_leader().is_some();
+            let awaits_departure = self.session.maintenance() == MaintenanceSubscription::Waiting;
             let wanted = parser.wanted(input);
             tokio::select! {
                 biased;
+                () = self.db.process.departure.announced(), if awaits_departure => {
+                    if let Some(push) = departure::notify(&mut self.session, &self.db) {
+                        output.send_message(&push);
+                    }
+                }
                 () = next_change(leaders.as_mut()), if follows_leaders => {
                     let ended = commands::unsubscribe_moved(&mut self.session, &self.db);
                     if !ended.is_empty() {

@@ -17,7 +17,10 @@ use super::{
     databases::{Databases, InvalidationFanout},
     readiness::Readiness,
 };
-use crate::{Settings, auth::throttle::LoginThrottle, config::Config, saving::SnapshotSaver};
+use crate::{
+    Settings, auth::throttle::LoginThrottle, cluster::departure::Departure, config::Config,
+    saving::SnapshotSaver,
+};
 
 /// The identity of this process, for `INFO` and `HELLO`.
 #[derive(Clone, Debug)]
@@ -57,6 +60,7 @@ pub struct ProcessState {
     /// Cancelled when connections should finish their in-flight commands and close.
     pub(crate) drain: CancellationToken,
     is_leaving: AtomicBool,
+    pub(crate) departure: Departure,
     pub(crate) readiness: Readiness,
     /// Writes snapshot files of the default database.
     pub(crate) saving: Arc<SnapshotSaver>,
@@ -80,9 +84,16 @@ impl ProcessState {
             router,
             drain: CancellationToken::new(),
             is_leaving: AtomicBool::new(false),
+            departure: Departure::default(),
             readiness: Readiness::default(),
             saving: Arc::default(),
         })
+    }
+
+    /// Suspends `MOVED` for the clients that expect a maintenance notification. Called on a node that is shutting down,
+    /// before it transfers its leaderships.
+    pub fn begin_departure(&self) {
+        self.departure.begin();
     }
 
     /// Starts redirecting the clients of cluster listeners to other nodes. Called on a node that has transferred its

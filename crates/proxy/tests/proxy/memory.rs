@@ -15,8 +15,8 @@ use meridian_command::{
     wire::{Record, Records},
 };
 use meridian_proxy::{
-    AdvertisedNode, ClusterSummary, ClusterView, Identity, KeyspaceContents, KeyspaceStats, LeaderCounters,
-    Server, ServerOptions, Settings, ShardView, Topology, listen,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, Identity, KeyspaceContents, KeyspaceStats,
+    LeaderCounters, Server, ServerOptions, Settings, ShardView, Topology, listen,
 };
 use meridian_router::{
     Router, RouterOptions, UsersChanged,
@@ -329,14 +329,17 @@ impl ClusterView for View {
                 ShardView {
                     shard: ShardId(1),
                     id: "a".repeat(40),
-                    runs: vec![(0, 8000), (16_383, 16_383)],
+                    runs: vec![
+                        AdvertisedRange { first: 0, last: 8000 },
+                        AdvertisedRange { first: 16_383, last: 16_383 },
+                    ],
                     leader: Some(1),
                     followers: vec![0, 2, 3],
                 },
                 ShardView {
                     shard: ShardId(2),
                     id: "b".repeat(40),
-                    runs: vec![(8001, 16_382)],
+                    runs: vec![AdvertisedRange { first: 8001, last: 16_382 }],
                     leader: Some(2),
                     followers: vec![0, 1],
                 },

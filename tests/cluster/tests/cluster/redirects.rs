@@ -14,7 +14,7 @@ use meridian_testkit::{CallError, Client, Cluster, Setup, Value, until};
 use crate::{WITHIN, databases::db};
 
 /// A client of each node at that listener, once all nodes tell the same map with all of them.
-fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
+pub(crate) fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.cluster_listen()).collect();
     let mut clients = Vec::new();
     until(WITHIN, "listeners", || {
@@ -379,6 +379,39 @@ fn a_master_that_stops_ends_its_shard_subscriptions_and_redirects_before_it_clos
             let ended = [Value::Bulk("sunsubscribe".into()), Value::Bulk("news".into()), Value::Integer(0)];
             ensure!(client.read()? == Value::Array(ended.into()));
             ensure!(refusal(client.call(&["SET", "key", "x"]))?.starts_with("MOVED "));
+            drop(client);
+            stopped.join().expect("stopping does not panic").map(drop)
+        })
+    });
+}
+
+#[test]
+fn a_master_that_stops_notifies_subscribed_clients_and_forwards_their_commands() {
+    const SUBSCRIBE: [&str; 5] =
+        ["CLIENT", "MAINT_NOTIFICATIONS", "ON", "moving-endpoint-type", "external-ip"];
+    Setup::new(3).cluster_clients().run(|cluster| {
+        let mut clients = clients(cluster)?;
+        let leader = cluster.busiest()?;
+        let (mut client, mut ordinary) = (clients.remove(leader), cluster.client(leader)?);
+        ordinary.call(&["HELLO", "3"])?;
+        for refused in [ordinary.call(&SUBSCRIBE), client.call(&SUBSCRIBE)] {
+            ensure!(refusal(refused)?.contains("need RESP3 and a cluster listener"));
+        }
+        client.call(&["HELLO", "3"])?;
+        client.call(&SUBSCRIBE)?;
+        let source = cluster.nodes()[leader].cluster_listen().to_string();
+        thread::scope(|scope| {
+            let stopped = scope.spawn(|| cluster.node(leader).stop(WITHIN));
+            let Value::Push(push) = client.read()? else { anyhow::bail!("not a push") };
+            let [kind, Value::Integer(_), Value::Array(moves)] = &push[..] else { anyhow::bail!("{push:?}") };
+            let [Value::Array(moved)] = &moves[..] else { anyhow::bail!("{push:?}") };
+            let moved: Vec<&str> = moved.iter().filter_map(Value::as_str).collect();
+            ensure!(kind.as_str() == Some("SMIGRATED"));
+            ensure!(
+                matches!(moved[..], [from, to, "0-16383"] if from == source && to != source),
+                "{moved:?}"
+            );
+            client.call(&["SET", "key", "x"])?;
             drop(client);
             stopped.join().expect("stopping does not panic").map(drop)
         })

@@ -8,12 +8,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Dev, External, Setup, client_folder, until, within};
+use meridian_testkit::{Cluster, Dev, External, Setup, client_folder, until, within};
 use redis::{cluster::ClusterClient, cmd};
 use tempfile::TempDir;
 
 use super::missing;
-use crate::{WITHIN, databases::login};
+use crate::{WITHIN, databases::login, redirects::clients};
 
 /// A script that writes through a library until it is told to stop.
 struct Writer {
@@ -23,12 +23,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// `None` if the library is not installed.
-    fn start(
-        script: &'static str,
-        address: SocketAddr,
-        user: Option<(String, String)>,
-    ) -> Result<Option<Writer>> {
+    /// `options` are the script's last arguments. `None` if the library is not installed.
+    fn start(script: &'static str, address: SocketAddr, options: &[&str]) -> Result<Option<Writer>> {
         let (python, modules) =
             (client_folder()?.join("python/bin/python"), client_folder()?.join("node/node_modules"));
         let (program, library): (PathBuf, PathBuf) = match script {
@@ -44,7 +40,7 @@ impl Writer {
         let mut command = Command::new(program);
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(script));
         command.arg(address.ip().to_string()).arg(address.port().to_string()).arg(folder.path());
-        command.args(user.into_iter().flat_map(|(name, password)| [name, password]));
+        command.args(options);
         let client = External::start(command.env("NODE_PATH", modules))?;
         Ok(Some(Writer { client, folder, script }))
     }
@@ -77,7 +73,7 @@ fn through_a_failover(script: &'static str) {
     Setup::new(3).shards(3).cluster_clients().run(|cluster| {
         let leader = cluster.busiest()?;
         let first = cluster.nodes()[(leader + 1) % 3].cluster_listen();
-        let Some(mut writer) = Writer::start(script, first, None)? else { return Ok(()) };
+        let Some(mut writer) = Writer::start(script, first, &[])? else { return Ok(()) };
         writer.go_on()?;
         cluster.node(leader).kill();
         writer.go_on()?;
@@ -103,6 +99,41 @@ fn node_redis() {
     through_a_failover("cluster_node_redis.cjs");
 }
 
+/// Stops a node gracefully under a node-redis client that retries nothing. `after_busiest` is the node's distance from the one
+/// with the most leaders. The node stays down until the client has finished, so reconnecting cannot hide an error.
+fn node_redis_through_a_stop(cluster: &mut Cluster, after_busiest: usize, options: &[&str]) -> Result<()> {
+    drop(clients(cluster)?);
+    let stops = (cluster.busiest()? + after_busiest) % 3;
+    let first = cluster.nodes()[stops].cluster_listen();
+    let Some(mut writer) = Writer::start("cluster_node_redis_strict.cjs", first, options)? else {
+        return Ok(());
+    };
+    writer.go_on()?;
+    cluster.node(stops).stop(WITHIN)?;
+    writer.go_on()?;
+    writer.finish()?;
+    cluster.start_node(stops)?;
+    cluster.wait_ready()
+}
+
+#[test]
+fn node_redis_sees_no_error_in_a_graceful_stop() {
+    for shards in [1, 3] {
+        Setup::new(3)
+            .shards(shards)
+            .cluster_clients()
+            .run(|cluster| node_redis_through_a_stop(cluster, 0, &[]));
+    }
+}
+
+#[test]
+fn node_redis_with_replicas_sees_no_error_when_a_master_or_a_replica_stops() {
+    Setup::new(3).cluster_clients().run(|cluster| {
+        node_redis_through_a_stop(cluster, 0, &["replicas"])?;
+        node_redis_through_a_stop(cluster, 1, &["replicas"])
+    });
+}
+
 /// Databases go to the nodes of another region while clients write to them.
 #[test]
 fn clients_follow_a_database_that_moves() -> Result<()> {
@@ -112,8 +143,8 @@ fn clients_follow_a_database_that_moves() -> Result<()> {
     let mut writers = Vec::new();
     for (name, script) in databases {
         dev.ask(&["db", "create", name, "--home", "fra"])?;
-        let user = login(&dev.ask(&["db", "env", name])?)?;
-        writers.extend(Writer::start(script, address, Some(user))?);
+        let (user, password) = login(&dev.ask(&["db", "env", name])?)?;
+        writers.extend(Writer::start(script, address, &[&user, &password])?);
     }
     writers.iter_mut().try_for_each(Writer::go_on)?;
     for (name, _) in databases {

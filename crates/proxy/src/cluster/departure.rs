@@ -1,0 +1,309 @@
+//! Moves the clients that have sent `CLIENT MAINT_NOTIFICATIONS ON` off a node that is shutting down.
+//!
+//! `MOVED` is not enough for node-redis: it reloads the topology, and fails every command that is in flight to a node
+//! that is no longer listed. An idle client gets no `MOVED` at all. So a graceful shutdown has these steps:
+//!
+//! 1. While the leaderships are transferred, the commands of subscribed connections are forwarded, not redirected.
+//! 2. Those connections get the push `SMIGRATED` with the new masters. The client then waits for its in-flight
+//!    commands, sends the queued ones to the new masters, and disconnects.
+//! 3. A connection for which the push is unsafe (see [`migrated_push`]) gets `MOVED` instead. The reply to the
+//!    `CLUSTER SLOTS` that follows is delayed until the subscribed connections are quiet, so that no command is in
+//!    flight when the client drops this node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use meridian_command::{Protocol, ReplyWriter};
+use meridian_resp::write_command;
+use meridian_router::{Router, pubsub::QueryOutcome};
+use meridian_rt::clock::{Instant, wall_micros};
+use meridian_topology::DatabaseId;
+use parking_lot::Mutex;
+use tokio::time::{sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::nodes::ClusterNodes;
+use crate::{AdvertisedNode, DatabaseState, ListenerKind, clients::ClientFlags, session::Session};
+
+/// The request to another node for [`replica_readers`].
+pub(crate) const REPLICA_READERS: &[u8] = b"REPLICA-READERS";
+
+/// Timeout for learning the new leaders, and again for their answers to [`REPLICA_READERS`].
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long commands are still forwarded after the push. A client that has ignored it then gets `MOVED`.
+const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// The subscribed connections are quiet once they have sent no command with a key for this long.
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
+/// Maximum delay of `CLUSTER SLOTS`. It is below the one second after which ioredis gives up on that command.
+const QUIET_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A connection's subscription to maintenance notifications.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum MaintenanceSubscription {
+    #[default]
+    Off,
+    /// No departure has been announced yet.
+    Waiting,
+    /// The connection was sent `SMIGRATED` at this time.
+    Notified(Instant),
+    /// The connection gets `MOVED` instead of the push.
+    Redirected,
+}
+
+/// The progress of this node's graceful shutdown.
+#[derive(Debug, Default)]
+pub(crate) struct Departure {
+    has_begun: AtomicBool,
+    announcement: OnceLock<DepartureAnnouncement>,
+    /// Cancelled once `announcement` is set.
+    announced: CancellationToken,
+    /// When a subscribed connection last sent a command with a key, since the departure began.
+    last_command: Mutex<Option<Instant>>,
+}
+
+/// The facts from which each connection builds its push.
+#[derive(Debug)]
+struct DepartureAnnouncement {
+    /// Clients handle each id once, whichever node sends it, so it is the wall clock in microseconds.
+    sequence_id: u64,
+    /// By node id, the databases whose clients use that node as a replica. Nodes that did not answer are missing.
+    replica_readers: BTreeMap<String, BTreeSet<DatabaseId>>,
+}
+
+impl Departure {
+    /// Marks the start of the leadership transfers.
+    pub(crate) fn begin(&self) {
+        self.has_begun.store(true, Ordering::Relaxed);
+    }
+
+    /// The state of a connection that subscribes now. A push right behind the handshake would make node-redis close
+    /// the connection before its first command.
+    pub(crate) fn subscribe(&self) -> MaintenanceSubscription {
+        match self.announcement.get() {
+            None => MaintenanceSubscription::Waiting,
+            Some(_) => MaintenanceSubscription::Redirected,
+        }
+    }
+
+    /// Notes a command with a key. Returns whether it must be forwarded even if another node leads its slot.
+    pub(crate) fn note_command(&self, subscription: MaintenanceSubscription) -> bool {
+        if subscription == MaintenanceSubscription::Off || !self.has_begun.load(Ordering::Relaxed) {
+            return false;
+        }
+        *self.last_command.lock() = Some(Instant::now());
+        match subscription {
+            MaintenanceSubscription::Waiting => true,
+            MaintenanceSubscription::Notified(at) => at.elapsed() < FORWARD_GRACE_PERIOD,
+            MaintenanceSubscription::Off | MaintenanceSubscription::Redirected => false,
+        }
+    }
+
+    /// Completes once [`announce`] has finished.
+    pub(crate) async fn announced(&self) {
+        self.announced.cancelled().await;
+    }
+
+    /// The time at which the subscribed connections will be quiet, unless they already are.
+    pub(crate) fn busy_until(&self) -> Option<Instant> {
+        let last = *self.last_command.lock();
+        last.map(|last| last + QUIET_PERIOD).filter(|until| *until > Instant::now())
+    }
+
+    /// Waits until the subscribed connections are quiet, for at most [`QUIET_TIMEOUT`].
+    pub(crate) async fn quiet(&self) {
+        let deadline = Instant::now() + QUIET_TIMEOUT;
+        while let Some(until) = self.busy_until().filter(|_| Instant::now() < deadline) {
+            sleep_until(until.min(deadline)).await;
+        }
+    }
+}
+
+/// The name under which a node answers [`REPLICA_READERS`].
+fn query_name(node_id: &str) -> Bytes {
+    Bytes::from(format!("node:{node_id}"))
+}
+
+/// Lets other nodes send [`REPLICA_READERS`] to this one.
+pub(crate) fn register(db: &DatabaseState) {
+    if db.process.router.node().is_some() {
+        db.pubsub.follower.answer_to(&query_name(&db.cluster.summary().id));
+    }
+}
+
+/// Answers [`REPLICA_READERS`] with the numbers of the databases that have a subscribed `READONLY` connection at a
+/// cluster listener. A line break ends the list, because an empty answer means that the request was not understood.
+pub(crate) fn replica_readers(db: &DatabaseState) -> Bytes {
+    let wanted = ClientFlags::MAINT_NOTIFICATIONS | ClientFlags::READONLY;
+    let readers = db.clients.everybody().into_iter().filter(|client| client.flags().contains(wanted));
+    let databases: BTreeSet<DatabaseId> = readers.map(|client| client.database()).collect();
+    let numbers: Vec<String> = databases.iter().map(|database| database.0.to_string()).collect();
+    Bytes::from(numbers.join(" ") + "\n")
+}
+
+/// Sends [`REPLICA_READERS`] to a node. `None` if there is no valid answer in time.
+async fn ask_for_replica_readers(db: &DatabaseState, node_id: &str) -> Option<BTreeSet<DatabaseId>> {
+    let mut request = Vec::new();
+    write_command(&mut request, std::iter::once(REPLICA_READERS));
+    let asked = db.pubsub.follower.ask(&query_name(node_id), request.into());
+    let Ok(QueryOutcome::Given(answer)) = timeout(ANNOUNCE_TIMEOUT, asked).await else { return None };
+    let numbers = std::str::from_utf8(&answer).ok()?.split_ascii_whitespace();
+    numbers.map(|number| number.parse().ok().map(DatabaseId)).collect()
+}
+
+/// Waits until the router knows another node as the leader of every shard, for at most [`ANNOUNCE_TIMEOUT`].
+async fn await_new_leaders(router: &Router) {
+    let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
+    let are_known = || {
+        router.data_links().iter().all(|link| {
+            router.remote_leader(link).is_some_and(|leader| router.leader(link.shard()) == Some(leader))
+        })
+    };
+    while !are_known() && Instant::now() < deadline {
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
+}
+
+/// Wakes the subscribed connections, which then call [`notify`]. Called after the leadership transfers.
+pub(crate) async fn announce(db: &DatabaseState) {
+    let mut replica_readers = BTreeMap::new();
+    if db.clients.everybody().iter().any(|client| client.flags().contains(ClientFlags::MAINT_NOTIFICATIONS)) {
+        await_new_leaders(&db.process.router).await;
+        let nodes = db.cluster.topology("").members.into_iter().filter(|node| !node.lost);
+        let answers = nodes.map(|AdvertisedNode { id, .. }| async move {
+            let databases = ask_for_replica_readers(db, &id).await?;
+            Some((id, databases))
+        });
+        replica_readers.extend(join_all(answers).await.into_iter().flatten());
+    }
+    let departure = &db.process.departure;
+    departure
+        .announcement
+        .get_or_init(|| DepartureAnnouncement { sequence_id: wall_micros(), replica_readers });
+    departure.announced.cancel();
+}
+
+/// Ends the wait of a subscribed connection after [`announce`]. Returns its push, if it gets one.
+pub(crate) fn notify(session: &mut Session, db: &DatabaseState) -> Option<Vec<u8>> {
+    // node-redis keeps reading from a replica that it has closed because of a push. A connection to a replica has sent
+    // READONLY, except for the one that carries Pub/Sub, which may go to any node.
+    let is_to_master = session.listener().kind == ListenerKind::Cluster
+        && !session.client().flags().intersects(ClientFlags::READONLY | ClientFlags::PUBSUB);
+    let push = db.process.departure.announcement.get().filter(|_| is_to_master).and_then(|announcement| {
+        migrated_push(announcement, &ClusterNodes::of(db, session.listener(), session.client()), db.id)
+    });
+    session.set_maintenance(match push {
+        Some(_) => MaintenanceSubscription::Notified(Instant::now()),
+        None => MaintenanceSubscription::Redirected,
+    });
+    push
+}
+
+/// Encodes `SMIGRATED id [[source, destination, slots], …]`. It lists all slots, because an idle client may take this
+/// node for the master of any of them, and keeps using a node that has one left.
+///
+/// `None` if this node is still a master, or if node-redis would mishandle the push: it cannot parse IPv6 addresses,
+/// and it emits an error if a destination is one of its replicas.
+fn migrated_push(
+    announcement: &DepartureAnnouncement,
+    nodes: &ClusterNodes,
+    database: DatabaseId,
+) -> Option<Vec<u8>> {
+    let address =
+        |node: &AdvertisedNode| (!node.host.contains(':')).then(|| format!("{}:{}", node.host, node.port));
+    let source = address(&nodes.members[nodes.own])?;
+    let mut push = Vec::new();
+    let mut writer = ReplyWriter::new(&mut push, Protocol::Resp3);
+    writer.push(3);
+    writer.bulk(b"SMIGRATED");
+    writer.integer(announcement.sequence_id.cast_signed());
+    writer.array(nodes.groups.len());
+    for group in &nodes.groups {
+        let master = &nodes.members[group.master];
+        if group.master == nodes.own || announcement.replica_readers.get(&master.id)?.contains(&database) {
+            return None;
+        }
+        let slots: Vec<String> = group.runs.iter().map(ToString::to_string).collect();
+        writer.array(3);
+        writer.bulk(source.as_bytes());
+        writer.bulk(address(master)?.as_bytes());
+        writer.bulk(slots.join(",").as_bytes());
+    }
+    Some(push)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{AdvertisedRange, cluster::nodes::MasterGroup};
+
+    /// This node is `a`. The master `host` has all slots.
+    fn nodes(host: &str) -> ClusterNodes {
+        let node = |id: &str, host: &str| AdvertisedNode {
+            id: id.to_owned(),
+            host: host.to_owned(),
+            port: 7,
+            ..AdvertisedNode::default()
+        };
+        let runs = vec![AdvertisedRange { first: 0, last: 9 }, AdvertisedRange { first: 11, last: 11 }];
+        let groups = vec![MasterGroup { master: 1, runs, ..MasterGroup::default() }];
+        ClusterNodes { members: vec![node("a", "a"), node("b", host)], own: 0, groups, tls: false }
+    }
+
+    #[test]
+    fn the_push_is_sent_only_if_clients_can_follow_it() {
+        let replica_readers = BTreeMap::from([("b".to_owned(), BTreeSet::from([DatabaseId(5)]))]);
+        let announcement = DepartureAnnouncement { sequence_id: 42, replica_readers };
+        let push = |nodes: &ClusterNodes, database| migrated_push(&announcement, nodes, DatabaseId(database));
+        let expected =
+            ">3\r\n$9\r\nSMIGRATED\r\n:42\r\n*1\r\n*3\r\n$3\r\na:7\r\n$3\r\nb:7\r\n$6\r\n0-9,11\r\n";
+        assert_eq!(push(&nodes("b"), 1), Some(expected.into()));
+        assert_eq!(push(&nodes("b"), 5), None, "the destination is used as a replica");
+        assert_eq!(push(&nodes("::1"), 1), None);
+        assert_eq!(push(&ClusterNodes { own: 1, ..nodes("b") }, 1), None, "this node is still a master");
+        let unanswered = DepartureAnnouncement { sequence_id: 42, replica_readers: BTreeMap::new() };
+        assert_eq!(migrated_push(&unanswered, &nodes("b"), DatabaseId(1)), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commands_are_forwarded_until_shortly_after_the_push() {
+        let departure = Departure::default();
+        assert!(!departure.note_command(MaintenanceSubscription::Waiting));
+        departure.begin();
+        assert!(!departure.note_command(MaintenanceSubscription::Off));
+        assert_eq!(departure.busy_until(), None);
+        let notified = MaintenanceSubscription::Notified(Instant::now());
+        assert!(departure.note_command(MaintenanceSubscription::Waiting) && departure.note_command(notified));
+        sleep(FORWARD_GRACE_PERIOD).await;
+        assert!(!departure.note_command(notified));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_quiet_connections_is_bounded() {
+        let departure = Departure::default();
+        departure.begin();
+        departure.note_command(MaintenanceSubscription::Redirected);
+        let started = Instant::now();
+        departure.quiet().await;
+        assert_eq!(started.elapsed(), QUIET_PERIOD);
+        let traffic = async {
+            loop {
+                departure.note_command(MaintenanceSubscription::Redirected);
+                sleep(QUIET_PERIOD / 2).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = traffic => {}
+            () = departure.quiet() => assert_eq!(started.elapsed(), QUIET_PERIOD + QUIET_TIMEOUT),
+        }
+    }
+}
