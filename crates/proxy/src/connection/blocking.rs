@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use super::{Connection, SLOW_WORDS, note_denial, requests::Requests};
 use crate::{
     DatabaseState,
+    admission::audit,
     clients::{Client, ClientFlags, Interruption, UnblockMode, UnblockRequest},
     stats::held_keys::{HeldKey, HeldKeysGuard},
     tracking::keys_read,
@@ -170,6 +171,7 @@ impl Connection {
             return false;
         };
         let failed = self.db.stats.reply(&reply);
+        audit::outcome(&self.db, self.session.client(), command, &reply);
         // Time spent blocked does not count as execution time.
         let took = started.elapsed().saturating_sub(waited.time);
         if reply.starts_with(DENIED) {

@@ -161,6 +161,11 @@ fn commands_with_data_are_written_down_if_that_is_asked_for() {
             .map(|number| vec![if number % 2 == 0 { "INCR" } else { "GET" }.to_owned(), "a".to_owned()])
             .collect();
         client.pipeline(&calls)?;
+        ensure!(client.call(&["BLPOP", "a", "0"]).is_err(), "the key holds a string");
+        let failed = r#""command":"BLPOP","allowed":true,"result":"failed","error":"WRONGTYPE""#;
+        until(WITHIN, "the outcome of BLPOP", || {
+            fs::read_to_string(&log).is_ok_and(|text| text.contains(failed))
+        })?;
         ensure!(cluster.node(0).stop(WITHIN)?.code == Some(0), "a graceful end");
         let count =
             |command: &str| Ok::<_, anyhow::Error>(fs::read_to_string(&log)?.matches(command).count());
