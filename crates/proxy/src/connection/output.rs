@@ -109,7 +109,7 @@ impl Output {
     }
 
     /// Creates an output that buffers replies for [`Output::take`]. It breaks if more than `limit` bytes accumulate.
-    pub(super) fn kept(limit: usize, stats: Arc<Stats>) -> Arc<Output> {
+    pub(crate) fn kept(limit: usize, stats: Arc<Stats>) -> Arc<Output> {
         Output::along(OutputSink::Kept { replies: Vec::new(), limit }, stats)
     }
 
@@ -196,7 +196,7 @@ impl Output {
     }
 
     /// Takes the buffered replies.
-    pub(super) fn take(&self) -> Vec<u8> {
+    pub(crate) fn take(&self) -> Vec<u8> {
         let mut state = self.state.lock();
         let Some(OutputSink::Kept { replies, .. }) = &mut state.way else { return Vec::new() };
         let replies = std::mem::take(replies);

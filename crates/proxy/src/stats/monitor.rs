@@ -20,7 +20,8 @@ use crate::{clients::Client, connection::Output};
 #[derive(Debug, Default)]
 pub(crate) struct Monitors {
     outputs: Arc<RwLock<BTreeMap<u64, Arc<Output>>>>,
-    count: AtomicUsize,
+    /// The length of `outputs`, readable without its lock.
+    count: Arc<AtomicUsize>,
     /// Formatted lines for commands called by scripts, not yet sent.
     of_scripts: Mutex<Vec<String>>,
 }
@@ -29,17 +30,23 @@ pub(crate) struct Monitors {
 #[derive(Debug)]
 pub(crate) struct MonitorGuard {
     outputs: Arc<RwLock<BTreeMap<u64, Arc<Output>>>>,
+    count: Arc<AtomicUsize>,
     client: u64,
 }
 
 impl Monitors {
     pub(crate) fn add(&self, client: u64, output: &Arc<Output>) -> MonitorGuard {
-        self.outputs.write().insert(client, Arc::clone(output));
-        self.count.fetch_add(1, Ordering::AcqRel);
-        MonitorGuard { outputs: Arc::clone(&self.outputs), client }
+        if !self.any() {
+            // Scripts that were in flight when the last monitor left may have queued lines.
+            self.of_scripts.lock().clear();
+        }
+        let mut outputs = self.outputs.write();
+        outputs.insert(client, Arc::clone(output));
+        self.count.store(outputs.len(), Ordering::Release);
+        MonitorGuard { outputs: Arc::clone(&self.outputs), count: Arc::clone(&self.count), client }
     }
 
-    /// Whether a monitor has ever been registered.
+    /// Whether any connection is a monitor.
     pub(crate) fn any(&self) -> bool {
         self.count.load(Ordering::Acquire) > 0
     }
@@ -128,6 +135,30 @@ fn quote(word: &[u8], out: &mut String) {
 
 impl Drop for MonitorGuard {
     fn drop(&mut self) {
-        self.outputs.write().remove(&self.client);
+        let mut outputs = self.outputs.write();
+        outputs.remove(&self.client);
+        self.count.store(outputs.len(), Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_command::EngineCommand;
+
+    use super::*;
+    use crate::stats::counters::Stats;
+
+    #[test]
+    fn monitoring_ends_with_the_last_monitor() {
+        let (monitors, output) = (Monitors::default(), Output::kept(1 << 10, Arc::new(Stats::new())));
+        let (first, second) = (monitors.add(1, &output), monitors.add(2, &output));
+        drop(first);
+        assert!(monitors.any());
+        drop(second);
+        assert!(!monitors.any());
+        monitors.record_script_call(0, Command::Engine(EngineCommand::Get), &[b"GET", b"a"]);
+        let _later = monitors.add(3, &output);
+        monitors.show_scripts();
+        assert_eq!(output.take(), b"", "a new monitor sees no earlier script");
     }
 }
