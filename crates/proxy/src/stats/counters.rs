@@ -322,15 +322,16 @@ impl Stats {
                 histogram.reset();
             }
         }
-        let load = self.load();
-        *self.before_reset.lock() = load;
         let totals = &self.totals;
+        // The lock hides the transfer from `load`, and swapping keeps concurrent increments.
+        let mut before = self.before_reset.lock();
+        before.commands += totals.commands.swap(0, Ordering::Relaxed);
+        before.input_bytes += totals.input_bytes.swap(0, Ordering::Relaxed);
+        before.output_bytes += totals.output_bytes.swap(0, Ordering::Relaxed);
+        drop(before);
         for value in [
             &totals.connections,
             &totals.rejected_connections,
-            &totals.commands,
-            &totals.input_bytes,
-            &totals.output_bytes,
             &totals.reads,
             &totals.writes,
             &totals.error_replies,
@@ -419,6 +420,24 @@ mod tests {
         assert_eq!(stats.errors().get("OOM"), Some(&1));
         stats.reset(LeaderCounters::default());
         assert!(stats.errors().is_empty());
+    }
+
+    #[test]
+    fn usage_is_exact_during_concurrent_resets() {
+        const COMMANDS: u64 = 200_000;
+        let stats = Stats::new();
+        std::thread::scope(|scope| {
+            let counting = scope.spawn(|| {
+                for counted in 1..=COMMANDS {
+                    stats.totals.commands.fetch_add(1, Ordering::Relaxed);
+                    assert_eq!(stats.load().commands, counted);
+                }
+            });
+            while !counting.is_finished() {
+                stats.reset(LeaderCounters::default());
+            }
+        });
+        assert_eq!(stats.load().commands, COMMANDS);
     }
 
     #[tokio::test(start_paused = true)]
