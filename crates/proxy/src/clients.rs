@@ -76,6 +76,13 @@ pub(crate) struct BufferSizes {
     pub(crate) unsent: usize,
 }
 
+/// The number and the total bytes of the commands in an open transaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct QueuedSize {
+    pub(crate) commands: usize,
+    pub(crate) bytes: usize,
+}
+
 #[derive(Debug, Default)]
 struct AtomicBufferSizes {
     query: AtomicUsize,
@@ -271,9 +278,9 @@ impl Client {
         }
     }
 
-    /// Sets the number and total bytes of the commands queued since MULTI; `None` outside a transaction.
-    pub(crate) fn set_queued(&self, queued: Option<(usize, usize)>) {
-        let (count, bytes) = queued.map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
+    /// Sets the size of the commands queued since MULTI; `None` outside a transaction.
+    pub(crate) fn set_queued(&self, queued: Option<QueuedSize>) {
+        let (count, bytes) = queued.map_or((-1, 0), |size| (size.commands as i64, size.bytes));
         self.queued.store(count, Ordering::Relaxed);
         self.queued_bytes.store(bytes, Ordering::Relaxed);
     }

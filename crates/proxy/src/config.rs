@@ -201,6 +201,20 @@ impl CachedShardSettings {
     }
 }
 
+/// A name and a new value, as given to `CONFIG SET`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SettingChange<'a> {
+    pub(crate) name: &'a [u8],
+    pub(crate) value: &'a [u8],
+}
+
+/// A name and its value, as `CONFIG GET` returns them.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ShownSetting {
+    pub(crate) name: Vec<u8>,
+    pub(crate) value: String,
+}
+
 impl Config {
     pub(crate) fn new(settings: Settings, listens: ListenInfo) -> Config {
         Config {
@@ -223,7 +237,7 @@ impl Config {
 
     /// Names and values of the settings that match any of the patterns, each once, in the table's order. A name that
     /// was asked for without wildcards comes back as it was written.
-    pub(crate) fn get(&self, patterns: &[&[u8]]) -> Vec<(Vec<u8>, String)> {
+    pub(crate) fn get(&self, patterns: &[&[u8]]) -> Vec<ShownSetting> {
         let settings = self.load();
         let found = table::all().filter_map(|setting| {
             let name = patterns.iter().find_map(|pattern| {
@@ -235,7 +249,7 @@ impl Config {
                 };
                 hit.then(|| if literal { pattern.to_vec() } else { setting.name.as_bytes().to_vec() })
             })?;
-            Some((name, setting.value(&settings, self.listens)))
+            Some(ShownSetting { name, value: setting.value(&settings, self.listens) })
         });
         found.collect()
     }
@@ -244,7 +258,7 @@ impl Config {
     ///
     /// # Errors
     /// As [`Config::changed`].
-    pub(crate) fn set(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
+    pub(crate) fn set(&self, pairs: &[SettingChange<'_>]) -> Result<(), ReplyError> {
         let _changing = self.changing.lock();
         let next = self.changed(pairs)?;
         *self.current.write() = Arc::new(next);
@@ -255,9 +269,9 @@ impl Config {
     ///
     /// # Errors
     /// As in Redis, fails on the first setting that is unknown, immutable, given twice, or has an invalid value.
-    pub(crate) fn changed(&self, pairs: &[(&[u8], &[u8])]) -> Result<Settings, ReplyError> {
+    pub(crate) fn changed(&self, pairs: &[SettingChange<'_>]) -> Result<Settings, ReplyError> {
         let mut changes: Vec<(&'static Setting, &[u8], &[u8])> = Vec::with_capacity(pairs.len());
-        for (name, value) in pairs {
+        for SettingChange { name, value } in pairs {
             let setting = table::find(name).ok_or_else(|| ReplyError::unknown_setting(name))?;
             if setting.is_constant() {
                 return Err(ReplyError::setting_refused(name, "can't set immutable config"));
@@ -282,6 +296,10 @@ impl Config {
 mod tests {
     use super::*;
 
+    fn change<'a>(name: &'a [u8], value: &'a [u8]) -> SettingChange<'a> {
+        SettingChange { name, value }
+    }
+
     fn config() -> Config {
         Config::new(Settings::default(), ListenInfo::USUAL)
     }
@@ -289,10 +307,11 @@ mod tests {
     #[test]
     fn several_are_set_or_none() {
         let config = config();
-        let error = config.set(&[(b"timeout", b"5"), (b"maxclients", b"0")]).expect_err("out of range");
+        let error =
+            config.set(&[change(b"timeout", b"5"), change(b"maxclients", b"0")]).expect_err("out of range");
         assert!(error.text().contains("'maxclients'"), "{error}");
         assert_eq!(config.load().timeout_seconds, 0);
-        config.set(&[(b"timeout", b"5"), (b"MAXCLIENTS", b"7")]).expect("fits");
+        config.set(&[change(b"timeout", b"5"), change(b"MAXCLIENTS", b"7")]).expect("fits");
         assert_eq!((config.load().timeout_seconds, config.load().max_clients), (5, 7));
     }
 
@@ -301,11 +320,11 @@ mod tests {
         let config = config();
         let all = config.get(&[b"*"]);
         assert_eq!(all.len(), table::all().count());
-        for (name, value) in all {
+        for ShownSetting { name, value } in all {
             let setting = table::find(&name).expect("known");
             if !setting.is_constant() {
-                config.set(&[(&name, value.as_bytes())]).expect("its own value");
-                assert_eq!(config.get(&[&name]), [(name, value)]);
+                config.set(&[change(&name, value.as_bytes())]).expect("its own value");
+                assert_eq!(config.get(&[&name]), [ShownSetting { name, value }]);
             }
         }
         assert_eq!(*config.load(), Settings::default());
@@ -314,8 +333,10 @@ mod tests {
     #[test]
     fn what_is_set_at_the_start_can_only_be_set_to_what_it_is() {
         let config = config();
-        config.set(&[(b"port", b"6379"), (b"bind", b"127.0.0.1"), (b"timeout", b"5")]).expect("as it is");
-        let error = config.set(&[(b"timeout", b"6"), (b"port", b"6380")]).expect_err("another");
+        config
+            .set(&[change(b"port", b"6379"), change(b"bind", b"127.0.0.1"), change(b"timeout", b"5")])
+            .expect("as it is");
+        let error = config.set(&[change(b"timeout", b"6"), change(b"port", b"6380")]).expect_err("another");
         assert!(error.text().contains("'port'") && error.text().ends_with(table::SET_AT_START), "{error}");
         assert_eq!(config.load().timeout_seconds, 5);
     }
@@ -323,7 +344,10 @@ mod tests {
     #[test]
     fn names_match_once_in_any_case() {
         let config = config();
-        assert_eq!(config.get(&[b"TimeOut", b"timeout", b"time*"]), [(b"TimeOut".to_vec(), "0".to_owned())]);
+        assert_eq!(
+            config.get(&[b"TimeOut", b"timeout", b"time*"]),
+            [ShownSetting { name: b"TimeOut".to_vec(), value: "0".to_owned() }]
+        );
         assert!(config.get(&[b"nope", b"x*y"]).is_empty());
     }
 }

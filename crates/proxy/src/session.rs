@@ -12,7 +12,7 @@ use meridian_topology::{ReadLevel, ShardId};
 use crate::{
     DatabaseState,
     auth::users::{Account, Accounts, Login, LoginProof, Users},
-    clients::{Client, ClientFlags, ClientRegistry, Registration},
+    clients::{Client, ClientFlags, ClientRegistry, QueuedSize, Registration},
     cluster::departure::MaintenanceSubscription,
     commands::SyncOptions,
     follower_read::level::SessionReads,
@@ -366,7 +366,7 @@ impl Session {
             // A pending idempotency key applies to the whole transaction.
             self.transaction = Some(Box::new(Transaction::under(self.key.take())));
             self.client().set(ClientFlags::MULTI, true);
-            self.client().set_queued(Some((0, 0)));
+            self.client().set_queued(Some(QueuedSize::default()));
         }
         begins
     }
@@ -378,7 +378,10 @@ impl Session {
 
     /// Publishes the size of the transaction's queue for `CLIENT LIST`.
     pub(crate) fn show_transaction(&self) {
-        let size = self.transaction.as_ref().map(|transaction| (transaction.len(), transaction.bytes()));
+        let size = self
+            .transaction
+            .as_ref()
+            .map(|transaction| QueuedSize { commands: transaction.len(), bytes: transaction.bytes() });
         self.client().set_queued(size);
     }
 

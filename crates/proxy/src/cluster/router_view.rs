@@ -37,10 +37,16 @@ impl RouterView {
     }
 }
 
-/// The weighted average of two `(average, count)` pairs.
-fn average(parts: [(u64, u64); 2]) -> u64 {
-    let count: u64 = parts.iter().map(|(_, count)| count).sum();
-    let sum: u128 = parts.iter().map(|(average, count)| u128::from(*average) * u128::from(*count)).sum();
+/// The mean TTL of a number of keys.
+struct MeanTtl {
+    ms: u64,
+    keys: u64,
+}
+
+/// The mean TTL over both sets of keys, in milliseconds.
+fn average(parts: [MeanTtl; 2]) -> u64 {
+    let count: u64 = parts.iter().map(|part| part.keys).sum();
+    let sum: u128 = parts.iter().map(|part| u128::from(part.ms) * u128::from(part.keys)).sum();
     let average = sum.checked_div(u128::from(count)).unwrap_or_default();
     u64::try_from(average).expect("an average is no more than the largest")
 }
@@ -50,7 +56,10 @@ fn add(sums: &mut BTreeMap<u8, KeyspaceStats>, keyspace: &KeyspaceStatistics) {
     let Some(db_index) = u8::try_from(keyspace.db_index).ok().filter(|_| keyspace.keys > 0) else { return };
     let sum = sums.entry(db_index).or_insert(KeyspaceStats { db_index, ..KeyspaceStats::default() });
     sum.keys += keyspace.keys;
-    sum.avg_ttl_ms = average([(sum.avg_ttl_ms, sum.expires), (keyspace.average_ttl_ms, keyspace.expiring)]);
+    sum.avg_ttl_ms = average([
+        MeanTtl { ms: sum.avg_ttl_ms, keys: sum.expires },
+        MeanTtl { ms: keyspace.average_ttl_ms, keys: keyspace.expiring },
+    ]);
     sum.expires += keyspace.expiring;
     sum.subexpiry += keyspace.expiring_parts;
     sum.table_bytes += keyspace.table_bytes;

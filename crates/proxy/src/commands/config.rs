@@ -21,7 +21,7 @@ use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
 use crate::{
     DatabaseState,
     auth::users::{DEFAULT_USER, change::change},
-    config::{SettingValues, yes_or_no},
+    config::{SettingChange, SettingValues, ShownSetting, yes_or_no},
 };
 
 /// How long CONFIG GET waits for a shard before it falls back to cached values. The cache may be stale, since another
@@ -48,9 +48,11 @@ pub(super) fn get(
 ) -> HandlerOutcome {
     let mut found = context.db.process.config.get(args.as_slice());
     if !context.db.is_first() {
-        found.retain(|(name, _)| SHOWN_TO_ALL.iter().any(|shown| name.eq_ignore_ascii_case(shown)));
+        found.retain(|ShownSetting { name, .. }| {
+            SHOWN_TO_ALL.iter().any(|shown| name.eq_ignore_ascii_case(shown))
+        });
     }
-    for (name, value) in &mut found {
+    for ShownSetting { name, value } in &mut found {
         if name.eq_ignore_ascii_case(PASSWORD) {
             *value = shown_password(&context.db.users.load().default_account().rules, value);
         } else if name.eq_ignore_ascii_case(PROTECTED) {
@@ -77,7 +79,7 @@ pub(super) fn get(
             Ok(values) => {
                 found.extend(replicated.into_iter().map(|(name, setting)| {
                     let value = values.iter().find(|(known, _)| *known == setting.name);
-                    (name, value.map(|(_, value)| value.clone()).unwrap_or_default())
+                    ShownSetting { name, value: value.map(|(_, value)| value.clone()).unwrap_or_default() }
                 }));
                 write_pairs(&found, &mut reply);
             }
@@ -122,9 +124,9 @@ fn asked_for(args: &Args<'_>, name: &str) -> Option<Vec<u8>> {
     })
 }
 
-fn write_pairs(pairs: &[(Vec<u8>, String)], reply: &mut ReplyWriter<'_>) {
+fn write_pairs(pairs: &[ShownSetting], reply: &mut ReplyWriter<'_>) {
     reply.map(pairs.len());
-    for (name, value) in pairs {
+    for ShownSetting { name, value } in pairs {
         reply.bulk(name);
         reply.bulk(value.as_bytes());
     }
@@ -207,22 +209,22 @@ pub(super) fn set(
             continue;
         }
         let Some(setting) = settings::find(name) else {
-            own.push((*name, *value));
+            own.push(SettingChange { name, value });
             continue;
         };
         if names.iter().any(|known| known.eq_ignore_ascii_case(name)) {
             return Err(ReplyError::setting_refused(name, "duplicate parameter"));
         }
         if context.db.process.config.has(name) {
-            own.push((*name, *value));
+            own.push(SettingChange { name, value });
         } else {
             setting.set(&mut checked, value).map_err(|reason| ReplyError::setting_refused(name, &reason))?;
         }
         names.push(name.to_vec());
         replicated.push((setting, *value));
     }
-    let password = own.iter().find(|(name, _)| name.eq_ignore_ascii_case(PASSWORD));
-    let password = password.map(|(_, password)| password.to_vec());
+    let password = own.iter().find(|change| change.name.eq_ignore_ascii_case(PASSWORD));
+    let password = password.map(|change| change.value.to_vec());
     if replicated.is_empty() && password.is_none() {
         set_here(context.db, &own)?;
         reply.ok();
@@ -230,7 +232,7 @@ pub(super) fn set(
     }
     context.db.process.config.changed(&own)?;
     let own: Vec<(Vec<u8>, Vec<u8>)> =
-        own.into_iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+        own.into_iter().map(|change| (change.name.to_vec(), change.value.to_vec())).collect();
     let mut calls = Vec::new();
     for (setting, value) in &replicated {
         calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[setting.name.as_bytes(), value]));
@@ -250,7 +252,7 @@ pub(super) fn set(
             {
                 return Err(if password.is_some() { ReplyError::partly_set(error) } else { error.clone() });
             }
-            let own: Vec<(&[u8], &[u8])> = own.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+            let own: Vec<_> = own.iter().map(|(name, value)| SettingChange { name, value }).collect();
             set_here(&db, &own)?;
             set
         };
@@ -275,7 +277,7 @@ async fn set_password(db: &Arc<DatabaseState>, password: &[u8]) -> Result<(), Re
 }
 
 /// Applies process-local settings.
-fn set_here(db: &DatabaseState, own: &[(&[u8], &[u8])]) -> Result<(), ReplyError> {
+fn set_here(db: &DatabaseState, own: &[SettingChange<'_>]) -> Result<(), ReplyError> {
     db.process.config.set(own)?;
     let tracks = db.process.config.load().latency_tracking;
     db.stats.tracks_latency.store(tracks, std::sync::atomic::Ordering::Relaxed);

@@ -36,6 +36,12 @@ fn number_in(word: &[u8], range: RangeInclusive<u16>) -> Option<u16> {
     u16::try_from(parse_i64(word)?).ok().filter(|number| range.contains(number))
 }
 
+#[derive(Clone, Copy, Debug)]
+struct SlotKeyCount {
+    slot: u16,
+    keys: i64,
+}
+
 impl SlotStatsQuery {
     fn parse(words: &[&[u8]]) -> Result<SlotStatsQuery, ReplyError> {
         match words {
@@ -80,15 +86,15 @@ impl SlotStatsQuery {
     }
 
     /// Writes pairs of slot and number of keys. Slots with equally many keys are in ascending order.
-    fn write(&self, mut counts: Vec<(u16, i64)>, reply: &mut ReplyWriter<'_>) {
+    fn write(&self, mut counts: Vec<SlotKeyCount>, reply: &mut ReplyWriter<'_>) {
         match self.order {
-            SlotOrder::Slot => counts.sort_unstable(),
-            SlotOrder::Ascending => counts.sort_unstable_by_key(|(slot, keys)| (*keys, *slot)),
-            SlotOrder::Descending => counts.sort_unstable_by_key(|(slot, keys)| (Reverse(*keys), *slot)),
+            SlotOrder::Slot => counts.sort_unstable_by_key(|count| count.slot),
+            SlotOrder::Ascending => counts.sort_unstable_by_key(|count| (count.keys, count.slot)),
+            SlotOrder::Descending => counts.sort_unstable_by_key(|count| (Reverse(count.keys), count.slot)),
         }
         counts.truncate(self.limit);
         reply.array(counts.len());
-        for (slot, keys) in counts {
+        for SlotKeyCount { slot, keys } in counts {
             reply.array(2);
             reply.integer(slot.into());
             reply.map(1);
@@ -129,7 +135,7 @@ async fn count(
     head: wire::Head,
     range: RangeInclusive<u16>,
     only: Option<Vec<ShardId>>,
-) -> Result<Vec<(u16, i64)>, ReplyError> {
+) -> Result<Vec<SlotKeyCount>, ReplyError> {
     let (table, database) = (db.process.router.table(), db.id);
     let mut by_link: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
     for slot in range.filter_map(Slot::new) {
@@ -151,7 +157,7 @@ async fn count(
             let mut replies = replies.iter();
             for slot in batch {
                 let reply = replies.next().ok_or(ReplyError::INTERNAL_MALFORMED)?;
-                counts.push((*slot, integer(reply)?));
+                counts.push(SlotKeyCount { slot: *slot, keys: integer(reply)? });
             }
         }
     }
@@ -184,7 +190,8 @@ mod tests {
         ] {
             let mut bytes = Vec::new();
             let query = parse(call).expect(call);
-            query.write(vec![(3, 5), (1, 5), (2, 0)], &mut ReplyWriter::new(&mut bytes, Protocol::Resp3));
+            let counts = [(3, 5), (1, 5), (2, 0)].map(|(slot, keys)| SlotKeyCount { slot, keys });
+            query.write(counts.to_vec(), &mut ReplyWriter::new(&mut bytes, Protocol::Resp3));
             let entries = expected
                 .iter()
                 .map(|(slot, keys)| format!("*2\r\n:{slot}\r\n%1\r\n$9\r\nkey-count\r\n:{keys}\r\n"));

@@ -180,6 +180,12 @@ pub(super) struct PartRoute {
     pub(super) logged: bool,
 }
 
+/// The commands of a batch that go over one link together.
+pub(super) struct EncodedPart {
+    pub(super) route: PartRoute,
+    pub(super) commands: Bytes,
+}
+
 /// Replies to a part, or one error for all its commands.
 pub(super) type PartResult = Result<Bytes, ReplyError>;
 
@@ -244,12 +250,13 @@ impl Batch {
         in_flight: Arc<InFlight>,
         slots: Vec<PendingReply>,
         here: Vec<u8>,
-        parts: Vec<(PartRoute, Bytes)>,
+        parts: Vec<EncodedPart>,
         results: Vec<Option<PartResult>>,
         table: &Arc<Table>,
     ) -> Arc<Batch> {
         let BatchOwner { output, db, client, flight, seen } = owner;
-        let (parts, texts): (_, Vec<Bytes>) = parts.into_iter().unzip();
+        let (parts, texts): (_, Vec<Bytes>) =
+            parts.into_iter().map(|part| (part.route, part.commands)).unzip();
         let bytes: usize = texts.iter().map(Bytes::len).sum();
         let running = (bytes >= UNCOUNTED_BYTES && !db.is_first()).then(|| {
             let mut lease = db.stats.pools.running.lease();

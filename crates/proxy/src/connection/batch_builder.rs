@@ -20,8 +20,8 @@ use smallvec::SmallVec;
 use super::{
     assembly::{assemble, note_slow},
     batch::{
-        Batch, BatchOwner, ExecReply, InFlight, MergedReply, PartResult, PartRoute, PendingReply,
-        ReplySource, capitals,
+        Batch, BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartRoute,
+        PendingReply, ReplySource, capitals,
     },
     follower_read::FollowerReplies,
     output::Output,
@@ -436,7 +436,8 @@ impl BatchBuilder {
             }
         }
         let mut parts: Vec<(OpenPartHead, Bytes)> = parts.into_iter().map(OpenPart::close).collect();
-        let of = parts.iter().map(|(head, text)| (head.of, text.clone())).collect();
+        let of =
+            parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() }).collect();
         let client = Arc::clone(session.client());
         let seen = session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table)));
         let owner = BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, flight, seen };
