@@ -12,11 +12,12 @@ use meridian_topology::{ReadLevel, ShardId};
 use crate::{
     DatabaseState,
     auth::users::{Account, Accounts, Login, LoginProof, Users},
-    clients::{Client, ClientFlags, ClientRegistry, Registration},
+    clients::{Client, ClientFlags, ClientRegistry, QueuedSize, Registration},
+    cluster::departure::MaintenanceSubscription,
     commands::SyncOptions,
     follower_read::level::SessionReads,
     idempotency::IdempotencyKey,
-    listener::Listener,
+    listener::{Listener, ListenerKind},
     pubsub::ClientSubscriptions,
     stats::{held_keys::HeldKeysGuard, monitor::MonitorGuard},
     tracking::{self, InFlightGuard, TrackedClient},
@@ -68,6 +69,7 @@ pub(crate) struct Session {
     wish: SyncOptions,
     /// The listener that accepted the connection.
     listener: Arc<Listener>,
+    maintenance: MaintenanceSubscription,
 }
 
 /// A pending switch of a connection to another database.
@@ -116,6 +118,7 @@ impl Session {
             reads: SessionReads::default(),
             wish: SyncOptions::default(),
             listener: Arc::default(),
+            maintenance: MaintenanceSubscription::Off,
         }
     }
 
@@ -127,6 +130,18 @@ impl Session {
     /// The listener that accepted the connection.
     pub(crate) fn listener(&self) -> &Arc<Listener> {
         &self.listener
+    }
+
+    /// The subscription made with `CLIENT MAINT_NOTIFICATIONS`.
+    pub(crate) fn maintenance(&self) -> MaintenanceSubscription {
+        self.maintenance
+    }
+
+    pub(crate) fn set_maintenance(&mut self, subscription: MaintenanceSubscription) {
+        self.maintenance = subscription;
+        let is_on = subscription != MaintenanceSubscription::Off;
+        self.client()
+            .set(ClientFlags::MAINT_NOTIFICATIONS, is_on && self.listener.kind == ListenerKind::Cluster);
     }
 
     /// Sets the idempotency key of the next command.
@@ -243,6 +258,10 @@ impl Session {
     pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client().set_protocol(protocol);
+        // A RESP2 client would take a push for a reply.
+        if protocol == Protocol::Resp2 {
+            self.set_maintenance(MaintenanceSubscription::Off);
+        }
     }
 
     /// The logical database chosen with `SELECT`.
@@ -347,7 +366,7 @@ impl Session {
             // A pending idempotency key applies to the whole transaction.
             self.transaction = Some(Box::new(Transaction::under(self.key.take())));
             self.client().set(ClientFlags::MULTI, true);
-            self.client().set_queued(Some((0, 0)));
+            self.client().set_queued(Some(QueuedSize::default()));
         }
         begins
     }
@@ -359,7 +378,10 @@ impl Session {
 
     /// Publishes the size of the transaction's queue for `CLIENT LIST`.
     pub(crate) fn show_transaction(&self) {
-        let size = self.transaction.as_ref().map(|transaction| (transaction.len(), transaction.bytes()));
+        let size = self
+            .transaction
+            .as_ref()
+            .map(|transaction| QueuedSize { commands: transaction.len(), bytes: transaction.bytes() });
         self.client().set_queued(size);
     }
 
