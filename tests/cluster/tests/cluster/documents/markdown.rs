@@ -1,35 +1,66 @@
-//! The blocks of a Markdown file that a reader types or saves.
+//! Parses a page into the steps that it asks its reader to take.
+//!
+//! A `console` block is typed, and a `toml` or `js` block is saved. Comments of the form `<!-- test: … -->` are directives:
+//!
+//! | directive | meaning |
+//! |---|---|
+//! | `skip: REASON` | the next block is not tested |
+//! | `cluster`, `dev` | the following blocks need this [`Fixture`] |
+//! | `destroy ADDRESS…` | these machines are lost permanently |
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, Result, bail};
 
-/// What a file wants to be done, in its order.
+/// One action of a page's reader.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Save a file. Its first line is a comment that begins with its name.
+    /// Save a file on every machine. Its first line is a comment that begins with its name.
     Save { name: String, text: String },
     /// Type a command.
     Type(Typed),
-    /// From `<!-- test: cluster -->`: go on with a new cluster of three machines.
-    Cluster,
-    /// From `<!-- test: destroy MACHINE… -->`: machines are gone for good.
+    /// Make sure that a cluster is running.
+    Require(Fixture),
+    /// Kill these machines and delete their data.
     Destroy(Vec<String>),
 }
 
-/// A command, and what a reader sees then.
+/// A running cluster that a page assumes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fixture {
+    /// The three machines of the manual's first cluster.
+    Cluster,
+    /// `meridian dev` on the first machine, with its variables in `.env`.
+    Dev,
+}
+
+/// A command and its expected output.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Typed {
-    /// Where it stands, from 1.
+    /// The line number in the page, from 1.
     pub(super) line: usize,
     pub(super) command: String,
-    /// What it prints. Nothing here: it may print anything.
+    /// The expected standard output. If empty, any output is accepted.
     pub(super) output: Vec<String>,
 }
 
-/// Begins a comment that is meant for the test. `skip: REASON` leaves the next block out.
 const DIRECTIVE: &str = "<!-- test: ";
 
-/// Reads the blocks called `console`, `toml` and `js`.
-pub(super) fn steps(text: &str) -> Result<Vec<Step>> {
+/// The root of the repository.
+pub(super) fn checkout() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// The steps of a page, whose path is relative to the checkout.
+pub(super) fn read_page(page: &str) -> Result<Vec<Step>> {
+    let text = fs::read_to_string(checkout().join(page)).with_context(|| format!("cannot read {page}"))?;
+    steps(&text).with_context(|| page.to_owned())
+}
+
+fn steps(text: &str) -> Result<Vec<Step>> {
     let (mut steps, mut is_skipped) = (Vec::new(), false);
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {
@@ -38,11 +69,12 @@ pub(super) fn steps(text: &str) -> Result<Vec<Step>> {
             let directive = directive.strip_suffix(" -->").with_context(place)?;
             match directive.split_once(' ').unwrap_or((directive, "")) {
                 ("skip:", reason) if !reason.is_empty() => is_skipped = true,
-                ("cluster", "") => steps.push(Step::Cluster),
+                ("cluster", "") => steps.push(Step::Require(Fixture::Cluster)),
+                ("dev", "") => steps.push(Step::Require(Fixture::Dev)),
                 ("destroy", machines) => {
                     steps.push(Step::Destroy(machines.split(' ').map(str::to_owned).collect()));
                 }
-                _ => bail!("{}: not known", place()),
+                _ => bail!("{}: unknown directive", place()),
             }
             continue;
         }
@@ -62,11 +94,11 @@ pub(super) fn steps(text: &str) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-/// A file of a language with these comments, whose name ends like this.
+/// Parses a file block, given the comment prefix and the file extension of its language.
 fn saved(block: &[(&str, usize)], comment: &str, ending: &str) -> Result<Step> {
     let first = block.first().and_then(|(line, _)| line.strip_prefix(comment)).unwrap_or_default();
     let name = first.split([' ', ',', ':']).next().filter(|name| name.ends_with(ending));
-    let name = name.context("the first line is no comment that begins with the name of the file")?;
+    let name = name.context("the first line must be a comment that begins with the file's name")?;
     let text = block.iter().map(|(line, _)| format!("{line}\n")).collect();
     Ok(Step::Save { name: name.to_owned(), text })
 }
@@ -78,7 +110,8 @@ fn typed(block: &[(&str, usize)]) -> Result<Vec<Typed>> {
             commands.push(Typed { line: *number, command: command.to_owned(), ..Typed::default() });
             continue;
         }
-        let last = commands.last_mut().with_context(|| format!("line {number}: output of no command"))?;
+        let last =
+            commands.last_mut().with_context(|| format!("line {number}: output before the first command"))?;
         last.output.push((*line).to_owned());
     }
     Ok(commands)
@@ -111,7 +144,7 @@ mod tests {
     fn blocks_become_steps() -> Result<()> {
         let text = "Text.\n```console\n$ one  # here\nout…\n\n$ two\n```\n<!-- test: skip: it takes long -->\n\
                     ```console\n$ three\n```\n```toml\n# a.toml, for all\nb = 1\n```\n```js\n// b.mjs\n```\n<!-- test: destroy x y -->\n\
-                    ```text\n$ four\n```\n";
+                    ```text\n$ four\n```\n<!-- test: dev -->\n";
         let steps = steps(text)?;
         let one = Typed {
             line: 3,
@@ -122,7 +155,10 @@ mod tests {
         let file = Step::Save { name: "a.toml".to_owned(), text: "# a.toml, for all\nb = 1\n".to_owned() };
         let program = Step::Save { name: "b.mjs".to_owned(), text: "// b.mjs\n".to_owned() };
         let destroy = Step::Destroy(vec!["x".to_owned(), "y".to_owned()]);
-        assert_eq!(steps, [Step::Type(one), Step::Type(two), file, program, destroy]);
+        assert_eq!(
+            steps,
+            [Step::Type(one), Step::Type(two), file, program, destroy, Step::Require(Fixture::Dev)]
+        );
         Ok(())
     }
 
