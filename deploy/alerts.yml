@@ -1,4 +1,4 @@
-# Alerts for Prometheus. The section "Alerts" of README.md says what to do about each.
+# Alerts for Prometheus. docs/operate/alerts.md describes the response to each.
 # Each cluster is one job, whose name begins with "meridian". tests/cluster/alerts.yml tests the rules.
 groups:
   - name: meridian

@@ -1,8 +1,8 @@
 //! What clients speak to that know HTTP and no RESP: the REST protocol of Upstash Redis and Vercel KV.
 //!
 //! A request is read ([`request`]), its commands are executed by the proxy as those of any other client
-//! ([`meridian_proxy::Caller`]), and their replies are written as JSON ([`json`]). README.md beside this crate is the
-//! manual.
+//! ([`meridian_proxy::Caller`]), and their replies are written as JSON ([`json`]). The protocol is described in
+//! `docs/reference/http-api.md`.
 
 mod answer;
 pub mod credentials;

@@ -1,4 +1,4 @@
-//! All metrics, each declared once. `/metrics` and METRICS.md are made of this table.
+//! All metrics, each declared once. `/metrics` and `docs/reference/metrics.md` are made of this table.
 
 use std::{
     collections::BTreeMap,

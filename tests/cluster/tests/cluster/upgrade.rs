@@ -1,4 +1,4 @@
-//! From an earlier release to this version, as `deploy/README.md` says: one node after the other, while clients write.
+//! From an earlier release to this version, as `docs/operate/upgrade.md` says: one node after the other, while clients write.
 
 use std::{path::Path, process::Command};
 

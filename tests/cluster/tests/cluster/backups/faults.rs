@@ -81,7 +81,8 @@ fn faults_of_s3_are_retried_or_named() -> Result<()> {
 
 #[test]
 fn the_cron_job_of_the_manual_runs_with_nothing_but_its_own_variables() -> Result<()> {
-    let manual = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/README.md"))?;
+    let manual =
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operate/backup.md"))?;
     let (_, file) = manual.split_once("# /etc/cron.d/meridian\n").context("the cron file")?;
     let lines: Vec<&str> = file.lines().take_while(|line| *line != "```").collect();
     let (job, variables) = lines.split_last().context("a job")?;
