@@ -37,7 +37,7 @@ pub struct Settings {
     pub hll_sparse_max_bytes: i64,
     /// Minutes after which the count of a key's uses is one lower; 0 is never.
     pub lfu_decay_time: i64,
-    /// How much rarer it gets that a use counts, the more have counted.
+    /// Higher values make the logarithmic LFU counter of a key grow more slowly.
     pub lfu_log_factor: i64,
     /// Nodes at either end of a list that Redis would not compress; no effect here.
     pub list_compress_depth: i64,
@@ -217,7 +217,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "lfu-log-factor",
         old_name: None,
-        summary: "How much rarer it gets that a use counts, the more have counted.",
+        summary: "Higher values make the logarithmic LFU counter of a key grow more slowly.",
         kind: POSITIVE_INT,
         field: |settings| &mut settings.lfu_log_factor,
     },

@@ -60,7 +60,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "There is no dump file. Snapshots follow the length of the log, not a timetable, and always have a checksum.",
+        why: "Persistence uses Raft snapshots, which follow the log's size and always have a checksum, not `dump.rdb`.",
         settings: &[
             stored("save", "", ValueShape::SavePoints),
             constant("dbfilename", "dump.rdb"),

@@ -190,7 +190,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "requirepass",
-        summary: "The password of the user `default`, in the whole cluster.",
+        summary: "The password of the user `default`. Unlike the others, it is set permanently for the whole cluster.",
         kind: SettingKind::Text { field: |settings| &mut settings.password },
     },
     Setting {
