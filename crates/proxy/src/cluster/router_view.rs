@@ -256,7 +256,7 @@ impl ClusterView for RouterView {
             memory.overhead = (memory.used as f64 * part) as u64;
             scripts.cached += loaded;
             KeyspaceContents {
-                db_index: sums.into_values().collect(),
+                keyspaces: sums.into_values().collect(),
                 counted,
                 memory,
                 scripts,

@@ -28,7 +28,7 @@ pub struct KeyspaceStats {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceContents {
     /// The non-empty database indexes, in ascending order.
-    pub db_index: Vec<KeyspaceStats>,
+    pub keyspaces: Vec<KeyspaceStats>,
     pub counted: LeaderCounters,
     pub memory: MemoryUse,
     pub scripts: ScriptStats,

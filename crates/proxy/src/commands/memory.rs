@@ -49,9 +49,9 @@ pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> Ha
     let (db, protocol) = (Arc::clone(context.db), reply.protocol());
     let only = ClusterNodes::of_cluster(&db, context.session).map(|cluster_nodes| cluster_nodes.own_shards());
     HandlerOutcome::Async(Box::pin(async move {
-        let KeyspaceContents { db_index, memory, scripts, .. } = db.cluster.contents(only).await;
-        let sum = |of: fn(&KeyspaceStats) -> u64| db_index.iter().map(of).sum::<u64>();
-        let keys = sum(|db_index| db_index.keys);
+        let KeyspaceContents { keyspaces, memory, scripts, .. } = db.cluster.contents(only).await;
+        let sum = |of: fn(&KeyspaceStats) -> u64| keyspaces.iter().map(of).sum::<u64>();
+        let keys = sum(|keyspace| keyspace.keys);
         let (resident, allocated) = match db.is_first() {
             true => {
                 let resident = ProcessStats::read().resident;
@@ -73,10 +73,10 @@ pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> Ha
         out.number("aof.buffer", 0);
         out.number("lua.caches", scripts.script_bytes);
         out.number("functions.caches", scripts.library_bytes);
-        for db_index in &db_index {
-            out.database(db_index);
+        for keyspace in &keyspaces {
+            out.database(keyspace);
         }
-        out.number("overhead.db.hashtable.lut", sum(|db_index| db_index.table_bytes));
+        out.number("overhead.db.hashtable.lut", sum(|keyspace| keyspace.table_bytes));
         // There is no incremental rehashing, so no table ever exists twice.
         out.number("overhead.db.hashtable.rehashing", 0);
         out.number("overhead.total", memory.overhead);

@@ -368,7 +368,7 @@ impl ClusterView for View {
             script_calls: [("GET".to_owned(), [7, 1])].into(),
         };
         Box::pin(
-            async move { KeyspaceContents { db_index: vec![stats], counted, ..KeyspaceContents::default() } },
+            async move { KeyspaceContents { keyspaces: vec![stats], counted, ..KeyspaceContents::default() } },
         )
     }
 

@@ -447,7 +447,7 @@ fn cluster(report: &InfoReport, out: &mut String) {
 }
 
 fn keyspace(report: &InfoReport, out: &mut String) {
-    for one in &report.contents.db_index {
+    for one in &report.contents.keyspaces {
         // Writing to a String cannot fail.
         let _ = write!(
             out,
