@@ -1,4 +1,4 @@
-//! Changes and lists databases.
+//! Creates, alters and lists databases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,13 +7,14 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::random;
-use meridian_topology::{ClusterMap, DatabaseChange, Format, ListedDatabase, ShardId};
+use meridian_topology::{ClusterMap, Database, DatabaseChange, Format, ListedDatabase, ShardId, UserChange};
 use tokio::sync::watch;
 
 use crate::{
     AdminStub, Client, Error, NodeClient,
     client::{Discovery, RPC_TIMEOUT, current, locate},
     node_client::change_policy,
+    spec::{DatabasePatch, DatabaseSpec},
 };
 
 /// How long a client with seeds waits for all processes to confirm a change.
@@ -22,7 +23,61 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why a change of format 5 is refused before.
 const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists and tokens of administrators need all nodes to run this version: `meridian status` names the others";
 
+/// The result of [`Client::alter_database`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AlterOutcome {
+    /// The database had these settings already, so nothing was sent.
+    Unchanged,
+    /// The change is committed.
+    Changed {
+        /// The processes that have not confirmed it.
+        unconfirmed: Vec<String>,
+    },
+}
+
 impl Client {
+    /// Creates a database with the settings of the patch and its first users. Returns as [`Client::change_database`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a wrong name or setting, [`Error::Exists`], or as [`Client::change_database`].
+    pub async fn create_database(
+        &self,
+        name: &str,
+        patch: &DatabasePatch,
+        users: Vec<UserChange>,
+    ) -> Result<Vec<String>, Error> {
+        let spec = DatabaseSpec::default().apply(patch)?;
+        Database::check_name(name).map_err(Error::invalid)?;
+        self.change_database(spec.creation(name, users)).await
+    }
+
+    /// Applies a patch to a database, and sends only the differences. After a concurrent change, the patch is applied
+    /// again on top of it.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a wrong setting, [`Error::NotFound`], or as [`Client::change_database`].
+    pub async fn alter_database(&self, name: &str, patch: &DatabasePatch) -> Result<AlterOutcome, Error> {
+        for _ in 0..DatabaseChange::ATTEMPTS {
+            let ListedDatabase { id, database, .. } = self.database(name).await?;
+            let Some(change) = patch.alteration(id, &database)? else { return Ok(AlterOutcome::Unchanged) };
+            match self.change_database(change).await {
+                Err(Error::Conflict) => {}
+                changed => return changed.map(|unconfirmed| AlterOutcome::Changed { unconfirmed }),
+            }
+        }
+        Err(Error::Conflict)
+    }
+
+    /// One database, with its usage.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], or the meta leader is unavailable.
+    pub async fn database(&self, name: &str) -> Result<ListedDatabase, Error> {
+        let listed = self.list_databases(Some(name)).await?;
+        let found = listed.into_iter().find(|listed| listed.database.name == name);
+        found.ok_or_else(|| Error::NotFound(format!("there is no database \"{name}\"")))
+    }
+
     /// Makes a change, and waits until every reachable process knows of it. Returns the names of the other processes.
     ///
     /// An attempt with an unknown outcome is retried only where the cluster's format honours request ids.

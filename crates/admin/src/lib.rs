@@ -1,21 +1,30 @@
 //! Administration of a cluster, for the command line, the HTTP API and the proxy.
 //!
 //! [`Client`] talks to a cluster, [`NodeClient`] to one process. Both reach the meta leader through [`leader::call`], and
-//! report failures as [`Error`]. The crate does not depend on `meta`, so a proxy builds without `raft`.
+//! report failures as [`Error`]. The crate does not depend on `meta`, so a proxy builds without `raft`. Functions that
+//! need the planner take it as a [`Reviewer`].
 
 mod client;
+pub mod consistency;
+pub mod convergence;
+pub mod credentials;
 mod databases;
 mod error;
 mod error_kind;
+mod json_fields;
 pub mod leader;
 mod node_client;
 mod propagation;
+pub mod recovery;
+pub mod spec;
+pub mod status;
 mod survey;
 mod users;
 
 pub use client::Client;
+pub use databases::AlterOutcome;
 pub use error::Error;
 pub use error_kind::ErrorKind;
 pub use node_client::{AdminStub, NodeClient};
-pub use survey::{NodeLiveness, Survey};
+pub use survey::{NodeLiveness, Reviewer, Survey};
 pub use users::UsersChanged;

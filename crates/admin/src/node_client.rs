@@ -58,6 +58,14 @@ impl NodeClient {
         Ok(NodeClient { address: address.to_owned(), pool: pool.clone(), stub: stub(channel) })
     }
 
+    /// A client of another process, with the same credentials.
+    ///
+    /// # Errors
+    /// As [`NodeClient::new`].
+    pub fn to(&self, address: &str) -> Result<NodeClient, Error> {
+        NodeClient::new(address, &self.pool)
+    }
+
     /// The `host:port` of the process.
     pub fn address(&self) -> &str {
         &self.address

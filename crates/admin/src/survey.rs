@@ -7,6 +7,10 @@ use meridian_topology::{ClusterMap, NodeId};
 
 use crate::Error;
 
+/// Reviews a map, assuming that the given nodes work and all others are silent. It stands in for the meta leader's
+/// review where there is none. The caller supplies it, because the planner is part of `meta`.
+pub type Reviewer = fn(&ClusterMap, &BTreeSet<NodeId>) -> Review;
+
 /// The meta leader's map, and its view of the nodes.
 #[derive(Clone, Debug)]
 pub struct Survey {

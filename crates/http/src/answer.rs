@@ -15,7 +15,7 @@ use http::{
 use http_body_util::{BodyExt, Either, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::{Body as _, Frame};
 use meridian_command::ReplyError;
-use meridian_proxy::{Allowance, Lease};
+use meridian_proxy::{BufferLease, QuotaAllowance, Rejection};
 use meridian_rt::clock::wall_ms;
 
 use crate::{
@@ -92,7 +92,7 @@ fn whole(bytes: Vec<u8>) -> Body {
 
 /// `{"error":…}` with the status that fits the error.
 pub(crate) fn error(line: &[u8]) -> Response<Body> {
-    patient(error_as(status(line), line), line)
+    with_retry_after(error_as(status(line), line), line)
 }
 
 /// `{"error":…}` with a status.
@@ -118,7 +118,10 @@ pub(crate) fn stalled() -> Response<Body> {
 }
 
 /// Tells the client of a database with a limit of commands how much of it is left.
-pub(crate) fn allowing(headers: &mut HeaderMap, Allowance { limit, remaining, reset_seconds }: Allowance) {
+pub(crate) fn allowing(
+    headers: &mut HeaderMap,
+    QuotaAllowance { limit, remaining, reset_seconds }: QuotaAllowance,
+) {
     const EXPOSED: &str =
         "upstash-sync-token, x-ratelimit-limit, x-ratelimit-remaining, x-ratelimit-reset, retry-after";
     headers.insert("x-ratelimit-limit", limit.into());
@@ -128,7 +131,7 @@ pub(crate) fn allowing(headers: &mut HeaderMap, Allowance { limit, remaining, re
 }
 
 /// Hands a long body over in pieces, so that the connection knows whether its client takes them. `lease` ends with it.
-pub(crate) fn watched(mut response: Response<Body>, peer: &Arc<Peer>, lease: Lease) -> Response<Body> {
+pub(crate) fn watched(mut response: Response<Body>, peer: &Arc<Peer>, lease: BufferLease) -> Response<Body> {
     match response.body().size_hint().exact() {
         Some(length) if length <= PIECE as u64 => return response,
         Some(length) => drop(response.headers_mut().insert(CONTENT_LENGTH, length.into())),
@@ -153,25 +156,21 @@ pub(crate) fn watched(mut response: Response<Body>, peer: &Arc<Peer>, lease: Lea
 }
 
 /// After how many seconds it is worth trying again, where a limit is used up.
-pub(crate) fn patience(line: &[u8]) -> Option<u64> {
-    const DAY: u64 = 24 * 60 * 60;
-    /// Memory comes free when keys expire or are deleted, which nobody can foresee.
-    const MEMORY: u64 = 10;
-    if line.starts_with(b"ERR max daily request limit") {
-        return Some(DAY - wall_ms() / 1000 % DAY);
+pub(crate) fn retry_after_seconds(line: &[u8]) -> Option<u64> {
+    const DAY_SECONDS: u64 = 24 * 60 * 60;
+    /// A guess: memory is freed only when keys expire or are deleted.
+    const OUT_OF_MEMORY_SECONDS: u64 = 10;
+    match Rejection::of(line)? {
+        Rejection::DailyLimit => Some(DAY_SECONDS - wall_ms() / 1000 % DAY_SECONDS),
+        Rejection::OutOfMemory => Some(OUT_OF_MEMORY_SECONDS),
+        Rejection::RateLimit | Rejection::ConnectionLimit | Rejection::BufferLimit => Some(1),
+        Rejection::Address => None,
     }
-    if line.starts_with(b"OOM ") {
-        return Some(MEMORY);
-    }
-    let is_soon = line.starts_with(b"ERR max requests per second")
-        || line.starts_with(b"ERR max concurrent connections")
-        || line.starts_with(b"ERR max client buffers");
-    is_soon.then_some(1)
 }
 
 /// Says when to try again, where that is known.
-pub(crate) fn patient(mut response: Response<Body>, line: &[u8]) -> Response<Body> {
-    if let Some(seconds) = patience(line) {
+pub(crate) fn with_retry_after(mut response: Response<Body>, line: &[u8]) -> Response<Body> {
+    if let Some(seconds) = retry_after_seconds(line) {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
     response
@@ -182,10 +181,10 @@ pub(crate) fn patient(mut response: Response<Body>, line: &[u8]) -> Response<Bod
 pub(crate) fn status(line: &[u8]) -> StatusCode {
     match line.split(|byte| *byte == b' ').next() {
         Some(b"CLUSTERDOWN" | b"TRYAGAIN") => StatusCode::SERVICE_UNAVAILABLE,
-        Some(b"NOPERM") if line.ends_with(b"allow-list of the database") => StatusCode::FORBIDDEN,
+        _ if Rejection::of(line) == Some(Rejection::Address) => StatusCode::FORBIDDEN,
         Some(b"IDEMPOTENCY") => StatusCode::UNPROCESSABLE_ENTITY,
         Some(b"TIMEOUT") => StatusCode::GATEWAY_TIMEOUT,
-        _ if patience(line).is_some() => StatusCode::TOO_MANY_REQUESTS,
+        _ if retry_after_seconds(line).is_some() => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::BAD_REQUEST,
     }
 }

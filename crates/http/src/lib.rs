@@ -5,7 +5,6 @@
 //! manual.
 
 mod answer;
-pub mod credentials;
 mod encoding;
 mod events;
 pub mod fuzzing;
@@ -20,7 +19,14 @@ mod request;
 mod server;
 mod service;
 
-pub use credentials::{described, draw_password, shown_time, shown_tokens};
-pub use manage::{checked_eviction, made_like, shown};
 pub use operators::{Operated, serve_operators};
 pub use server::Server;
+
+// COMPAT
+pub use meridian_admin::spec::creation_from_description as made_like;
+
+// COMPAT
+/// See [`meridian_admin::spec::DatabaseDescription::json`].
+pub fn shown(listed: &meridian_topology::ListedDatabase) -> serde_json::Value {
+    meridian_admin::spec::DatabaseDescription::json(listed)
+}

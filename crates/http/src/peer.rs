@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_proxy::{Caller, Shared};
+use meridian_proxy::{Caller, DatabaseState};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +22,7 @@ pub(crate) const STALLED: Duration = Duration::from_secs(60);
 /// One connection of a client. Its requests use the same [`Caller`] one after the other; with HTTP/2 there may be several
 /// at a time.
 pub(crate) struct Peer {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) db: Arc<DatabaseState>,
     pub(crate) address: SocketAddr,
     pub(crate) local: SocketAddr,
     /// Those that serve no request.
@@ -75,14 +75,14 @@ impl Requests {
 
 impl Peer {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        db: Arc<DatabaseState>,
         address: SocketAddr,
         local: SocketAddr,
         leaves: CancellationToken,
     ) -> Arc<Peer> {
         let requests = Requests { any: false, in_flight: 0, quiet_since: Instant::now() };
         Arc::new(Peer {
-            shared,
+            db,
             address,
             local,
             idle: Mutex::default(),

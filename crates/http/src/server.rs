@@ -15,7 +15,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use meridian_command::ReplyError;
-use meridian_proxy::{Shared, accept_any, prepare};
+use meridian_proxy::{DatabaseState, accept_any, prepare};
 use meridian_rt::{
     clock::Instant,
     net::{
@@ -45,20 +45,20 @@ const USE_TLS: &[u8] = b"ERR this port speaks TLS only: use https://";
 /// Listeners for HTTP clients.
 pub struct Server {
     listeners: Vec<Listener>,
-    shared: Arc<Shared>,
+    db: Arc<DatabaseState>,
 }
 
 impl Server {
     /// Serves the clients of these listeners, who belong to the proxy that `shared` is of.
-    pub fn new(listeners: Vec<Listener>, shared: Arc<Shared>) -> Server {
-        Server { listeners, shared }
+    pub fn new(listeners: Vec<Listener>, db: Arc<DatabaseState>) -> Server {
+        Server { listeners, db }
     }
 
     /// Serves until `drain` is cancelled. Then nobody new is accepted, requests under way are answered, and who is not done
     /// after `shutdown-timeout` is cut off.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
-            let Server { listeners, shared } = self;
+            let Server { listeners, db } = self;
             let connections = TaskTracker::new();
             let mut peers: Vec<Weak<Peer>> = Vec::new();
             let mut tick = interval(TICK);
@@ -76,10 +76,10 @@ impl Server {
                         peers.retain(|peer| peer.upgrade().inspect(|peer| peer.tidy(now)).is_some());
                     }
                     accepted = accept_any(&listeners) => match accepted {
-                        Ok((accepted, _)) if shared.exceeds_maxclients(connections.len()) => {
+                        Ok((accepted, _)) if db.exceeds_maxclients(connections.len()) => {
                             tokio::spawn(refuse(accepted));
                         }
-                        Ok((accepted, address)) => match enter(&accepted, address, &shared, &drain) {
+                        Ok((accepted, address)) => match enter(&accepted, address, &db, &drain) {
                             Ok(peer) => {
                                 peers.push(Arc::downgrade(&peer));
                                 let is_cut = peer.is_cut.clone();
@@ -98,7 +98,7 @@ impl Server {
             }
             drop(listeners);
             connections.close();
-            let patience = Duration::from_secs(shared.settings().shutdown_timeout_seconds);
+            let patience = Duration::from_secs(db.process().settings().shutdown_timeout_seconds);
             if timeout(patience, connections.wait()).await.is_err() {
                 tracing::info!(connections = connections.len(), "HTTP clients are cut off: not done in time");
             }
@@ -111,12 +111,12 @@ impl Server {
 fn enter(
     accepted: &Accepted,
     address: SocketAddr,
-    shared: &Arc<Shared>,
+    db: &Arc<DatabaseState>,
     drain: &CancellationToken,
 ) -> io::Result<Arc<Peer>> {
     let socket = accepted.socket();
-    prepare(socket, shared.settings().tcp_keepalive_seconds)?;
-    Ok(Peer::new(Arc::clone(shared), address, socket.local_addr()?, drain.child_token()))
+    prepare(socket, db.process().settings().tcp_keepalive_seconds)?;
+    Ok(Peer::new(Arc::clone(db), address, socket.local_addr()?, drain.child_token()))
 }
 
 /// The answer to whatever is asked on a connection that is not served.

@@ -15,7 +15,7 @@ use http::{
 use http_body_util::{BodyExt, Either};
 use hyper::body::Incoming;
 use meridian_command::ReplyError;
-use meridian_proxy::{Caller, Calls, Lease, Login, Settings, Unanswered};
+use meridian_proxy::{BufferLease, CallError, Caller, Calls, LoginOutcome, Settings};
 use meridian_rt::blocking;
 use meridian_topology::ReadLevel;
 use tokio::time::timeout;
@@ -85,7 +85,7 @@ impl Peer {
         let in_flight = self.begin();
         self.streams_events.store(false, Ordering::Relaxed);
         if let Some(question) = Question::of(request.method(), request.uri().path()) {
-            return Ok(question.answer(self.shared.ready()).await.map(Either::Left));
+            return Ok(question.answer(self.db.process().ready()).await.map(Either::Left));
         }
         if manage::is_for(request.uri().path()) && request.method() != Method::OPTIONS {
             return Ok(manage::answer(&self, request).await);
@@ -162,7 +162,7 @@ impl Peer {
         query: &str,
     ) -> Result<Box<Caller>, Box<Response<Body>>> {
         let wrong = || {
-            Box::new(match self.shared.lacks_passwords(self.address.ip(), self.local.ip()) {
+            Box::new(match self.db.lacks_passwords(self.address.ip(), self.local.ip()) {
                 // No token would do.
                 true => answer::error_as(StatusCode::FORBIDDEN, ReplyError::PROTECTED.line()),
                 false => answer::error_as(StatusCode::UNAUTHORIZED, WRONG_TOKEN),
@@ -182,17 +182,16 @@ impl Peer {
         loop {
             let idle = std::iter::from_fn(|| self.idle.lock().pop()).find(|caller| caller.is_open());
             let is_new = idle.is_none();
-            let mut caller =
-                match idle {
-                    Some(caller) => caller,
-                    None => Caller::new(&self.shared, self.address, self.local).map(Box::new).map_err(
-                        |error| Box::new(answer::error_as(StatusCode::SERVICE_UNAVAILABLE, error.line())),
-                    )?,
-                };
+            let mut caller = match idle {
+                Some(caller) => caller,
+                None => Caller::new(&self.db, self.address, self.local).map(Box::new).map_err(|error| {
+                    Box::new(answer::error_as(StatusCode::SERVICE_UNAVAILABLE, error.line()))
+                })?,
+            };
             match caller.authenticate(token).await {
-                Ok(Login::Succeeded) => return Ok(caller),
-                Ok(Login::Wrong) => return Err(wrong()),
-                Ok(Login::Refused(reason)) => return Err(refuse(reason.line())),
+                Ok(LoginOutcome::Succeeded) => return Ok(caller),
+                Ok(LoginOutcome::Wrong) => return Err(wrong()),
+                Ok(LoginOutcome::Refused(reason)) => return Err(refuse(reason.line())),
                 Err(_) if is_new => return Err(Box::new(not_executed())),
                 // It was closed with the user of the request before. That says nothing about this token.
                 Err(_) => {}
@@ -278,7 +277,7 @@ async fn read(
     mut body: Incoming,
     headers: &HeaderMap,
     limit: u64,
-    lease: &mut Lease,
+    lease: &mut BufferLease,
 ) -> Result<Bytes, Box<Response<Body>>> {
     let announced = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     let too_large = |length| {
@@ -323,10 +322,10 @@ fn not_executed() -> Response<Body> {
 }
 
 /// What a client is told that gets no replies.
-fn unanswered(reason: Unanswered) -> Response<Body> {
+fn unanswered(reason: CallError) -> Response<Body> {
     let status = match reason {
-        Unanswered::TooLarge { .. } => StatusCode::BAD_REQUEST,
-        Unanswered::Closed => StatusCode::GATEWAY_TIMEOUT,
+        CallError::TooLarge { .. } => StatusCode::BAD_REQUEST,
+        CallError::Closed => StatusCode::GATEWAY_TIMEOUT,
     };
     answer::error_as(status, reason.to_string().as_bytes())
 }
@@ -350,7 +349,7 @@ async fn one(caller: &mut Caller, commands: &mut Commands, format: Format) -> Re
         Format::Json(strings) => answer::results(status, Results::one(Bytes::from(replies), strings)),
     };
     match error {
-        Some(line) => answer::patient(response, &line),
+        Some(line) => answer::with_retry_after(response, &line),
         None => response,
     }
 }
@@ -369,7 +368,7 @@ async fn pipeline(caller: &mut Caller, mut commands: Commands, format: Format) -
             Format::Resp => answer::binary(status, replies.clone()),
             Format::Json(_) => answer::error_as(status, line),
         };
-        return answer::patient(response, line);
+        return answer::with_retry_after(response, line);
     }
     let count = commands.len();
     let Format::Json(strings) = format else {
@@ -384,7 +383,7 @@ fn used_up(replies: &[u8], count: usize) -> Option<&[u8]> {
     let (mut rest, mut longest) = (replies, None);
     for _ in 0..count {
         let (line, behind) = json::line(rest.strip_prefix(b"-")?)?;
-        longest = longest.max(Some((answer::patience(line)?, line)));
+        longest = longest.max(Some((answer::retry_after_seconds(line)?, line)));
         rest = behind;
     }
     longest.map(|(_, line)| line)

@@ -1,17 +1,17 @@
 //! `meridian admin token`: named tokens with which administrators use a cluster that has a secret.
 
-use std::time::Duration;
-
-use meridian_http::{described, draw_password, shown_time};
+use meridian_admin::credentials::{format_time, generate_password, token_details};
 use meridian_rt::net::sha256;
 use meridian_topology::{AdminRole, Administrator, AdministratorChange, DatabaseChange};
 use serde_json::json;
 use tabled::builder::Builder;
 
-use crate::{admin::Target, config::Span, failure::Failure, output, process};
-
-/// How long the cluster may take to answer.
-const ANSWER: Duration = Duration::from_secs(10);
+use crate::{
+    config::Span,
+    failure::Failure,
+    output, process,
+    target::{ClusterTarget, RPC_TIMEOUT, report_revocation},
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -39,7 +39,7 @@ enum Verb {
         #[arg(long, value_name = "DURATION")]
         expires: Option<Span>,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// List the tokens
     List {
@@ -47,14 +47,14 @@ enum Verb {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
     /// Revoke a token
     Revoke {
         /// Its name
         name: String,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
 }
 
@@ -62,26 +62,26 @@ pub(crate) fn run(Arguments { subject: Subject::Token(verb) }: &Arguments) -> Re
     process::run_client(async {
         match verb {
             Verb::Create { name, role, expires, target } => {
-                let token = described("", expires.map(|span| span.0)).map_err(Failure::usage)?;
-                let secret = draw_password();
+                let token = token_details("", expires.map(|span| span.0)).map_err(Failure::usage)?;
+                let secret = generate_password();
                 let made = Administrator { role: *role, hash: sha256(secret.as_bytes()), token };
                 let change = AdministratorChange::Create(name.clone(), made);
-                target.admin()?.change(DatabaseChange::Administrators(change)).await?;
+                target.change(DatabaseChange::Administrators(change)).await?;
                 output::print(&format!("{name}.{secret}\n"))
             }
             Verb::List { json, target } => list(target, *json).await,
             Verb::Revoke { name, target } => {
                 let change = AdministratorChange::Revoke(name.clone());
-                target.admin()?.revoke(DatabaseChange::Administrators(change)).await
+                report_revocation(&target.change(DatabaseChange::Administrators(change)).await?).await
             }
         }
     })
 }
 
-async fn list(target: &Target, json: bool) -> Result<(), Failure> {
-    let (map, _) = target.admin()?.nodes(ANSWER).await?;
+async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
+    let map = target.run(async |seed| Ok(seed.survey(RPC_TIMEOUT).await?.map)).await?;
     let tokens = map.administrators.tokens.iter().map(|(name, Administrator { role, token, .. })| {
-        (name.clone(), role.to_string(), token.created_ms.map(shown_time), token.expires_ms.map(shown_time))
+        (name.clone(), role.to_string(), token.created_ms.map(format_time), token.expires_ms.map(format_time))
     });
     if json {
         let shown = tokens.map(|(name, role, created, expires)| {

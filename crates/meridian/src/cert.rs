@@ -20,7 +20,11 @@ use rcgen::{
 };
 use x509_parser::{extensions::GeneralName, pem::Pem, time::ASN1Time};
 
-use crate::{admin::Target, failure::Failure, output, process};
+use crate::{
+    failure::Failure,
+    output, process,
+    target::{ClusterTarget, report_revocation},
+};
 
 const NEW_AUTHORITY: &str = "make a new authority with `meridian cert ca --dir DIR`";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -84,7 +88,7 @@ enum Verb {
         #[arg(long)]
         undo: bool,
         #[command(flatten)]
-        target: Target,
+        target: ClusterTarget,
     },
 }
 
@@ -137,7 +141,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
-async fn revoke(file: &Path, undo: bool, target: &Target) -> Result<(), Failure> {
+async fn revoke(file: &Path, undo: bool, target: &ClusterTarget) -> Result<(), Failure> {
     let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
     let text = without_byte_order_marks(&fs::read(file).map_err(|error| wrong(&error))?);
     let pem = Pem::iter_from_buffer(text.as_bytes()).next().and_then(Result::ok);
@@ -147,12 +151,12 @@ async fn revoke(file: &Path, undo: bool, target: &Target) -> Result<(), Failure>
     }
     let Certificate { name, key, .. } =
         Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"it cannot be read"))?;
-    let admin = target.admin()?;
     if undo {
-        admin.change(DatabaseChange::Administrators(AdministratorChange::AcceptKey(key))).await?;
+        target.change(DatabaseChange::Administrators(AdministratorChange::AcceptKey(key))).await?;
         return output::print("accepted again\n");
     }
-    admin.revoke(DatabaseChange::Administrators(AdministratorChange::RevokeKey { key, name })).await
+    let change = DatabaseChange::Administrators(AdministratorChange::RevokeKey { key, name });
+    report_revocation(&target.change(change).await?).await
 }
 
 /// A certificate of that name, from yesterday on: not all clocks are right.

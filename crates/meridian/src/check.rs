@@ -2,30 +2,15 @@
 
 mod report;
 
-use std::time::Duration;
-
-use meridian_proto::{
-    consistency::{CheckRequest, CheckResponse, consistency_client::ConsistencyClient},
-    convert::bytes_of_u128,
+use meridian_admin::{
+    consistency::{self, RepairEvent},
+    status::StatusPoll,
 };
-use meridian_rt::{clock::Instant, net::Dialer};
-use meridian_topology::{ClusterMap, NodeId, ShardId};
-use tonic::Code;
+use meridian_proto::{consistency::CheckRequest, convert::bytes_of_u128};
+use meridian_topology::{NodeId, ShardId};
 
-use crate::{
-    admin::Target,
-    failure::Failure,
-    output, process,
-    status::{View, ask_all},
-};
+use crate::{failure::Failure, output, process, target::ClusterTarget};
 use report::{Outcome, ShardReport};
-
-/// How long a shard may be without a leader before it counts as not compared.
-const FAILOVER: Duration = Duration::from_secs(5);
-/// Pause between two looks at the cluster.
-const PAUSE: Duration = Duration::from_millis(250);
-/// How long the meta group may take to replace one replica.
-const META_REBUILD: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -33,7 +18,7 @@ const META_REBUILD: Duration = Duration::from_secs(10);
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
     /// Only this shard: its number, or `meta`
     #[arg(long, value_name = "N", value_parser = parse_shard)]
     shard: Option<ShardId>,
@@ -75,9 +60,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 async fn check_all(arguments: &Arguments) -> Result<Vec<ShardReport>, Failure> {
-    let cluster =
-        Cluster { address: arguments.target.address.clone(), dialer: arguments.target.access.dialer()? };
-    let (map, _) = cluster.look().await?;
+    let seed = arguments.target.connect()?;
+    let map = StatusPoll::run(&seed, &[]).await?.map;
     if let Some(shard) = arguments.shard.filter(|shard| !map.shards.contains_key(shard)) {
         return Err(Failure::usage(format!("there is no shard {shard}")));
     }
@@ -93,12 +77,19 @@ async fn check_all(arguments: &Arguments) -> Result<Vec<ShardReport>, Failure> {
             keys: arguments.keys,
             repair_from: 0,
         };
-        let mut report = ShardReport::new(&map, shard, cluster.ask(request.clone()).await?);
+        let mut report = ShardReport::new(&map, shard, consistency::compare(&seed, &request).await?);
         if let Some(from) = arguments.from.filter(|_| report.outcome == Outcome::Different) {
             if !arguments.json {
                 output::print(&report.to_text())?;
             }
-            report = cluster.repair(&map, request, from).await?;
+            let note = |event| match event {
+                RepairEvent::Rebuilding => {
+                    output::note(&format!("rebuilding replicas from the one on node {from}"))
+                }
+                RepairEvent::Stopped(reason) => output::note(&reason),
+            };
+            let comparison = consistency::repair(&seed, &map, &request, NodeId(from), note).await?;
+            report = ShardReport::new(&map, shard, comparison);
         }
         if !arguments.json {
             output::print(&report.to_text())?;
@@ -110,80 +101,4 @@ async fn check_all(arguments: &Arguments) -> Result<Vec<ShardReport>, Failure> {
         output::print(&format!("{json}\n"))?;
     }
     Ok(reports)
-}
-
-struct Cluster {
-    address: String,
-    dialer: Dialer,
-}
-
-impl Cluster {
-    async fn look(&self) -> Result<(ClusterMap, View), Failure> {
-        let (map, statuses) = ask_all(std::slice::from_ref(&self.address), &self.dialer).await?;
-        let view = View::new(&map, &statuses);
-        Ok((map, view))
-    }
-
-    /// The answer of the shard's leader, or why there is none.
-    async fn ask(&self, request: CheckRequest) -> Result<Result<CheckResponse, String>, Failure> {
-        let mut give_up_at = None;
-        loop {
-            let (map, view) = self.look().await?;
-            let mut reason = "it has no leader".to_owned();
-            if let Some(leader) =
-                view.leader(ShardId(request.shard)).and_then(|leader| map.nodes.get(&leader))
-            {
-                let channel = self.dialer.channel(&leader.address).map_err(Failure::usage)?;
-                match ConsistencyClient::new(channel).check(request.clone()).await {
-                    Ok(response) => return Ok(Ok(response.into_inner())),
-                    Err(status) => match status.code() {
-                        Code::Unauthenticated => return Err(process::failed(&leader.address, &status)),
-                        Code::Unimplemented => {
-                            return Ok(Err("its leader runs an earlier version".to_owned()));
-                        }
-                        Code::FailedPrecondition => return Ok(Err(status.message().to_owned())),
-                        _ => status.message().clone_into(&mut reason),
-                    },
-                }
-            }
-            if Instant::now() >= *give_up_at.get_or_insert_with(|| Instant::now() + FAILOVER) {
-                return Ok(Err(reason));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    /// Has the replicas rebuilt that differ from the one on `from`, and checks again.
-    async fn repair(
-        &self,
-        map: &ClusterMap,
-        request: CheckRequest,
-        from: u64,
-    ) -> Result<ShardReport, Failure> {
-        let shard = ShardId(request.shard);
-        // The meta group takes one step for each request.
-        let steps = if shard == ShardId::META { map.shards[&shard].replicas.len() } else { 1 };
-        for _ in 0..steps {
-            match self.ask(CheckRequest { repair_from: from, keys: false, ..request.clone() }).await? {
-                Ok(response) if response.repairing => {
-                    output::note(&format!("rebuilding replicas from the one on node {from}"))
-                }
-                Ok(_) => break,
-                Err(reason) => {
-                    output::note(&reason);
-                    break;
-                }
-            }
-            let began = Instant::now();
-            loop {
-                tokio::time::sleep(PAUSE).await;
-                let (_, view) = self.look().await?;
-                let is_early = shard == ShardId::META && began.elapsed() < META_REBUILD;
-                if view.is_settled(shard) && !is_early {
-                    break;
-                }
-            }
-        }
-        Ok(ShardReport::new(map, shard, self.ask(request).await?))
-    }
 }

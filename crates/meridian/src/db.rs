@@ -6,24 +6,22 @@ mod placement;
 mod relocate;
 mod show;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use meridian_http::checked_eviction;
-use meridian_proto::admin::ListDatabasesRequest;
-use meridian_router::ManageError;
-use meridian_topology::{AllowList, Database, DatabaseChange, Limits, ListedDatabase, Placement, ReadLevel};
+use meridian_admin::{
+    AlterOutcome, Client, NodeClient,
+    spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
+};
+use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, ReadLevel};
 
 use crate::{
-    admin::{Admin, Target},
     config::{Size, count},
     failure::Failure,
     output, process,
+    target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
 };
 
 use placement::GivenPlacement;
-
-/// How long the cluster may take to answer.
-const ANSWER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -74,7 +72,18 @@ struct ChangeArguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
+}
+
+impl ChangeArguments {
+    fn patch(&self) -> Result<DatabasePatch, Failure> {
+        Ok(DatabasePatch {
+            name: None,
+            limits: self.limits.patch()?,
+            placement: self.placement.patch(),
+            reads: self.reads,
+        })
+    }
 }
 
 /// Limits as they are given. 0 is no limit.
@@ -84,7 +93,7 @@ struct GivenLimits {
     #[arg(long, value_name = "SIZE")]
     memory: Option<Size>,
     /// Eviction policy, as in `maxmemory-policy`: which keys are deleted when the memory is full. For example allkeys-lru
-    #[arg(long, value_name = "POLICY", value_parser = checked_eviction)]
+    #[arg(long, value_name = "POLICY", value_parser = parse_eviction)]
     eviction: Option<String>,
     /// Maximum number of connections
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
@@ -107,27 +116,28 @@ struct GivenLimits {
 }
 
 impl GivenLimits {
-    fn over(&self, before: &Limits) -> Result<Limits, Failure> {
+    fn patch(&self) -> Result<LimitsPatch, Failure> {
         let networks: Vec<&str> =
             self.allow_ip.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).collect();
-        let allowed = match networks[..] {
-            _ if self.allow_ip.is_empty() => before.allowed.clone(),
+        let allowed_ips = match networks[..] {
+            _ if self.allow_ip.is_empty() => None,
             // An unset variable of a script must not open the database.
             [] => return Err(Failure::usage("--allow-ip: name networks, or write `any`")),
-            [any] if any.eq_ignore_ascii_case("any") => AllowList::default(),
+            [any] if any.eq_ignore_ascii_case("any") => Some(Vec::new()),
             _ => {
-                AllowList::parse(networks).map_err(|error| Failure::usage(format!("--allow-ip: {error}")))?
+                let allowed = AllowList::parse(networks);
+                Some(allowed.map_err(|error| Failure::usage(format!("--allow-ip: {error}")))?.networks())
             }
         };
-        Ok(Limits {
-            allowed,
-            memory_bytes: self.memory.map_or(before.memory_bytes, |size| size.0),
-            eviction: self.eviction.clone().unwrap_or_else(|| before.eviction.clone()),
-            connections: self.connections.unwrap_or(before.connections),
-            commands_per_second: self.commands_per_second.unwrap_or(before.commands_per_second),
-            burst: self.burst.unwrap_or(before.burst),
-            request_bytes: self.request_size.map_or(before.request_bytes, |size| size.0),
-            commands_per_day: self.commands_per_day.unwrap_or(before.commands_per_day),
+        Ok(LimitsPatch {
+            allowed_ips,
+            memory_bytes: self.memory.map(|size| size.0),
+            eviction: self.eviction.clone(),
+            connections: self.connections,
+            commands_per_second: self.commands_per_second,
+            burst: self.burst,
+            request_bytes: self.request_size.map(|size| size.0),
+            commands_per_day: self.commands_per_day,
         })
     }
 }
@@ -135,7 +145,7 @@ impl GivenLimits {
 #[derive(Debug, clap::Args)]
 struct ListArguments {
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -146,7 +156,7 @@ struct ShowArguments {
     /// Name of the database
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -160,7 +170,7 @@ struct DropArguments {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Debug, clap::Args)]
@@ -168,135 +178,124 @@ struct LossArguments {
     /// Name of the database
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    process::run_client(async {
-        match &arguments.verb {
-            Verb::Create(arguments) => create(arguments).await,
-            Verb::List(arguments) => {
-                let admin = arguments.target.admin()?;
-                let listed = list(&admin).await?;
-                output::print(&show::all(&listed, arguments.json)?)?;
-                show::warn_of_old_figures(&listed, &admin.survey(ANSWER).await?);
-                Ok(())
-            }
-            Verb::Show(arguments) => {
-                let admin = arguments.target.admin()?;
-                let found = find(&admin, &arguments.name).await?;
-                let survey = admin.survey(ANSWER).await?;
-                output::print(&show::one(&found, &survey, arguments.json)?)?;
-                show::warn_of_old_figures(&[found], &survey);
-                Ok(())
-            }
-            Verb::Alter(arguments) => alter(arguments).await,
-            Verb::Explain(arguments) => explain::run(arguments).await,
-            Verb::Drop(arguments) => delete(arguments).await,
-            Verb::AcceptLoss(arguments) => accept_loss(arguments).await,
-            Verb::Move(arguments) => relocate::run(arguments).await,
-            Verb::Env(arguments) => credentials::env(arguments, false).await,
-            Verb::Token(arguments) => credentials::run(arguments).await,
-            Verb::Rotate(arguments) => credentials::env(arguments, true).await,
+impl Verb {
+    fn target(&self) -> &ClusterTarget {
+        match self {
+            Verb::Create(arguments) | Verb::Alter(arguments) => &arguments.target,
+            Verb::List(arguments) => &arguments.target,
+            Verb::Show(arguments) => &arguments.target,
+            Verb::Explain(arguments) => &arguments.target,
+            Verb::Drop(arguments) => &arguments.target,
+            Verb::AcceptLoss(arguments) => &arguments.target,
+            Verb::Move(arguments) => &arguments.target,
+            Verb::Env(arguments) | Verb::Rotate(arguments) => &arguments.target,
+            Verb::Token(arguments) => arguments.target(),
         }
-    })
+    }
 }
 
-async fn create(arguments: &ChangeArguments) -> Result<(), Failure> {
-    let (admin, name) = (arguments.target.admin()?, &arguments.name);
+pub(crate) fn run(Arguments { verb }: &Arguments) -> Result<(), Failure> {
+    process::run_client(verb.target().run(async |seed| match verb {
+        Verb::Create(arguments) => create(seed, arguments).await,
+        Verb::List(arguments) => list(seed, arguments).await,
+        Verb::Show(arguments) => show_one(seed, arguments).await,
+        Verb::Alter(arguments) => alter(seed, arguments).await,
+        Verb::Explain(arguments) => explain::run(seed, arguments).await,
+        Verb::Drop(arguments) => delete(seed, arguments).await,
+        Verb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
+        Verb::Move(arguments) => relocate::run(seed, arguments).await,
+        Verb::Env(arguments) => credentials::env(seed, arguments, false).await,
+        Verb::Token(arguments) => credentials::run(seed, arguments).await,
+        Verb::Rotate(arguments) => credentials::env(seed, arguments, true).await,
+    }))
+}
+
+async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
+    let listed = Client::from(seed.clone()).list_databases(None).await?;
+    output::print(&show::all(&listed, arguments.json)?)?;
+    show::warn_of_old_figures(&listed, &seed.survey(RPC_TIMEOUT).await?);
+    Ok(())
+}
+
+async fn show_one(seed: &NodeClient, arguments: &ShowArguments) -> Result<(), Failure> {
+    let found = find(seed, &arguments.name).await?;
+    let survey = seed.survey(RPC_TIMEOUT).await?;
+    output::print(&show::one(&found, &survey, arguments.json)?)?;
+    show::warn_of_old_figures(&[found], &survey);
+    Ok(())
+}
+
+async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Failure> {
+    let name = &arguments.name;
+    // Checked here too, because a wrong name has the exit code of a usage error.
     Database::check_name(name).map_err(Failure::usage)?;
-    let limits = arguments.limits.over(&Limits::default())?;
-    let (placement, spread) = arguments.placement.over(&Placement::default(), 0);
+    let patch = arguments.patch()?;
     if arguments.dry_run {
-        return explain::dry_run(&admin, name, (&placement, spread)).await;
+        return explain::dry_run(seed, name, &DatabaseSpec::default().apply(&patch)?).await;
     }
-    let reads = arguments.reads.unwrap_or_default();
-    admin
-        .change(DatabaseChange::Create {
-            name: name.clone(),
-            limits,
-            users: Vec::new(),
-            placement,
-            spread,
-            reads,
-        })
-        .await?;
-    placement::settle(&admin, name, "the database is created, but").await?;
+    note_unconfirmed(&Client::from(seed.clone()).create_database(name, &patch, Vec::new()).await?);
+    placement::settle(seed, name, "the database is created, but").await?;
     output::print(&format!("created. `meridian db env {name}` prints what an application needs\n"))
 }
 
-async fn alter(arguments: &ChangeArguments) -> Result<(), Failure> {
-    const UNFINISHED: &str = "the change is recorded, but";
-    let (admin, name) = (arguments.target.admin()?, &arguments.name);
-    for _ in 0..DatabaseChange::ATTEMPTS {
-        let ListedDatabase { id, database: before, .. } = find(&admin, name).await?;
-        let limits = Some(arguments.limits.over(&before.limits)?).filter(|limits| *limits != before.limits);
-        let reads = arguments.reads.filter(|reads| *reads != before.reads);
-        let (placement, spread) = arguments.placement.over(&before.placement, before.spread);
-        if arguments.dry_run {
-            return explain::dry_run(&admin, name, (&placement, spread)).await;
-        }
-        let placement =
-            (placement != before.placement || spread != before.spread).then_some((placement, spread));
-        let changes = limits.is_some() || reads.is_some() || placement.is_some();
-        let change = DatabaseChange::Alter {
-            name: name.clone(),
-            seen: (id, before.revision),
-            limits,
-            reads,
-            placement,
-        };
-        if changes && admin.try_change(change).await?.is_none() {
-            continue;
-        }
-        // Also if an earlier command has asked for the same, and was blocked.
-        if arguments.placement.is_given() {
-            placement::settle(&admin, name, UNFINISHED).await?;
-        }
-        return output::print(if changes { "changed\n" } else { "nothing to change\n" });
+async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Failure> {
+    let (name, patch) = (&arguments.name, arguments.patch()?);
+    let found = find(seed, name).await?;
+    if arguments.dry_run {
+        return explain::dry_run(seed, name, &DatabaseSpec::of(&found.database).apply(&patch)?).await;
     }
-    Err(Failure::running(ManageError::Conflict))
+    let line = match Client::from(seed.clone()).alter_database(name, &patch).await? {
+        AlterOutcome::Unchanged => "nothing to change\n",
+        AlterOutcome::Changed { unconfirmed } => {
+            note_unconfirmed(&unconfirmed);
+            "changed\n"
+        }
+    };
+    // Also without a change: an earlier command may have asked for the same placement, and been blocked.
+    if arguments.placement.is_given() {
+        placement::settle(seed, name, "the change is recorded, but").await?;
+    }
+    output::print(line)
 }
 
-async fn accept_loss(arguments: &LossArguments) -> Result<(), Failure> {
-    let (admin, name) = (arguments.target.admin()?, &arguments.name);
-    let shards = find(&admin, name).await?.database.slots.shards();
-    let (map, _) = admin.nodes(ANSWER).await?;
+async fn accept_loss(seed: &NodeClient, arguments: &LossArguments) -> Result<(), Failure> {
+    let name = &arguments.name;
+    let shards = find(seed, name).await?.database.slots.shards();
+    let map = seed.survey(RPC_TIMEOUT).await?.map;
     if !shards.into_iter().any(|shard| map.is_abandoned(shard)) {
         return Err(Failure::running(format!(
             "the database \"{name}\" has no shard that `meridian recover` has found without a copy: nothing was changed"
         )));
     }
-    admin.change(DatabaseChange::AcceptLoss { name: name.clone() }).await?;
-    placement::settle(&admin, name, "the loss is accepted, but").await?;
+    apply_change(seed, DatabaseChange::AcceptLoss { name: name.clone() }).await?;
+    placement::settle(seed, name, "the loss is accepted, but").await?;
     output::print("the database serves again, without the lost keys\n")
 }
 
-async fn delete(arguments: &DropArguments) -> Result<(), Failure> {
-    let (admin, name) = (arguments.target.admin()?, &arguments.name);
-    let found = find(&admin, name).await?;
+async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Failure> {
+    let name = &arguments.name;
+    let found = find(seed, name).await?;
     if !arguments.yes {
         return Err(Failure::usage(format!(
             "this deletes the database \"{name}\" with its {} keys for good: repeat it with --yes",
             found.keys
         )));
     }
-    admin.change(DatabaseChange::Drop { name: name.clone() }).await?;
+    apply_change(seed, DatabaseChange::Drop { name: name.clone() }).await?;
     output::print("dropped\n")
 }
 
-async fn list(admin: &Admin) -> Result<Vec<ListedDatabase>, Failure> {
-    let listed = admin
-        .ask_leader(ANSWER, |mut client| async move {
-            client.list_databases(ListDatabasesRequest::default()).await
-        })
-        .await?;
-    listed.try_into().map_err(Failure::running)
-}
-
-async fn find(admin: &Admin, name: &str) -> Result<ListedDatabase, Failure> {
-    let all: BTreeMap<String, ListedDatabase> =
-        list(admin).await?.into_iter().map(|one| (one.database.name.clone(), one)).collect();
+/// Looks up a database. If there is none of that name, the error lists the existing ones.
+async fn find(seed: &NodeClient, name: &str) -> Result<ListedDatabase, Failure> {
+    let all: BTreeMap<String, ListedDatabase> = Client::from(seed.clone())
+        .list_databases(None)
+        .await?
+        .into_iter()
+        .map(|one| (one.database.name.clone(), one))
+        .collect();
     all.get(name).cloned().ok_or_else(|| {
         let names: Vec<&str> = all.keys().map(String::as_str).collect();
         Failure::running(format!("there is no database \"{name}\", only {}", names.join(", ")))

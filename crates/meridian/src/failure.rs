@@ -6,42 +6,38 @@ use std::{fmt, process::ExitCode};
 #[derive(Debug)]
 pub(crate) struct Failure {
     line: String,
-    kind: Kind,
+    kind: FailureKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum FailureKind {
     Usage,
     Running,
     /// The cluster cannot reach the desired state by itself.
     Blocked,
-    /// There is somebody, but no TLS with them, or nothing without.
-    NoTls,
+    /// A node has answered, but reaches no meta leader.
+    NoLeader,
 }
 
 impl Failure {
     /// The way in which it was called keeps it from starting.
     pub(crate) fn usage(line: impl fmt::Display) -> Failure {
-        Failure { line: one_line(&line), kind: Kind::Usage }
+        Failure { line: one_line(&line), kind: FailureKind::Usage }
     }
 
     /// It failed after it had started.
     pub(crate) fn running(line: impl fmt::Display) -> Failure {
-        Failure { line: one_line(&line), kind: Kind::Running }
+        Failure { line: one_line(&line), kind: FailureKind::Running }
     }
 
     /// The cluster cannot reach the desired state without an operator.
     pub(crate) fn blocked(line: impl fmt::Display) -> Failure {
-        Failure { line: one_line(&line), kind: Kind::Blocked }
+        Failure { line: one_line(&line), kind: FailureKind::Blocked }
     }
 
-    /// Somebody is there who cannot be spoken to, as one side has TLS and the other has none, or does not accept it.
-    pub(crate) fn no_tls(line: impl fmt::Display) -> Failure {
-        Failure { line: one_line(&line), kind: Kind::NoTls }
-    }
-
-    pub(crate) fn is_no_tls(&self) -> bool {
-        self.kind == Kind::NoTls
+    /// Whether the failure is an [`meridian_admin::Error::NoLeader`].
+    pub(crate) fn is_no_leader(&self) -> bool {
+        self.kind == FailureKind::NoLeader
     }
 
     /// The same, with what may help.
@@ -53,10 +49,21 @@ impl Failure {
 
     pub(crate) fn code(&self) -> ExitCode {
         match self.kind {
-            Kind::Usage => ExitCode::from(2),
-            Kind::Blocked => ExitCode::from(3),
-            Kind::Running | Kind::NoTls => ExitCode::from(1),
+            FailureKind::Usage => ExitCode::from(2),
+            FailureKind::Blocked => ExitCode::from(3),
+            FailureKind::Running | FailureKind::NoLeader => ExitCode::from(1),
         }
+    }
+}
+
+impl From<meridian_admin::Error> for Failure {
+    fn from(error: meridian_admin::Error) -> Failure {
+        let kind = if matches!(error, meridian_admin::Error::NoLeader(_)) {
+            FailureKind::NoLeader
+        } else {
+            FailureKind::Running
+        };
+        Failure { line: one_line(&error), kind }
     }
 }
 

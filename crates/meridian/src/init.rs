@@ -2,30 +2,24 @@
 
 use std::time::Duration;
 
+use meridian_admin::{Client, Error, NodeClient, convergence::ChangeScope};
 use meridian_proto::{
-    admin::{InitRequest, InitResponse, admin_service_client::AdminServiceClient},
+    admin::{InitRequest, InitResponse},
     convert::u128_of_bytes,
 };
-use meridian_router::unconfirmed;
+use meridian_rt::Backoff;
 use meridian_topology::{ClusterId, ClusterMap};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::{
-    admin::Admin,
-    config::Span,
-    converge::{self, Scope},
-    failure::Failure,
-    output, process,
-    tls::Access,
-};
+use crate::{config::Span, failure::Failure, output, process, target, tls::Access, wait::until_converged};
 
 /// How long the node may take to answer.
-const ANSWER: Duration = Duration::from_secs(15);
-/// How often they are asked meanwhile.
-const LOOK: Duration = Duration::from_millis(250);
-/// How long nodes that are up may take to join.
-const JOINING: Duration = Duration::from_secs(15);
+const INIT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The delays between attempts while the nodes are starting.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
+/// How long the nodes that are up may take to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -56,50 +50,43 @@ fn replication(text: &str) -> Result<u32, String> {
 /// Asks the node, as soon as it runs, prints the id of the cluster, and waits until it is usable.
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     process::run_client(async {
-        let channel = arguments.access.dialer()?.channel(&arguments.address);
-        let channel =
-            channel.map_err(|error| Failure::usage(format!("--address {}: {error}", arguments.address)))?;
-        let mut client = AdminServiceClient::new(channel);
-        let until = Instant::now() + arguments.wait.0;
-        let mut told = String::new();
-        loop {
-            let request = InitRequest { shards: arguments.shards, replication: arguments.replication };
-            let answer = tokio::time::timeout(ANSWER, client.init(request)).await;
-            let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("")));
-            let status = match answer {
-                Ok(answer) => {
-                    let answer = answer.into_inner();
-                    output::print(&report(&answer))?;
-                    return if answer.existed {
-                        Ok(())
-                    } else {
-                        wait_until_usable(arguments, answer.nodes_up).await
-                    };
-                }
-                Err(status) => status,
-            };
-            let failure = process::failed(&arguments.address, &status);
-            if status.code() != Code::Unavailable || Instant::now() >= until {
-                return Err(failure);
-            }
-            let reason = failure.to_string();
-            if reason != told {
-                output::note(&format!("waiting up to {}: {reason}", arguments.wait));
-                told = reason;
-            }
-            tokio::time::sleep(LOOK).await;
-        }
+        let seed = target::connect(&arguments.address, &arguments.access)?;
+        let answer = send_init(&seed, arguments).await?;
+        output::print(&report(&answer))?;
+        if answer.existed { Ok(()) } else { wait_until_usable(&seed, arguments, answer.nodes_up).await }
     })
 }
 
+/// Sends the request, and retries it for up to `--wait` while the node or its peers are unavailable.
+async fn send_init(seed: &NodeClient, arguments: &Arguments) -> Result<InitResponse, Error> {
+    let deadline = Instant::now() + arguments.wait.0;
+    let (mut backoff, mut reported) = (RETRY_BACKOFF, None);
+    loop {
+        let request = InitRequest { shards: arguments.shards, replication: arguments.replication };
+        let answer = tokio::time::timeout(INIT_TIMEOUT, seed.stub().init(request)).await;
+        let status = match answer.unwrap_or_else(|_| Err(Status::unavailable(""))) {
+            Ok(answer) => return Ok(answer.into_inner()),
+            Err(status) => status,
+        };
+        let error = Error::from_node(seed.address(), &status);
+        if status.code() != Code::Unavailable || Instant::now() >= deadline {
+            return Err(error);
+        }
+        if reported.as_ref() != Some(&error) {
+            output::note(&format!("waiting up to {}: {error}", arguments.wait));
+            reported = Some(error);
+        }
+        backoff.wait().await;
+    }
+}
+
 /// Waits until the nodes that were up have joined, and all of them know that every shard has its voters and a leader.
-async fn wait_until_usable(arguments: &Arguments, nodes_up: u32) -> Result<(), Failure> {
+async fn wait_until_usable(seed: &NodeClient, arguments: &Arguments, nodes_up: u32) -> Result<(), Failure> {
     const UNFINISHED: &str = "the cluster is created, but";
-    let admin = Admin::at(&arguments.address, &arguments.access.dialer()?)?;
-    let (mut formed, joins_until) = (ClusterMap::default(), Instant::now() + JOINING);
+    let (mut formed, joins_until) = (ClusterMap::default(), Instant::now() + JOIN_TIMEOUT);
     let usable =
-        converge::wait(&admin, (UNFINISHED, Some(arguments.wait.0.max(2 * JOINING))), |map, review| {
-            let scope = Scope { shards: map.shards.keys().copied().collect(), database: None };
+        until_converged(seed, UNFINISHED, Some(arguments.wait.0.max(2 * JOIN_TIMEOUT)), |map, review| {
+            let scope = ChangeScope { shards: map.shards.keys().copied().collect(), database: None };
             let have_joined = map.nodes.len() >= nodes_up as usize || Instant::now() >= joins_until;
             let is_done = have_joined && scope.is_settled(review);
             formed = map.clone();
@@ -117,9 +104,7 @@ async fn wait_until_usable(arguments: &Arguments, nodes_up: u32) -> Result<(), F
             "{UNFINISHED} only {joined} of the {nodes_up} nodes that are up have joined. Their logs say why; each needs `join`"
         )));
     }
-    for process in
-        unconfirmed(&formed, |node| admin.dialer().channel(&node.address).ok(), formed.epoch.0, ANSWER).await
-    {
+    for process in Client::from(seed.clone()).unconfirmed(&formed, formed.epoch.0, INIT_TIMEOUT).await {
         output::note(&format!("warning: {process} does not answer"));
     }
     Ok(())

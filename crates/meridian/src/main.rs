@@ -5,16 +5,15 @@
 //! standard error. Exit codes: 0 done, 1 failed while running, 2 not started because of how it was called: an argument,
 //! a setting, an address in use, a directory that belongs to somebody else.
 
-mod admin;
 mod administrators;
 mod audit;
 mod backup;
 mod cert;
 mod check;
 mod cli;
+mod compat;
 mod complaint;
 mod config;
-mod converge;
 mod db;
 mod dev;
 mod drill;
@@ -33,11 +32,16 @@ mod serve;
 mod signals;
 mod start;
 mod status;
+mod target;
 mod telemetry;
 mod tls;
+mod wait;
 mod wan;
 
 use std::process::ExitCode;
+
+// COMPAT
+use compat::{admin, converge};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

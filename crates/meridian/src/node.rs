@@ -3,9 +3,9 @@
 use std::{
     collections::BTreeSet,
     io::{self, IsTerminal},
-    time::Duration,
 };
 
+use meridian_admin::{NodeClient, NodeLiveness, Survey, convergence::ChangeScope, recovery::group_name};
 use meridian_meta::plan;
 use meridian_proto::{admin::SetNodeStateRequest, meta};
 use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId, Survive};
@@ -13,15 +13,11 @@ use serde::Serialize;
 use tabled::builder::Builder;
 
 use crate::{
-    admin::{Seen, Target},
-    converge::{self, Scope},
     failure::Failure,
-    output::{self, shard_name as name},
-    process,
+    output, process,
+    target::{ClusterTarget, RPC_TIMEOUT},
+    wait::until_converged,
 };
-
-/// How long the cluster may take to answer.
-const ANSWER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -42,7 +38,7 @@ enum Verb {
 #[derive(Debug, clap::Args)]
 struct ListArguments {
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -54,7 +50,7 @@ struct NodesArguments {
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<u64>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
     /// Cancel the command: the nodes get data again
     #[arg(long)]
     undo: bool,
@@ -69,9 +65,13 @@ struct NodesArguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     process::run_client(async {
         match &arguments.verb {
-            Verb::List(arguments) => list(arguments).await,
-            Verb::Drain(arguments) => change(arguments, NodeState::Drained).await,
-            Verb::Remove(arguments) => change(arguments, NodeState::Leaving).await,
+            Verb::List(arguments) => arguments.target.run(async |seed| list(seed, arguments).await).await,
+            Verb::Drain(arguments) => {
+                arguments.target.run(async |seed| change(seed, arguments, NodeState::Drained).await).await
+            }
+            Verb::Remove(arguments) => {
+                arguments.target.run(async |seed| change(seed, arguments, NodeState::Leaving).await).await
+            }
         }
     })
 }
@@ -89,8 +89,8 @@ struct Row {
     replicas: usize,
 }
 
-async fn list(arguments: &ListArguments) -> Result<(), Failure> {
-    let (map, seen) = arguments.target.admin()?.nodes(ANSWER).await?;
+async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
+    let Survey { map, seen, .. } = seed.survey(RPC_TIMEOUT).await?;
     let rows = map.nodes.values().map(|node| Row {
         id: node.id.0,
         region: node.region.to_string(),
@@ -118,7 +118,7 @@ fn held(map: &ClusterMap, node: NodeId) -> usize {
     map.shards.values().filter(|shard| shard.replicas.contains_key(&node)).count()
 }
 
-fn state(wanted: NodeState, seen: Option<&Seen>, replicas: usize) -> String {
+fn state(wanted: NodeState, seen: Option<&NodeLiveness>, replicas: usize) -> String {
     let is = match seen {
         Some(seen) if seen.unreached => "unreachable at its address".to_owned(),
         Some(seen) if seen.silent_for.is_zero() => "up".to_owned(),
@@ -140,28 +140,29 @@ fn state(wanted: NodeState, seen: Option<&Seen>, replicas: usize) -> String {
     }
 }
 
-async fn change(arguments: &NodesArguments, wanted: NodeState) -> Result<(), Failure> {
-    let admin = arguments.target.admin()?;
+async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState) -> Result<(), Failure> {
     let state = if arguments.undo { NodeState::Active } else { wanted };
     if !arguments.undo {
-        confirm(arguments, wanted, &admin.nodes(ANSWER).await?.0)?;
+        confirm(arguments, wanted, &seed.survey(RPC_TIMEOUT).await?.map)?;
     }
     let request = SetNodeStateRequest {
         nodes: arguments.nodes.clone(),
         state: meta::NodeState::from(state).into(),
         ..SetNodeStateRequest::default()
     };
-    admin.call(ANSWER, |mut client| async move { client.set_node_state(request).await }).await?;
+    seed.call(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request).await }).await?;
     if arguments.undo || arguments.no_wait {
         return Ok(());
     }
-    let mut told = None;
-    let done = converge::wait(&admin, ("the nodes are marked, but", None), |map, _| {
-        let Some(shards) = left(map, &arguments.nodes, wanted) else { return Ok((Scope::default(), true)) };
-        if told.as_ref() != Some(&shards) {
+    let mut reported = None;
+    let done = until_converged(seed, "the nodes are marked, but", None, |map, _| {
+        let Some(shards) = left(map, &arguments.nodes, wanted) else {
+            return Ok((ChangeScope::default(), true));
+        };
+        if reported.as_ref() != Some(&shards) {
             output::print(&progress(&shards))?;
         }
-        Ok((Scope { shards: told.insert(shards).iter().copied().collect(), database: None }, false))
+        Ok((ChangeScope { shards: reported.insert(shards).iter().copied().collect(), database: None }, false))
     });
     done.await?;
     output::print(if wanted == NodeState::Leaving { "removed\n" } else { "drained\n" })
@@ -218,7 +219,7 @@ fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
             }
             _ => return None,
         };
-        Some(format!("{} {loss}", name(*shard)))
+        Some(format!("{} {loss}", group_name(*shard)))
     });
     let first = losses.next()?;
     Some(match losses.count() {
@@ -241,7 +242,7 @@ fn progress(shards: &[ShardId]) -> String {
     match shards {
         [] => "no data is left there\n".to_owned(),
         shards => {
-            let names = shards.iter().copied().map(name);
+            let names = shards.iter().copied().map(group_name);
             format!("still to move: {}\n", names.collect::<Vec<_>>().join(", "))
         }
     }

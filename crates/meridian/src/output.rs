@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use meridian_command::quotes::printable;
-use meridian_topology::ShardId;
 use tabled::{
     builder::Builder,
     settings::{Padding, Style},
@@ -55,11 +54,6 @@ pub(crate) fn some_of<S: std::borrow::Borrow<str>>(names: &[S]) -> String {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }
-}
-
-/// `shard 2`, or `meta`.
-pub(crate) fn shard_name(shard: ShardId) -> String {
-    if shard == ShardId::META { "meta".to_owned() } else { format!("shard {shard}") }
 }
 
 /// A number of bytes for people: the two or three first digits are enough to look at.

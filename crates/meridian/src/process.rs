@@ -2,10 +2,9 @@
 
 use std::{io, net::SocketAddr};
 
-use meridian_rt::net::{TcpListener, tls::NO_TLS};
+use meridian_rt::net::TcpListener;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
-use tonic::{Code, Status};
 
 use crate::failure::Failure;
 
@@ -100,36 +99,7 @@ pub(crate) fn cannot_listen(address: SocketAddr, error: &io::Error) -> Failure {
     }
 }
 
-/// Whether the error says only that a connection has failed.
-pub(crate) fn is_silence(status: &Status) -> bool {
-    ["tcp connect error", "transport error"].iter().any(|words| status.message().contains(words))
-}
-
-/// What to tell the user when a process has refused a call or did not answer.
-pub(crate) fn failed(address: &str, status: &Status) -> Failure {
-    match status.code() {
-        Code::FailedPrecondition | Code::InvalidArgument => Failure::running(status.message()),
-        Code::Unavailable
-            if status.message().contains("tcp connect error") || status.message().is_empty() =>
-        {
-            Failure::running(format!("nobody answers at {address}"))
-        }
-        Code::Unavailable if status.message().starts_with(NO_TLS) => {
-            Failure::no_tls(format!("{address}: {}", status.message()))
-        }
-        // What HTTP/2 calls inadequate security.
-        Code::PermissionDenied if status.message().contains("http2") => Failure::no_tls(format!(
-            "{address} speaks TLS only: add --node-ca, --node-cert and --node-key, or set MERIDIAN_NODE_CA and so on"
-        )),
-        _ if is_other_protocol(status) => Failure::running(format!("{address}: {}", status.message()))
-            .with_advice("if this is a port for Redis or HTTP clients, give the node's `listen` instead, by default port 7400"),
-        _ => Failure::running(format!("{address}: {}", status.message())),
-    }
-}
-
-/// Whether the error is what tonic makes of an answer in RESP or JSON.
-fn is_other_protocol(status: &Status) -> bool {
-    ["h2 protocol error", "invalid compression flag", "grpc-status header missing"]
-        .iter()
-        .any(|words| status.message().contains(words))
+// COMPAT
+pub(crate) fn failed(address: &str, status: &tonic::Status) -> Failure {
+    meridian_admin::Error::from_node(address, status).into()
 }

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
 use meridian_proto::admin::ClientPorts;
-use meridian_proxy::{Entrance, Identity, RouterView, Server, ServerOptions, Settings, Shared};
+use meridian_proxy::{DatabaseState, Identity, RouterView, Server, ServerOptions, Settings};
 use meridian_router::{Router, RouterOptions, local::Replicas};
 use meridian_rt::net::{
     Dialer,
@@ -34,7 +34,7 @@ pub(crate) struct Listen {
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     /// What it is to its clients.
-    pub(crate) entrance: Arc<Entrance>,
+    pub(crate) listener: Arc<meridian_proxy::Listener>,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) tls: bool,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Proxy {
     /// Those of each listener with a name, as in [`Listen::named`].
     pub(crate) named: Vec<Vec<SocketAddr>>,
     /// What its clients share.
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) db: Arc<DatabaseState>,
     drain: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -104,26 +104,26 @@ impl Proxy {
         served.set_ports(ports(&listeners, &for_http));
         let mut server = Server::new(listeners, server);
         let mut named = Vec::new();
-        for Named { entrance, addresses, tls } in with_names {
+        for Named { listener: policy, addresses, tls } in with_names {
             let listeners = listen(addresses, options.tls.as_ref().filter(|_| *tls)).await?;
             named.push(listeners.iter().map(Listener::address).collect());
-            listeners.into_iter().for_each(|listener| server.add_listener(listener, entrance));
+            listeners.into_iter().for_each(|listener| server.add_listener(listener, policy));
         }
         let drain = CancellationToken::new();
-        let shared = Arc::clone(server.default_database());
+        let db = Arc::clone(server.default_database());
         let mut tasks = Vec::new();
         if !for_http.is_empty() {
-            let http = meridian_http::Server::new(for_http, Arc::clone(&shared));
+            let http = meridian_http::Server::new(for_http, Arc::clone(&db));
             tasks.push(tokio::spawn(http.run(drain.clone())));
         }
         tasks.push(tokio::spawn(server.run(drain.clone())));
-        Ok(Proxy { addresses, http_address, named, shared, drain, tasks })
+        Ok(Proxy { addresses, http_address, named, db, drain, tasks })
     }
 
     /// Ends as by `kill -9`: clients see their connections break.
     pub(crate) async fn kill(self) {
         self.drain.cancel();
-        self.shared.cut_off();
+        self.db.cut_off();
         // Nobody listens any more. What an HTTP client still waits for comes to its end by itself.
         drop(timeout(KILL_WITHIN, self.end()).await);
     }
@@ -136,7 +136,7 @@ impl Proxy {
 
     /// The same for a node that has handed its leaders over: clients of cluster listeners are sent to other nodes first.
     pub(crate) async fn leave(self) {
-        self.shared.begin_redirecting_clients();
+        self.db.process().begin_redirecting_clients();
         self.drain().await;
     }
 

@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
 use meridian_node::{FaultHooks, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
-use meridian_proxy::{Settings as ClientSettings, ToldTopology};
+use meridian_proxy::{AdvertisedTopology, Settings as ClientSettings};
 use meridian_raft::Timing;
 use meridian_router::local::Replicas;
 use meridian_rt::{
@@ -190,7 +190,7 @@ async fn serve(
             let local = Some((member.id, shards));
             let options = proxy_options(config, tls, (file, audit), clients.listen, member.map(), local);
             let proxy = Proxy::start(options).await?;
-            telemetry.watch_proxy(&proxy.shared);
+            telemetry.watch_proxy(&proxy.db);
             member.announce_listeners(clients.advertised);
             Some(proxy)
         }
@@ -240,7 +240,7 @@ async fn run_proxy(
     follower.serves_at(listen.first());
     let options = proxy_options(config, tls, (file, audit.clone()), listen, follower.map(), None);
     let proxy = Proxy::start(options).await?;
-    telemetry.watch_proxy(&proxy.shared);
+    telemetry.watch_proxy(&proxy.db);
     stop.cancelled().await;
     proxy.drain().await;
     follower.leave().await;
@@ -273,9 +273,9 @@ fn proxy_options(
             },
             shutdown_timeout_seconds: seconds(config.drain_timeout.0),
             advertised_topology: match config.client_topology {
-                ClientTopology::Single => ToldTopology::Single,
-                ClientTopology::Leaders => ToldTopology::Leaders,
-                ClientTopology::None => ToldTopology::None,
+                ClientTopology::Single => AdvertisedTopology::Single,
+                ClientTopology::Leaders => AdvertisedTopology::Leaders,
+                ClientTopology::None => AdvertisedTopology::None,
             },
             directory: config.data.clone(),
             ..ClientSettings::default()

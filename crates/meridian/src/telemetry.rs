@@ -17,7 +17,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_http::Operated;
 use meridian_node::Observer;
-use meridian_proxy::Shared;
+use meridian_proxy::DatabaseState;
 use meridian_rt::{
     clock::wall_ms,
     net::{
@@ -41,7 +41,7 @@ pub(crate) struct Telemetry {
     /// Whether the process is to serve clients.
     is_proxy: bool,
     nodes: RwLock<Vec<Observer>>,
-    proxy: RwLock<Weak<Shared>>,
+    proxy: RwLock<Weak<DatabaseState>>,
     credentials: RwLock<Vec<Arc<Credentials>>>,
     /// The node of the process, for traces. Set once it belongs to a cluster.
     pub(crate) node: OnceLock<NodeId>,
@@ -79,8 +79,8 @@ impl Telemetry {
     }
 
     /// Takes the proxy of the process, in the place of an earlier one.
-    pub(crate) fn watch_proxy(&self, shared: &Arc<Shared>) {
-        *self.proxy.write() = Arc::downgrade(shared);
+    pub(crate) fn watch_proxy(&self, db: &Arc<DatabaseState>) {
+        *self.proxy.write() = Arc::downgrade(db);
     }
 
     /// Takes the certificates of the process.
@@ -88,7 +88,7 @@ impl Telemetry {
         *self.credentials.write() = credentials;
     }
 
-    fn proxy(&self) -> Option<Arc<Shared>> {
+    fn proxy(&self) -> Option<Arc<DatabaseState>> {
         self.proxy.read().upgrade()
     }
 
@@ -103,12 +103,13 @@ impl Operated for Telemetry {
         collect::process(&mut samples, self.started);
         collect::certificates(&mut samples, &tls::expiries(self.credentials.read().iter()));
         let of_nodes = self.nodes().into_iter().filter_map(|node| Some(collect::map(&*node.member()?)));
-        if let Some(map) = of_nodes.chain(self.proxy().map(|shared| shared.map())).max_by_key(|map| map.epoch)
+        if let Some(map) =
+            of_nodes.chain(self.proxy().map(|db| db.process().map())).max_by_key(|map| map.epoch)
         {
             collect::cluster(&mut samples, &map);
         }
-        if let Some(shared) = self.proxy() {
-            collect::clients(&mut samples, &shared);
+        if let Some(db) = self.proxy() {
+            collect::clients(&mut samples, &db);
         }
         self.nodes().iter().for_each(|node| collect::node(&mut samples, node));
         samples.text()
@@ -120,7 +121,7 @@ impl Operated for Telemetry {
                 return Err("the process is stopping".to_owned());
             }
             match self.proxy() {
-                Some(shared) => shared.ready().await,
+                Some(db) => db.process().ready().await,
                 None if self.is_proxy || self.nodes().is_empty() => {
                     Err("the process belongs to no cluster yet".to_owned())
                 }

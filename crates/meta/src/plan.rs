@@ -31,7 +31,6 @@ pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
 pub use migration::next_move;
 pub use review::{Review, Stalls, review};
 pub use slots::{SlotStep, next_slots};
-pub use spread::voters_among;
 
 /// The planner's input: the map and the liveness of nodes and replicas.
 #[derive(Clone, Copy, Debug)]
@@ -333,7 +332,7 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
         voters = &voters - &late;
         readers.extend(&late);
         let grows = voters.len() > info.voters().count() && voters.contains(&leader);
-        let is_allowed = voters.len() != 2 || voters_among(view.map, 2) == 2;
+        let is_allowed = voters.len() != 2 || view.map.voters_among(2) == 2;
         if !grows || !is_allowed || late.iter().any(|node| obstacle(node).is_none()) {
             return held_up();
         }

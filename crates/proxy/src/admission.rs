@@ -18,6 +18,7 @@ pub(crate) mod pause;
 pub(crate) mod paused;
 pub(crate) mod quota;
 pub(crate) mod redirect;
+pub(crate) mod rejection;
 pub(crate) mod revocation;
 #[cfg(test)]
 mod tests;

@@ -26,6 +26,7 @@ mod tracking;
 mod transaction;
 
 pub use admission::quota::QuotaAllowance;
+pub use admission::rejection::Rejection;
 pub use cluster::router_view::{REPLICA_TIMEOUT, RouterView};
 pub use cluster::view::{
     AdvertisedNode, ClusterSummary, ClusterView, FollowerState, FollowerView, KeyspaceContents,
@@ -36,17 +37,9 @@ pub use connection::{CallError, Caller, Calls, LoginOutcome};
 pub use follower_read::counters::FollowerReadStats;
 pub use follower_read::session_token::{SessionToken, TOKEN_BYTES};
 pub use listener::{AdvertisedTopology, Listener, ListenerKind};
-pub use meridian_router::ManageError;
 pub use saving::Snapshot;
 pub use server::{BindError, Server, ServerOptions, accept_any, listen, prepare};
 pub use state::buffer_pool::BufferLease;
 pub use state::database::DatabaseState;
 pub use state::process::{Identity, ProcessState};
 pub use stats::metrics::{CommandMetrics, DatabaseMetrics, LATENCY_LIMITS, ProcessMetrics};
-
-// COMPAT
-pub use {
-    AdvertisedTopology as ToldTopology, BufferLease as Lease, CallError as Unanswered,
-    DatabaseState as Shared, Listener as Entrance, LoginOutcome as Login, QuotaAllowance as Allowance,
-    REPLICA_TIMEOUT as GONE_AFTER,
-};

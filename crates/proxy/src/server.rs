@@ -112,12 +112,6 @@ impl Server {
         &self.db
     }
 
-    // COMPAT
-    /// See [`Server::default_database`].
-    pub fn db(&self) -> &Arc<DatabaseState> {
-        &self.db
-    }
-
     /// Serves until `drain` is cancelled, and briefly longer after [`ProcessState::send_clients_away`]. Then it stops
     /// accepting connections, finishes and answers in-flight commands, and closes the connections that remain after
     /// `shutdown-timeout`.

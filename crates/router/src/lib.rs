@@ -11,7 +11,6 @@
 mod all_shards;
 mod auth_lease;
 mod call;
-mod databases;
 mod export;
 mod follower_read;
 pub mod limits;
@@ -26,8 +25,11 @@ mod redirect;
 mod router;
 mod stats;
 mod table;
-mod users;
 
+pub use all_shards::AllShardsCall;
+pub use call::{ShardCall, ShardReplies};
+pub use export::{DatabaseExport, DatabaseExportError, DatabasePart};
+pub use link::{BlockedReply, BlockedReplyFuture, ClientCaches, Link, Part, WaitFor, Waiter};
 pub use meridian_proto::{
     exec::{
         HotKey, HotKeysOrder, HotKeysReport, HotKeysRequest, HotKeysUse, HotKeysWanted, KeyspaceStatistics,
@@ -36,15 +38,7 @@ pub use meridian_proto::{
     meta::{DatabaseLoad, DatabaseUsage},
 };
 pub use rate_shares::{LimitShare, RateLimited, RateShares};
-pub use users::unconfirmed;
-
-pub use all_shards::AllShardsCall;
-pub use call::{ShardCall, ShardReplies};
-pub use databases::{ManageError, TOO_EARLY};
-pub use export::{DatabaseExport, DatabaseExportError, DatabasePart};
-pub use link::{BlockedReply, BlockedReplyFuture, ClientCaches, Link, Part, WaitFor, Waiter};
 pub use router::{Router, RouterOptions};
 pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::warnings::CrossSlotWarnings;
 pub use table::Table;
-pub use users::UsersChanged;

@@ -309,6 +309,7 @@ impl Router {
         self.links.read().values().cloned().collect()
     }
 
+    // COMPAT
     /// Executes commands without keys on one shard, and waits for their replies.
     ///
     /// # Errors
@@ -325,6 +326,7 @@ impl Router {
         self.call_for(0, (link, slot_version), database, logged, count, commands).await
     }
 
+    // COMPAT
     /// Like [`Router::call`], but for any commands, and on behalf of a client of this process (0 for none).
     /// `slot_version` comes from the table that chose the link ([`Table::version_on`]), which may be outdated by now.
     ///
@@ -339,9 +341,26 @@ impl Router {
         count: u32,
         commands: Bytes,
     ) -> Result<Bytes, ReplyError> {
-        // COMPAT
         let call = crate::ShardCall::encoded(database, logged, count, commands.into());
         Ok(self.execute(link, call.for_client(client).planned_at(slot_version)).await?.0)
+    }
+
+    // COMPAT
+    /// See [`meridian_admin::Client::change_database`].
+    pub async fn change_database(
+        &self,
+        change: meridian_topology::DatabaseChange,
+    ) -> Result<(), meridian_admin::Error> {
+        self.admin().change_database(change).await.map(drop)
+    }
+
+    // COMPAT
+    /// See [`meridian_admin::Client::list_databases`].
+    pub async fn list_databases(
+        &self,
+        name: Option<&str>,
+    ) -> Result<Vec<meridian_topology::ListedDatabase>, meridian_admin::Error> {
+        self.admin().list_databases(name).await
     }
 
     /// A client for administration that shares this router's cluster map and connections.

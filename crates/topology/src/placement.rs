@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use crate::{ClusterMap, NodeId, NodeState, Region, ShardId, ShardInfo};
+use crate::{ClusterMap, Format, NodeId, NodeState, Region, ShardId, ShardInfo};
 
 /// The number of voters needed to survive the loss of a zone, and of a region (two in each of two regions, one in a
 /// third).
@@ -148,6 +148,17 @@ impl ClusterMap {
         let fit =
             |voters: &usize| nodes.values().map(|there| *there.min(&(voters / 2))).sum::<usize>() >= *voters;
         (REGIONS_TO_LOSE_ONE..=most).rev().filter(|voters| voters % 2 == 1).find(fit).unwrap_or(most)
+    }
+
+    /// The number of voters for `nodes` available nodes: an odd number, or two. An even group tolerates no more failures
+    /// than one with a voter fewer, and its writes wait for more voters.
+    pub fn voters_among(&self, nodes: usize) -> usize {
+        /// The first format with two voters on two nodes. Earlier versions keep one, and would undo the second.
+        const FORMAT_OF_PAIRS: Format = Format(2);
+        match nodes.max(1) {
+            2 if self.format >= FORMAT_OF_PAIRS => 2,
+            nodes => nodes - (1 - nodes % 2),
+        }
     }
 
     /// The region without which these voters have no quorum, with the number of voters there.

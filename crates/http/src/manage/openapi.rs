@@ -1,44 +1,35 @@
-//! The OpenAPI document of the routes.
+//! Generates the OpenAPI document from the table of routes and the types of their bodies.
 
-use serde_json::{Value, json};
+use schemars::{
+    JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, transform::RecursiveTransform,
+};
+use serde_json::{Map, Value, json};
 
-use super::{ROUTES, placement};
+use super::routes::{ManageRoute, ROUTES, SchemaFn};
+
+/// An OpenAPI document.
+#[derive(JsonSchema)]
+#[schemars(rename = "Document")]
+pub(super) struct OpenApiDocument {}
+
+/// The response to a failed request.
+#[derive(JsonSchema)]
+#[schemars(rename = "Error")]
+#[expect(dead_code, reason = "only the schema is used: `json::error` writes the body without allocating")]
+struct ErrorBody {
+    error: String,
+}
 
 /// The OpenAPI document.
 pub(super) fn document() -> Value {
-    let mut paths = serde_json::Map::new();
+    let mut generator = SchemaSettings::draft2020_12()
+        .with(|settings| settings.definitions_path = "/components/schemas".into())
+        .with_transform(RecursiveTransform(remove_rust_details))
+        .into_generator();
+    let mut paths = Map::new();
     for route in ROUTES {
-        let content = |schema: &str| {
-            let reference = format!("#/components/schemas/{schema}");
-            json!({ "application/json": { "schema": { "$ref": reference } } })
-        };
-        let [body, reply] = route.schemas;
-        let mut success = json!({ "description": route.summary });
-        if !reply.is_empty() {
-            success["content"] = content(reply);
-        }
-        let mut operation = json!({
-            "operationId": format!("{:?}", route.action),
-            "summary": route.summary,
-            "responses": {
-                (route.success.as_str()): success,
-                "default": { "description": "It failed", "content": content("Error") },
-            },
-        });
-        let parameters: Vec<Value> = route
-            .path
-            .split('/')
-            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
-            .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))
-            .collect();
-        if !parameters.is_empty() {
-            operation["parameters"] = parameters.into();
-        }
-        if !body.is_empty() {
-            operation["requestBody"] = json!({ "content": content(body) });
-        }
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
-        methods[route.method.as_str().to_ascii_lowercase()] = operation;
+        methods[route.method.as_str().to_ascii_lowercase()] = operation(route, &mut generator);
     }
     json!({
         "openapi": "3.1.0",
@@ -47,71 +38,92 @@ pub(super) fn document() -> Value {
         "paths": paths,
         "components": {
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
-            "schemas": schemas(),
+            "schemas": generator.take_definitions(true),
         },
     })
 }
 
-fn schemas() -> Value {
-    let object = |properties: Value| json!({ "type": "object", "properties": properties });
-    let closed = |properties: Value| json!({ "type": "object", "properties": properties, "additionalProperties": false });
-    let reference = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
-    let (count, text) = (|| json!({ "type": "integer", "minimum": 0 }), || json!({ "type": "string" }));
-    let (flag, time) =
-        (|| json!({ "type": "boolean" }), || json!({ "type": ["string", "null"], "format": "date-time" }));
-    let list = |name: &str| json!({ "type": "array", "items": reference(name) });
-    let traffic = || object(json!({ "commands": count(), "input_bytes": count(), "output_bytes": count() }));
-    let access = json!({ "type": "string", "enum": ["full", "read-only"] });
-    let mut storage = count();
-    storage["description"] = json!(
-        "What one copy takes on disk: the keys in the last snapshot, and the commands in the log since then"
-    );
-    let database = json!({
-        "name": text(),
-        "limits": reference("Limits"),
-        "reads": text(),
-        "placement": reference("Placement"),
-        "slots": object(json!({ "shards": count(), "moving": count() })),
-        "usage": object(json!({
-            "memory_bytes": count(), "storage_bytes": storage, "keys": count(), "connections": count(),
-            "commands_per_second": count(), "today": traffic(), "total": traffic(),
-        })),
+fn operation(route: &ManageRoute, generator: &mut SchemaGenerator) -> Value {
+    let mut content = |schema: SchemaFn| json!({ "application/json": { "schema": schema(generator) } });
+    let mut success = json!({ "description": route.summary });
+    if let Some(schema) = route.response {
+        success["content"] = content(schema);
+    }
+    let failure = content(SchemaGenerator::subschema_for::<ErrorBody>);
+    let mut operation = json!({
+        "operationId": format!("{:?}", route.operation),
+        "summary": route.summary,
+        "responses": {
+            (route.success.as_str()): success,
+            "default": { "description": "It failed", "content": failure },
+        },
     });
-    let mut created = database.clone();
-    created["tokens"] = list("CreatedToken");
-    let mut limits = closed(json!({
-        "memory_bytes": count(), "eviction": text(), "connections": count(), "commands_per_second": count(),
-        "burst": count(), "request_bytes": count(), "commands_per_day": count(),
-        "allowed_ips": { "type": "array", "items": text(), "description": "Networks in CIDR notation; none: all" },
-    }));
-    limits["description"] = json!("0 is no limit");
-    let mut alteration = limits.clone();
-    alteration["properties"]["placement"] = reference("Placement");
-    alteration["properties"]["reads"] = text();
-    alteration["properties"]["limits"] = reference("Limits");
-    alteration["properties"]["name"] = text();
-    alteration["description"] =
-        json!("Limits stand in `limits` or at the top level; 0 is no limit. The name cannot change");
-    let mut new = alteration.clone();
-    new["required"] = json!(["name"]);
-    json!({
-        "Databases": list("Database"),
-        "Database": object(database),
-        "NewDatabase": new,
-        "CreatedDatabase": object(created),
-        "Limits": limits,
-        "Alteration": alteration,
-        "Placement": placement::schema(),
-        "Tokens": list("Token"),
-        "Token": object(json!({
-            "id": text(), "access": access, "admin": flag(), "label": text(),
-            "created": time(), "last_used": time(), "expires": time(),
-        })),
-        "NewToken": closed(json!({
-            "read_only": flag(), "no_admin": flag(), "label": text(), "expires_in_seconds": count(),
-        })),
-        "CreatedToken": object(json!({ "id": text(), "access": access, "token": text() })),
-        "Document": { "type": "object" },
-        "Error": object(json!({ "error": text() })),
-    })
+    let parameters: Vec<Value> = route
+        .path
+        .split('/')
+        .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
+        .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))
+        .collect();
+    if !parameters.is_empty() {
+        operation["parameters"] = parameters.into();
+    }
+    if let Some(schema) = route.request {
+        operation["requestBody"] = json!({ "content": content(schema) });
+    }
+    operation
+}
+
+/// Removes the integer formats such as `uint64`, which OpenAPI does not define, and the defaults: an omitted field keeps
+/// its value, so a generated client must not fill one in.
+fn remove_rust_details(schema: &mut Schema) {
+    schema.remove("default");
+    if schema.get("type").is_some_and(|kind| kind == "integer") {
+        schema.remove("format");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_referenced_schema_is_defined() {
+        let document = document();
+        let text = document.to_string();
+        let named = text.split("#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next());
+        for name in named {
+            assert!(document["components"]["schemas"].get(name).is_some(), "{name}");
+        }
+        assert_eq!(ROUTES.len(), text.matches("operationId").count());
+    }
+
+    #[test]
+    fn the_schemas_keep_their_published_names_and_types() {
+        let schemas = &document()["components"]["schemas"];
+        let mut names: Vec<&str> = schemas.as_object().unwrap().keys().map(String::as_str).collect();
+        names.sort_unstable();
+        assert_eq!(
+            names.join(" "),
+            "Alteration CreatedDatabase CreatedToken Database Databases Document Error Limits NewDatabase NewToken \
+             Placement Token Tokens"
+        );
+        for (pointer, expected) in [
+            ("/Alteration/additionalProperties", Some(json!(false))),
+            ("/Alteration/required", None),
+            ("/Alteration/properties/burst/type", Some(json!("integer"))),
+            ("/Alteration/properties/burst/format", None),
+            ("/Alteration/properties/limits/$ref", Some(json!("#/components/schemas/Limits"))),
+            ("/Alteration/properties/limits/default", None),
+            ("/NewDatabase/required", Some(json!(["name"]))),
+            ("/NewToken/required", None),
+            ("/Placement/properties/home/type", Some(json!(["string", "null"]))),
+            ("/Placement/properties/survive/enum", Some(json!(["zone", "region"]))),
+            ("/Token/properties/access/enum", Some(json!(["full", "read-only"]))),
+            ("/Token/properties/expires/format", Some(json!("date-time"))),
+            ("/CreatedDatabase/properties/usage/properties/today/type", Some(json!("object"))),
+            ("/Databases/items/$ref", Some(json!("#/components/schemas/Database"))),
+        ] {
+            assert_eq!(schemas.pointer(pointer), expected.as_ref(), "{pointer}");
+        }
+    }
 }

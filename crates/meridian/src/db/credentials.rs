@@ -2,17 +2,22 @@
 
 use std::net::Ipv6Addr;
 
-use meridian_command::quotes::printable;
-use meridian_http::{
-    credentials::{Access, Credential, environment},
-    described, shown_tokens,
+use meridian_admin::{
+    NodeClient,
+    credentials::{ClientEnvironment, Credential, TokenAccess, TokenDescription, token_details},
 };
+use meridian_command::quotes::printable;
 use meridian_topology::{DEFAULT_USER, DatabaseChange, DatabaseId, ListedDatabase, UserChange};
-use serde_json::Value;
+use serde_json::json;
 use tabled::builder::Builder;
 
-use super::{ANSWER, Target, find};
-use crate::{admin::Admin, config::Span, failure::Failure, output};
+use super::find;
+use crate::{
+    config::Span,
+    failure::Failure,
+    output,
+    target::{ClusterTarget, RPC_TIMEOUT, apply_change, report_revocation},
+};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct EnvArguments {
@@ -24,7 +29,7 @@ pub(super) struct EnvArguments {
     #[command(flatten)]
     details: Details,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: ClusterTarget,
 }
 
 /// The options of new credentials.
@@ -42,12 +47,12 @@ struct Details {
 }
 
 impl Details {
-    fn draw(&self, database: &ListedDatabase, read_only: bool) -> Result<Credential, Failure> {
-        let access = Access::asked(read_only, self.no_admin);
-        let mut credential = Credential::draw(&database.database.name, access);
+    fn generate(&self, database: &ListedDatabase, read_only: bool) -> Result<Credential, Failure> {
+        let access = TokenAccess::from_options(read_only, self.no_admin);
+        let mut credential = Credential::generate(&database.database.name, access);
         credential.details =
-            described(&self.label, self.expires.map(|span| span.0)).map_err(Failure::usage)?;
-        if database.id == DatabaseId::DEFAULT && access == Access::Full {
+            token_details(&self.label, self.expires.map(|span| span.0)).map_err(Failure::usage)?;
+        if database.id == DatabaseId::DEFAULT && access == TokenAccess::Full {
             output::note(
                 "warning: this token administers the whole cluster, other databases included. Give an application a database \
                  of its own (`meridian db create`), or add --no-admin",
@@ -94,7 +99,7 @@ struct CreateArguments {
     #[command(flatten)]
     details: Details,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Debug, clap::Args)]
@@ -105,7 +110,7 @@ struct NameArguments {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Debug, clap::Args)]
@@ -116,46 +121,53 @@ struct RevokeArguments {
     #[arg(required = true, value_name = "ID")]
     ids: Vec<String>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
-pub(super) async fn run(arguments: &TokenArguments) -> Result<(), Failure> {
+impl TokenArguments {
+    pub(super) fn target(&self) -> &ClusterTarget {
+        match &self.verb {
+            TokenVerb::Create(arguments) => &arguments.target,
+            TokenVerb::List(arguments) => &arguments.target,
+            TokenVerb::Revoke(arguments) => &arguments.target,
+        }
+    }
+}
+
+pub(super) async fn run(seed: &NodeClient, arguments: &TokenArguments) -> Result<(), Failure> {
     match &arguments.verb {
         TokenVerb::Create(arguments) => {
-            let admin = arguments.target.admin()?;
-            let found = find(&admin, &arguments.name).await?;
-            let credential = arguments.details.draw(&found, arguments.read_only)?;
-            add(&admin, &found, &[&credential], Vec::new()).await?;
+            let found = find(seed, &arguments.name).await?;
+            let credential = arguments.details.generate(&found, arguments.read_only)?;
+            add(seed, &found, &[&credential], Vec::new()).await?;
             output::print(&format!("{}\n", credential.token()))
         }
         TokenVerb::List(arguments) => {
-            let tokens = shown_tokens(&find(&arguments.target.admin()?, &arguments.name).await?);
+            let tokens = TokenDescription::all(&find(seed, &arguments.name).await?);
             if arguments.json {
-                return output::print(&format!("{}\n", Value::from(tokens)));
+                return output::print(&format!("{}\n", json!(tokens)));
             }
             let mut table = Builder::default();
             table.push_record(["ID", "ACCESS", "ADMIN", "CREATED", "LAST-USED", "EXPIRES", "LABEL"]);
             for token in &tokens {
-                let cell = |name: &str| match &token[name] {
-                    Value::String(text) => text.as_str(),
-                    Value::Bool(flag) => {
-                        if *flag {
-                            "yes"
-                        } else {
-                            "no"
-                        }
-                    }
-                    _ => "-",
-                };
-                table.push_record(
-                    ["id", "access", "admin", "created", "last_used", "expires", "label"].map(cell),
-                );
+                let [created, last_used, expires] = [&token.created, &token.last_used, &token.expires]
+                    .map(|time| time.as_deref().unwrap_or("-"));
+                let admin = if token.admin { "yes" } else { "no" };
+                let access: &str = token.access.into();
+                table.push_record([
+                    token.id.as_str(),
+                    access,
+                    admin,
+                    created,
+                    last_used,
+                    expires,
+                    &token.label,
+                ]);
             }
             output::print(&output::columns(table))
         }
         TokenVerb::Revoke(arguments) => {
-            let admin = arguments.target.admin()?;
-            let found = find(&admin, &arguments.name).await?;
+            let found = find(seed, &arguments.name).await?;
             let revoked = arguments.ids.iter().map(|id| {
                 let mut users = found.database.users.iter();
                 // The list shows control characters escaped.
@@ -168,33 +180,38 @@ pub(super) async fn run(arguments: &TokenArguments) -> Result<(), Failure> {
                 Ok(UserChange::removal(name, user))
             });
             let changes = revoked.collect::<Result<_, Failure>>()?;
-            admin.revoke(DatabaseChange::Users { database: found.id, changes }).await
+            report_revocation(
+                &apply_change(seed, DatabaseChange::Users { database: found.id, changes }).await?,
+            )
+            .await
         }
     }
 }
 
 /// Prints new credentials; revokes all others if `alone`.
-pub(super) async fn env(arguments: &EnvArguments, alone: bool) -> Result<(), Failure> {
-    let admin = arguments.target.admin()?;
-    let found = find(&admin, &arguments.name).await?;
-    let urls = Urls::of(&admin, arguments.host.as_deref()).await?;
-    let (full, read_only) = (arguments.details.draw(&found, false)?, arguments.details.draw(&found, true)?);
+pub(super) async fn env(seed: &NodeClient, arguments: &EnvArguments, alone: bool) -> Result<(), Failure> {
+    let found = find(seed, &arguments.name).await?;
+    let urls = Urls::of(seed, arguments.host.as_deref()).await?;
+    let (full, read_only) =
+        (arguments.details.generate(&found, false)?, arguments.details.generate(&found, true)?);
     // That user is the password of the cluster, not a credential of an application.
     let stays = |name: &[u8]| found.id == DatabaseId::DEFAULT && name == DEFAULT_USER;
     let others = found.database.users.iter().filter(|(name, _)| alone && !stays(name));
     let revoked = others.map(|(name, user)| UserChange::removal(name, user));
-    add(&admin, &found, &[&full, &read_only], revoked.collect()).await?;
+    add(seed, &found, &[&full, &read_only], revoked.collect()).await?;
     let redis = urls.redis.map(|(scheme, host)| format!("{scheme}{}{host}", full.userinfo()));
-    let tokens = [full.token(), read_only.token()];
-    output::print(&environment(
-        redis.as_deref(),
-        urls.http.as_deref(),
-        [Some(tokens[0].as_str()), Some(tokens[1].as_str())],
-    ))
+    let (token, read_only_token) = (full.token(), read_only.token());
+    let environment = ClientEnvironment {
+        redis_url: redis.as_deref(),
+        rest_url: urls.http.as_deref(),
+        token: Some(&token),
+        read_only_token: Some(&read_only_token),
+    };
+    output::print(&environment.to_dotenv())
 }
 
 async fn add(
-    admin: &Admin,
+    seed: &NodeClient,
     database: &ListedDatabase,
     new: &[&Credential],
     mut changes: Vec<UserChange>,
@@ -202,7 +219,7 @@ async fn add(
     for credential in new {
         changes.push(credential.change().map_err(|error| Failure::running(error.text()))?);
     }
-    admin.change(DatabaseChange::Users { database: database.id, changes }).await.map(drop)
+    apply_change(seed, DatabaseChange::Users { database: database.id, changes }).await.map(drop)
 }
 
 /// Where clients reach the node that is asked, with TLS if it can.
@@ -213,8 +230,8 @@ struct Urls {
 }
 
 impl Urls {
-    async fn of(admin: &Admin, host: Option<&str>) -> Result<Urls, Failure> {
-        let status = admin.status(ANSWER).await?;
+    async fn of(seed: &NodeClient, host: Option<&str>) -> Result<Urls, Failure> {
+        let status = seed.status(RPC_TIMEOUT).await?;
         let ports = status.client_ports.unwrap_or_default();
         let nodes = status.map.into_iter().flat_map(|map| map.nodes);
         let advertised = nodes.filter(|node| node.id == status.node).map(|node| node.client_address).next();
@@ -222,17 +239,17 @@ impl Urls {
         let host = host.map(str::to_owned);
         let host =
             host.or_else(|| advertised.and_then(|address| host_of(&address)).filter(|host| !host.is_empty()));
-        let host = host.or_else(|| host_of(&admin.address)).unwrap_or_default();
+        let host = host.or_else(|| host_of(seed.address())).unwrap_or_default();
         let host = url_host(&host)
             .map_err(|_| Failure::running(format!("{host:?} is no host: name one with --host")))?;
         let first = |choices: [(&'static str, u32); 2]| choices.into_iter().find(|(_, port)| *port != 0);
-        let at = |(scheme, port): (&'static str, u32)| (scheme, format!("{host}:{port}"));
+        let at = |(scheme, port)| (scheme, format!("{host}:{port}"));
         let redis = first([("rediss://", ports.redis_tls), ("redis://", ports.redis)]).map(at);
         let http = first([("https://", ports.https), ("http://", ports.http)]).map(at);
         if redis.is_none() {
             return Err(Failure::running(format!(
                 "{} serves no clients: ask a node that does with --address",
-                admin.address
+                seed.address()
             )));
         }
         if http.is_none() {

@@ -6,17 +6,18 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use meridian_admin::{NodeClient, spec::DatabaseSpec};
 use meridian_meta::plan::{self, Members};
 use meridian_topology::{
     ClusterMap, Database, DatabaseId, NodeId, Placement, Region, ReplicaRole, ShardId, ShardInfo, SlotMap,
 };
 use tabled::builder::Builder;
 
-use super::{ANSWER, Target, show};
+use super::show;
 use crate::{
-    admin::Admin,
     failure::Failure,
     output::{self, columns},
+    target::{ClusterTarget, RPC_TIMEOUT},
 };
 
 /// What a write takes besides the way: a sync of two disks and some work.
@@ -27,36 +28,32 @@ pub(super) struct Arguments {
     /// Name of the database
     name: String,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: ClusterTarget,
 }
 
-pub(super) async fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let admin = arguments.target.admin()?;
-    let (map, _) = admin.nodes(ANSWER).await?;
+pub(super) async fn run(seed: &NodeClient, arguments: &Arguments) -> Result<(), Failure> {
+    let map = seed.survey(RPC_TIMEOUT).await?.map;
     let Some((_, database)) = map.database_named(&arguments.name) else {
         // Says which there are.
-        return super::find(&admin, &arguments.name).await.map(|_| ());
+        return super::find(seed, &arguments.name).await.map(|_| ());
     };
     let shards = database.slots.shards().into_iter().filter_map(|shard| {
         let info = map.shards.get(&shard)?;
         Some((shard, Lives::now(info)))
     });
     let shards: Vec<(ShardId, Lives)> = shards.collect();
-    let distances = Distances::measured(&admin, &map).await;
+    let distances = Distances::measured(seed, &map).await;
     output::print(&text(&arguments.name, &show::place(&map, database), &map, &shards, &distances))
 }
 
 /// Shows how a database would live, without changing anything.
-pub(super) async fn dry_run(
-    admin: &Admin,
-    name: &str,
-    (placement, spread): (&Placement, u32),
-) -> Result<(), Failure> {
-    let survey = admin.survey(ANSWER).await?;
+pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) -> Result<(), Failure> {
+    let placement = &spec.placement;
+    let survey = seed.survey(RPC_TIMEOUT).await?;
     let (present, map) = (survey.present(), survey.map);
     placement.check_consistent().and_then(|()| map.check_placement(placement)).map_err(Failure::running)?;
-    let shards = planned(&map, &present, name, placement, spread)?;
-    let distances = Distances::measured(admin, &map).await;
+    let shards = planned(&map, &present, name, placement, spec.spread)?;
+    let distances = Distances::measured(seed, &map).await;
     let place = match shards.len() {
         1 => placement.to_string(),
         count => format!("{placement}; spread over {count} shards"),
@@ -132,10 +129,10 @@ fn region(map: &ClusterMap, node: NodeId) -> Option<&Region> {
 struct Distances(BTreeMap<(NodeId, NodeId), Duration>);
 
 impl Distances {
-    async fn measured(admin: &Admin, map: &ClusterMap) -> Distances {
+    async fn measured(seed: &NodeClient, map: &ClusterMap) -> Distances {
         let asked = map.nodes.values().map(|node| async move {
             // What a node does not tell is shown as not known.
-            let status = admin.to(&node.address).ok()?.status(ANSWER).await.ok()?;
+            let status = seed.to(&node.address).ok()?.status(RPC_TIMEOUT).await.ok()?;
             let times = status
                 .round_trips
                 .into_iter()

@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
+use meridian_admin::{NodeClient, convergence::ChangeScope, spec::PlacementPatch};
 use meridian_meta::plan;
-use meridian_topology::{Placement, Region, Survive};
+use meridian_topology::Survive;
 
-use crate::{
-    admin::Admin,
-    converge::{self, Scope},
-    failure::Failure,
-    output,
-};
+use crate::{failure::Failure, output, wait::until_converged};
 
 /// How long is waited for the replicas of a database to be where they are to be. Large ones take longer to get there.
 const SETTLE: Duration = Duration::from_secs(30);
@@ -40,25 +36,18 @@ pub(super) struct GivenPlacement {
 
 impl GivenPlacement {
     pub(super) fn is_given(&self) -> bool {
-        let GivenPlacement { home, survive, read_regions, voters, spread } = self;
-        home.is_some() || survive.is_some() || read_regions.is_some() || voters.is_some() || spread.is_some()
+        self.patch() != PlacementPatch::default()
     }
 
-    /// The placement and the number of own shards, with what was given in place of what there was.
-    pub(super) fn over(&self, before: &Placement, spread: u32) -> (Placement, u32) {
-        let region = |name: &str| (!name.trim().is_empty()).then(|| Region(name.trim().into()));
-        let home = self.home.as_ref().map_or_else(|| before.home.clone(), |name| region(name));
-        let read_regions = match &self.read_regions {
-            Some(names) => names.iter().filter_map(|name| region(name)).collect(),
-            None => before.read_regions.clone(),
-        };
-        let placement = Placement {
-            home,
-            survive: self.survive.unwrap_or(before.survive),
-            read_regions,
-            voters: self.voters.unwrap_or(before.voters),
-        };
-        (placement, self.spread.unwrap_or(spread))
+    pub(super) fn patch(&self) -> PlacementPatch {
+        let region = |name: &String| Some(name.trim().to_owned()).filter(|name| !name.is_empty());
+        PlacementPatch {
+            home: self.home.as_ref().map(region),
+            survive: self.survive.map(|survive| survive.to_string()),
+            read_regions: self.read_regions.as_ref().map(|names| names.iter().filter_map(region).collect()),
+            voters: self.voters,
+            spread: self.spread,
+        }
     }
 }
 
@@ -66,12 +55,14 @@ impl GivenPlacement {
 ///
 /// # Errors
 /// A blocker, introduced by `unfinished`.
-pub(super) async fn settle(admin: &Admin, name: &str, unfinished: &str) -> Result<(), Failure> {
-    let settled = converge::wait(admin, (unfinished, Some(SETTLE)), |map, review| {
-        let Some((id, database)) = map.database_named(name) else { return Ok((Scope::default(), true)) };
+pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> Result<(), Failure> {
+    let settled = until_converged(seed, unfinished, Some(SETTLE), |map, review| {
+        let Some((id, database)) = map.database_named(name) else {
+            return Ok((ChangeScope::default(), true));
+        };
         let moves =
             database.next.is_some() || database.moving.is_some() || plan::next_slots(map, id).is_some();
-        let scope = Scope::of_database(database);
+        let scope = ChangeScope::of_database(database);
         let is_done = !moves && scope.is_settled(review);
         Ok((scope, is_done))
     });

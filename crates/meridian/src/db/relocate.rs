@@ -1,13 +1,14 @@
 //! `meridian db move`: a database goes to another shard while it is used.
 
+use meridian_admin::{NodeClient, convergence::ChangeScope};
 use meridian_proto::admin::MoveDatabaseRequest;
 use meridian_topology::ShardId;
 
-use super::{ANSWER, Target};
 use crate::{
-    converge::{self, Scope},
     failure::Failure,
     output,
+    target::{ClusterTarget, RPC_TIMEOUT},
+    wait::until_converged,
 };
 
 #[derive(Debug, clap::Args)]
@@ -21,21 +22,21 @@ pub(super) struct MoveArguments {
     #[arg(long, conflicts_with = "to")]
     give_up: bool,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: ClusterTarget,
 }
 
 /// Returns when the move is over.
-pub(super) async fn run(arguments: &MoveArguments) -> Result<(), Failure> {
-    let (admin, name) = (arguments.target.admin()?, &arguments.name);
+pub(super) async fn run(seed: &NodeClient, arguments: &MoveArguments) -> Result<(), Failure> {
+    let name = &arguments.name;
     let (to, give_up) = (arguments.to.unwrap_or_default(), arguments.give_up);
     let request = MoveDatabaseRequest { name: name.clone(), to, give_up, ..Default::default() };
-    let begun = admin.call(ANSWER, |mut client| async move { client.move_database(request).await }).await?;
+    let begun = seed.call(RPC_TIMEOUT, |mut stub| async move { stub.move_database(request).await }).await?;
     let mut shards = Vec::new();
-    let over = converge::wait(&admin, ("the move is not over:", None), |map, _| {
+    let over = until_converged(seed, "the move is not over:", None, |map, _| {
         let (_, database) =
             map.database_named(name).ok_or_else(|| Failure::running(format!("\"{name}\" was dropped")))?;
         shards = database.slots.shards();
-        Ok((Scope::of_database(database), map.epoch.0 >= begun.epoch && database.moving.is_none()))
+        Ok((ChangeScope::of_database(database), map.epoch.0 >= begun.epoch && database.moving.is_none()))
     });
     over.await?;
     let place = format!(

@@ -1,12 +1,15 @@
 //! Databases as people and programs read them.
 
+use meridian_admin::{
+    Survey,
+    convergence::{ChangeScope, describe_blocker},
+    spec::{DatabaseDescription, eviction_name},
+};
 use meridian_command::quotes::printable;
 use meridian_topology::{ClusterMap, Database, ListedDatabase, SLOT_COUNT, SlotMigration, slot_count};
 use tabled::builder::Builder;
 
 use crate::{
-    admin::Survey,
-    converge::{self, Scope},
     failure::Failure,
     output::{self, columns, size},
 };
@@ -14,7 +17,7 @@ use crate::{
 /// All of them: a table, or an array in JSON.
 pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failure> {
     if json {
-        let shown: Vec<_> = listed.iter().map(meridian_http::shown).collect();
+        let shown: Vec<_> = listed.iter().map(DatabaseDescription::json).collect();
         return Ok(serde_json::to_string(&shown).map_err(Failure::running)? + "\n");
     }
     let mut table = Builder::default();
@@ -54,14 +57,14 @@ pub(super) fn warn_of_old_figures(listed: &[ListedDatabase], survey: &Survey) {
 pub(super) fn one(listed: &ListedDatabase, survey: &Survey, json: bool) -> Result<String, Failure> {
     let review = survey.review.clone().unwrap_or_default();
     let blockers: Vec<String> =
-        Scope::of_database(&listed.database).blockers(&review).map(converge::line).collect();
+        ChangeScope::of_database(&listed.database).blockers(&review).map(describe_blocker).collect();
     if json {
-        let mut shown = meridian_http::shown(listed);
+        let mut shown = DatabaseDescription::json(listed);
         shown["blockers"] = blockers.into();
         return Ok(shown.to_string() + "\n");
     }
     let (limits, number) = (&listed.database.limits, |number: u64| number.to_string());
-    let policy = if limits.eviction.is_empty() { "noeviction" } else { &limits.eviction };
+    let policy = eviction_name(limits);
     let mut table = Builder::default();
     table.push_record(["", "USED", "LIMIT"]);
     let rows = [

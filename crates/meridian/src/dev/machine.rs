@@ -157,12 +157,12 @@ impl Machine {
         };
         for (named, addresses) in clients.listen.named.iter_mut().zip(&proxy.named) {
             named.addresses.clone_from(addresses);
-            advertised.named.insert(named.entrance.name_in_map(), addresses[0].to_string());
+            advertised.named.insert(named.listener.name_in_map(), addresses[0].to_string());
         }
         member.announce_listeners(advertised);
-        clients.tokens = rest::let_in(&proxy.shared, &clients.secret)?;
+        clients.tokens = rest::let_in(&proxy.db, &clients.secret)?;
         if clients.is_observed {
-            self.place.telemetry.watch_proxy(&proxy.shared);
+            self.place.telemetry.watch_proxy(&proxy.db);
         }
         self.proxy = Some(proxy);
         Ok(())

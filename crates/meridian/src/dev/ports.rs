@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use meridian_proxy::{Entrance, ListenerKind};
+use meridian_proxy::{Listener, ListenerKind};
 
 use super::Arguments;
 use crate::{
@@ -52,15 +52,15 @@ impl Ports {
             }
             Err(_) => at(0),
         };
-        let entrance = Entrance { name: CLUSTER.to_owned(), kind: ListenerKind::Cluster };
-        Ok(Named { entrance: Arc::new(entrance), addresses, tls: false })
+        let listener = Listener { name: CLUSTER.to_owned(), kind: ListenerKind::Cluster };
+        Ok(Named { listener: Arc::new(listener), addresses, tls: false })
     }
 
     /// The replica listener of a machine, on any free port: clients learn it from the cluster.
     pub(super) fn replica(&self) -> Named {
-        let entrance = Entrance { name: CLUSTER.to_owned(), kind: ListenerKind::Replica };
+        let listener = Listener { name: CLUSTER.to_owned(), kind: ListenerKind::Replica };
         let addresses = self.redis.iter().map(|address| SocketAddr::new(address.ip(), 0)).collect();
-        Named { entrance: Arc::new(entrance), addresses, tls: false }
+        Named { listener: Arc::new(listener), addresses, tls: false }
     }
 
     /// Those of the next region.

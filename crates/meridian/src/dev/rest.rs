@@ -6,25 +6,26 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use meridian_admin::credentials::{ClientEnvironment, TokenAccess};
 use meridian_command::token;
-use meridian_http::credentials::{Access, environment as variables};
-use meridian_proxy::Shared;
+use meridian_proxy::DatabaseState;
 use sha2::{Digest, Sha256};
 
 use crate::failure::Failure;
 
 /// The users of tokens, and what each may do.
-const USERS: [(&str, Access); 2] = [("rest", Access::Full), ("rest-readonly", Access::ReadOnly)];
+const USERS: [(&str, TokenAccess); 2] =
+    [("rest", TokenAccess::Full), ("rest-readonly", TokenAccess::ReadOnly)];
 
 /// Lets the users in at a proxy. Answers their tokens, but for those whose password is not known here, because the data has a
 /// user of that name.
-pub(super) fn let_in(shared: &Shared, secret: &str) -> Result<[Option<String>; 2], Failure> {
+pub(super) fn let_in(db: &DatabaseState, secret: &str) -> Result<[Option<String>; 2], Failure> {
     let mut tokens = [None, None];
     for ((user, access), shown) in USERS.into_iter().zip(&mut tokens) {
         let password = hex(&Sha256::digest(format!("meridian dev {user} {secret}"))[..16]);
         let secret_rule = format!(">{password}");
         let rules = [&["on", &secret_rule], access.rules()].concat();
-        let is_known = shared.add_local_user(user, &rules).map_err(|error| Failure::running(error.text()))?;
+        let is_known = db.add_local_user(user, &rules).map_err(|error| Failure::running(error.text()))?;
         *shown = is_known.then(|| token::encode(user, &password));
     }
     Ok(tokens)
@@ -34,7 +35,13 @@ pub(super) fn let_in(shared: &Shared, secret: &str) -> Result<[Option<String>; 2
 pub(super) fn environment(tokens: &[Option<String>; 2], clients: SocketAddr, http: SocketAddr) -> String {
     let [all, reads] = tokens;
     let (redis, rest) = (format!("redis://{}", reachable(clients)), format!("http://{}", reachable(http)));
-    variables(Some(&redis), Some(&rest), [all.as_deref(), reads.as_deref()])
+    ClientEnvironment {
+        redis_url: Some(&redis),
+        rest_url: Some(&rest),
+        token: all.as_deref(),
+        read_only_token: reads.as_deref(),
+    }
+    .to_dotenv()
 }
 
 /// An address that a client on this machine can use.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use meridian_node::ClientListeners;
-use meridian_proxy::Entrance;
+use meridian_proxy::Listener;
 
 use crate::{
     config::{CLUSTER, Config, ListenerKind, complete},
@@ -55,7 +55,9 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ForClient
     let given = given.map(|address| complete(address, first.port())).transpose().map_err(Failure::usage)?;
     let usual = advertised("client_advertise", given, first, node)?;
     let mut named = BTreeMap::new();
-    for (listener, Named { addresses, entrance, .. }) in config.named_listeners().iter().zip(&listen.named) {
+    for (listener, Named { addresses, listener: client_listener, .. }) in
+        config.named_listeners().iter().zip(&listen.named)
+    {
         let setting = match listener.name.as_str() {
             CLUSTER if !config.cluster_listen.is_empty() && listener.kind == ListenerKind::Cluster => {
                 "cluster_advertise".to_owned()
@@ -63,7 +65,7 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ForClient
             name => format!("advertise of the listener {name}"),
         };
         let given = listener.advertised(addresses[0].port()).map_err(Failure::usage)?;
-        named.insert(entrance.name_in_map(), advertised(&setting, given, addresses[0], node)?);
+        named.insert(client_listener.name_in_map(), advertised(&setting, given, addresses[0], node)?);
     }
     Ok(ForClients { listen, advertised: ClientListeners { usual, named } })
 }
@@ -111,7 +113,7 @@ pub(super) async fn listen(config: &Config) -> Result<Listen, Failure> {
         };
         let addresses = at(&format!("listener {}", listener.name), &listener.listen).await?;
         named.push(Named {
-            entrance: Arc::new(Entrance { name: listener.name, kind }),
+            listener: Arc::new(Listener { name: listener.name, kind }),
             addresses,
             tls: listener.tls,
         });

@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
+use meridian_admin::status::{
+    ClusterStatus, NodeSummary, ReplicaHealth, ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,
+};
 use meridian_command::quotes::printable;
 use meridian_topology::ShardId;
 use tabled::builder::Builder;
 
-use super::{
-    certificates,
-    view::{Consistency, NodeView, ReplicaState, ReplicaView, ShardState, ShardView, View},
-};
+use super::certificates;
 use crate::output::{columns, some_of};
 
 /// What is not known.
@@ -22,7 +22,7 @@ const CLOCK_OFF_MS: u64 = 1000;
 /// Blockers that are shown for one remedy.
 const BLOCKERS_SHOWN: usize = 4;
 
-pub(super) fn render(view: &View) -> String {
+pub(super) fn render(view: &ClusterStatus) -> String {
     let mut text = format!("cluster {}  epoch {}  format {}", view.cluster, view.epoch, view.format);
     let older = view.held_back_by();
     if !older.is_empty() {
@@ -69,7 +69,7 @@ pub(super) fn render(view: &View) -> String {
 }
 
 /// Which databases are on which shard, unless the cluster has only one.
-fn databases(view: &View) -> String {
+fn databases(view: &ClusterStatus) -> String {
     let all: BTreeSet<&String> = view.shards.iter().flat_map(|shard| &shard.databases).collect();
     if all.len() < 2 {
         return String::new();
@@ -81,7 +81,7 @@ fn databases(view: &View) -> String {
 }
 
 /// The blockers. Of those with the same remedy only the first few are shown: one node affects many shards.
-fn blockers(view: &View) -> String {
+fn blockers(view: &ClusterStatus) -> String {
     let Some(blockers) = &view.blockers else {
         return match view.leader(ShardId::META) {
             Some(_) => String::new(),
@@ -104,9 +104,9 @@ fn blockers(view: &View) -> String {
 }
 
 /// The lines about replicas that differ or were not compared, and about saved keys.
-fn consistency(view: &View) -> String {
+fn consistency(view: &ClusterStatus) -> String {
     let mut text = String::new();
-    for shard in view.shards.iter().filter(|shard| shard.consistency == Consistency::Diverged) {
+    for shard in view.shards.iter().filter(|shard| shard.consistency == ShardConsistency::Diverged) {
         let (name, nodes) =
             (&shard.name, shard.diverged.iter().map(u64::to_string).collect::<Vec<_>>().join(" "));
         let remedy = match shard.repairing {
@@ -120,8 +120,10 @@ fn consistency(view: &View) -> String {
         );
     }
     // A shard that is down or has one replica says so already.
-    let is_open = |shard: &&ShardView| {
-        shard.consistency == Consistency::NotCompared && shard.leader.is_some() && shard.replicas.len() > 1
+    let is_open = |shard: &&ShardSummary| {
+        shard.consistency == ShardConsistency::NotCompared
+            && shard.leader.is_some()
+            && shard.replicas.len() > 1
     };
     let open: Vec<&str> = view.shards.iter().filter(is_open).map(|shard| shard.name.as_str()).collect();
     if !open.is_empty() {
@@ -146,7 +148,7 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
     columns(builder)
 }
 
-fn node(node: &NodeView) -> [String; 8] {
+fn node(node: &NodeSummary) -> [String; 8] {
     let state = match (node.up, node.draining, node.uptime_ms) {
         (true, _, _) if node.disk_full => "disk full".to_owned(),
         (true, true, _) => "draining".to_owned(),
@@ -174,7 +176,7 @@ fn clock(offset_ms: i64) -> String {
     format!(", clock {} {side}", age(Duration::from_millis(offset_ms.unsigned_abs())))
 }
 
-fn shard(shard: &ShardView) -> [String; 8] {
+fn shard(shard: &ShardSummary) -> [String; 8] {
     // Databases that share the shard have the same runs.
     let runs: BTreeSet<_> = shard.slots.iter().collect();
     let slots: Vec<String> = runs.iter().map(|(first, last)| format!("{first}-{last}")).collect();
@@ -189,19 +191,19 @@ fn shard(shard: &ShardView) -> [String; 8] {
         number(shard.keys),
         replicas.join(" "),
         match shard.state {
-            ShardState::Ok => "ok".to_owned(),
-            ShardState::FewCopies => format!("{} of {} copies", shard.copies, shard.copies_wanted),
-            ShardState::FewRegions => "too few regions".to_owned(),
-            ShardState::Down => "DOWN".to_owned(),
-            ShardState::Diverged => "DIVERGED".to_owned(),
+            ShardHealth::Ok => "ok".to_owned(),
+            ShardHealth::FewCopies => format!("{} of {} copies", shard.copies, shard.copies_wanted),
+            ShardHealth::FewRegions => "too few regions".to_owned(),
+            ShardHealth::Down => "DOWN".to_owned(),
+            ShardHealth::Diverged => "DIVERGED".to_owned(),
         },
     ]
 }
 
-fn replica(replica: &ReplicaView) -> String {
+fn replica(replica: &ReplicaSummary) -> String {
     let lag = match (replica.state, replica.lag) {
-        (ReplicaState::Stopped, _) => "stopped".to_owned(),
-        (ReplicaState::Closed, _) => "closed".to_owned(),
+        (ReplicaHealth::Stopped, _) => "stopped".to_owned(),
+        (ReplicaHealth::Closed, _) => "closed".to_owned(),
         (_, Some(lag)) => lag.to_string(),
         (_, None) => "?".to_owned(),
     };
@@ -223,7 +225,9 @@ fn age(age: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::view::RefusedView, *};
+    use meridian_admin::status::CrossSlotCount;
+
+    use super::*;
 
     #[test]
     fn ages_have_two_units() {
@@ -241,24 +245,24 @@ mod tests {
 
     #[test]
     fn what_is_not_known_is_shown_as_such() {
-        let replica = |leader, lag| ReplicaView {
+        let replica = |leader, lag| ReplicaSummary {
             node: 2,
-            state: ReplicaState::Unknown,
+            state: ReplicaHealth::Unknown,
             voter: true,
             leader,
             stopped: false,
             applied_index: None,
             lag,
         };
-        let shard = ShardView {
-            consistency: Consistency::Equal,
+        let shard = ShardSummary {
+            consistency: ShardConsistency::Equal,
             diverged: Vec::new(),
             repairing: false,
             id: 1,
             name: "1".into(),
             slots: vec![(0, 8191)],
             databases: vec!["default".into(), "shop".into()],
-            state: ShardState::Down,
+            state: ShardHealth::Down,
             copies: 0,
             copies_wanted: 2,
             copies_possible: 2,
@@ -268,11 +272,11 @@ mod tests {
             keys: None,
             replicas: vec![replica(false, None), replica(false, Some(4))],
         };
-        let crossslot = vec![RefusedView { command: "SUNION".into(), count: 7 }];
+        let crossslot = vec![CrossSlotCount { command: "SUNION".into(), count: 7 }];
         let nodes = Vec::new();
         let (cluster, shards) = ("c".into(), vec![shard]);
         let breakable = Vec::new();
-        let mut view = View {
+        let mut view = ClusterStatus {
             cluster,
             epoch: 3,
             format: 1,

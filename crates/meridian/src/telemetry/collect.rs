@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_node::{Latency, Member, Observer};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
-use meridian_proxy::{DatabaseMetrics, GONE_AFTER, LATENCY_LIMITS, ProcessMetrics, Shared};
+use meridian_proxy::{DatabaseMetrics, DatabaseState, LATENCY_LIMITS, ProcessMetrics, REPLICA_TIMEOUT};
 use meridian_router::{
     ShardStatistics,
     local::{Replica, Replicas},
@@ -45,9 +45,9 @@ pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
 }
 
 /// What clients have done here.
-pub(super) fn clients(samples: &mut Samples, shared: &Shared) {
-    samples.add(Metric::ClientsLimit, &[], shared.settings().max_clients);
-    let databases = shared.metrics();
+pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
+    samples.add(Metric::ClientsLimit, &[], db.process().settings().max_clients);
+    let databases = db.process().metrics();
     for database in &databases {
         let name = &database.name;
         samples.add(Metric::Clients, &[name], database.clients);
@@ -73,7 +73,7 @@ pub(super) fn clients(samples: &mut Samples, shared: &Shared) {
             samples.add(Metric::Errors, &[name, code], *count);
         }
     }
-    for (database, code) in shared.unseen_errors(&databases) {
+    for (database, code) in db.process().unseen_errors(&databases) {
         samples.add(Metric::Errors, &[&database, &code], 0);
     }
     latency(samples, &databases);
@@ -221,7 +221,8 @@ fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStat
 /// A shard that the node leads.
 fn shard(samples: &mut Samples, map: &ClusterMap, led: &ShardStatistics) {
     let shard = led.shard;
-    let is_up = |silent_ms: Option<u64>| silent_ms.is_some_and(|ms| Duration::from_millis(ms) < GONE_AFTER);
+    let is_up =
+        |silent_ms: Option<u64>| silent_ms.is_some_and(|ms| Duration::from_millis(ms) < REPLICA_TIMEOUT);
     let up = led.followers.iter().filter(|follower| is_up(follower.silent_ms)).count();
     samples.add(Metric::Replicas, &[&shard], led.followers.len() as u64 + 1);
     samples.add(Metric::ReplicasUp, &[&shard], up as u64 + 1);

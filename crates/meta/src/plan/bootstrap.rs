@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use meridian_topology::{NodeId, ShardId};
 
-use super::{Cause, Members, NextStep, Problem, Step, View, voters_among};
+use super::{Cause, Members, NextStep, Problem, Step, View};
 
 pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<Step> {
     let promised = promised(view, shard);
@@ -20,7 +20,7 @@ pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextSte
     let missing = promised.saturating_sub(voters.len());
     voters.extend(others.into_iter().take(missing));
     let ready = voters.iter().filter(|node| view.may_get_replicas(**node)).count();
-    let is_large_enough = quorum(voters_among(view.map, voters.len())) >= quorum(promised);
+    let is_large_enough = quorum(view.map.voters_among(voters.len())) >= quorum(promised);
     if !is_large_enough || ready < quorum(voters.len()) {
         return NextStep::Blocked(Problem::NotFounded { promised, cause: view.shortage(shard, promised) });
     }
@@ -31,7 +31,7 @@ pub(super) fn next(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextSte
         return NextStep::Step(Step::Found { shard, voters });
     }
     match usable(view).filter(|node| view.may_get_replicas(*node)).count() {
-        ready if quorum(voters_among(view.map, ready)) >= quorum(meta_promised) => {
+        ready if quorum(view.map.voters_among(ready)) >= quorum(meta_promised) => {
             NextStep::Waiting("the voters of the meta group")
         }
         // The meta group can only add nodes that are present, and the shard need not wait for absent ones.
@@ -57,7 +57,7 @@ fn promised(view: &View<'_>, shard: ShardId) -> usize {
     let asked = view.map.shards.get(&shard).map_or(1, |info| view.map.voters_for(&info.placement));
     let to_come =
         (view.map.expected_nodes as usize).saturating_sub(view.map.nodes.len() + view.map.removed.len());
-    voters_among(view.map, asked.min(usable(view).count() + to_come))
+    view.map.voters_among(asked.min(usable(view).count() + to_come))
 }
 
 fn usable<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {

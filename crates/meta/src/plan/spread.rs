@@ -8,12 +8,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use meridian_topology::{ClusterMap, Format, NodeId, Region, ReplicaRole, ShardId, ShardInfo, Survive, Zone};
+use meridian_topology::{NodeId, Region, ReplicaRole, ShardId, ShardInfo, Survive, Zone};
 
 use super::{Members, NodeTrouble, View};
-
-/// The first format in which a shard on two nodes has two voters.
-const FORMAT_OF_PAIRS: Format = Format(2);
 
 /// How well a set of voters is placed. Compared lexicographically; greater is better.
 type PlacementQuality = [usize; 3];
@@ -38,7 +35,7 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
         let waited_for = spread.lost(shard.info).find(|node| !voters.contains(node));
         let possible =
             voters.len() + spread.additions(shard, &voters).count() + usize::from(waited_for.is_some());
-        let size = shard.size.min(voters_among(view.map, possible));
+        let size = shard.size.min(view.map.voters_among(possible));
         while voters.len() < size && spread.add(shard, &mut voters) {}
         if voters.len() < size {
             voters.extend(waited_for);
@@ -66,13 +63,7 @@ fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
     let holding = view.map.shards.values().flat_map(|info| info.replicas.keys().copied());
     let nodes: BTreeSet<NodeId> =
         holding.chain(view.present.iter().copied()).filter(|node| view.map.is_active(*node)).collect();
-    voters_among(view.map, nodes.len().min(most))
-}
-
-/// The number of voters for `nodes` available nodes: an odd number, or two.
-pub fn voters_among(map: &ClusterMap, nodes: usize) -> usize {
-    // Earlier versions keep one voter on two nodes, and would undo this.
-    if nodes == 2 && map.format >= FORMAT_OF_PAIRS { 2 } else { odd(nodes) }
+    view.map.voters_among(nodes.len().min(most))
 }
 
 /// Rounds down to an odd number: an even group tolerates no more failures than one with a voter fewer, and its writes

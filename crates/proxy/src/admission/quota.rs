@@ -15,6 +15,7 @@ use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::Limits;
 use parking_lot::Mutex;
 
+use crate::Rejection;
 use crate::transaction::Transaction;
 
 /// The way in which a command is charged to the quota.
@@ -188,7 +189,7 @@ impl QuotaLimiter {
         let limit = self.connections.load(Ordering::Relaxed);
         let all = here as u64 + self.connections_elsewhere.load(Ordering::Relaxed);
         if limit > 0 && all >= limit {
-            return Err(ReplyError::new("ERR max concurrent connections exceeded"));
+            return Err(ReplyError::new(Rejection::ConnectionLimit.prefix()));
         }
         Ok(())
     }
@@ -210,8 +211,7 @@ impl QuotaLimiter {
             && self.left_today.fetch_sub(1, Ordering::Relaxed) <= 0
             && matches!(role, QuotaRole::Alone | QuotaRole::Queued)
         {
-            let text = format!("ERR max daily request limit exceeded. Limit: {limit}, Usage: {limit}.");
-            return Err(ReplyError::from_text(text));
+            return Err(Rejection::DailyLimit.reply(format_args!("Limit: {limit}, Usage: {limit}.")));
         }
         Ok(())
     }
@@ -230,9 +230,7 @@ impl QuotaLimiter {
         // The margin is for rounding.
         if bucket.debt + f64::from(cost) > most + 1e-6 {
             let limit = bucket.limit;
-            return Err(ReplyError::from_text(format!(
-                "ERR max requests per second exceeded. Limit: {limit}"
-            )));
+            return Err(Rejection::RateLimit.reply(format_args!("Limit: {limit}")));
         }
         bucket.debt += f64::from(cost);
         Ok(())

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, join_all};
-use meridian_router::{KeyspaceStatistics, Link, Router, ShardStatistics, UsersChanged};
+use meridian_admin::UsersChanged;
+use meridian_router::{KeyspaceStatistics, Link, Router, ShardStatistics};
 use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
 
@@ -272,11 +273,11 @@ impl ClusterView for RouterView {
 
     fn change_users(&self, changes: Vec<UserChange>) -> BoxFuture<'static, UsersChanged> {
         let (router, database) = (Arc::clone(&self.router), self.database);
-        Box::pin(async move { router.change_users(database, changes).await })
+        Box::pin(async move { router.admin().change_users(database, changes, router.deadline()).await })
     }
 
     fn spread(&self, epoch: u64) -> BoxFuture<'static, ()> {
         let router = Arc::clone(&self.router);
-        Box::pin(async move { router.spread(epoch).await })
+        Box::pin(async move { router.admin().spread(epoch).await })
     }
 }

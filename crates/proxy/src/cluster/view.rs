@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use meridian_router::UsersChanged;
+use meridian_admin::UsersChanged;
 use meridian_topology::{DatabaseId, ShardId, UserChange};
 
 /// Statistics of one database index, summed over all shards.

@@ -7,6 +7,8 @@ use std::sync::{
 
 use meridian_command::ReplyError;
 
+use crate::Rejection;
+
 /// Lower limit of a pool's bound in bytes, however small the database's memory limit is.
 const BOUND_MIN: usize = 64 << 20;
 /// Upper limit of a pool's bound in bytes. Also applies to a database without a memory limit.
@@ -119,7 +121,7 @@ impl BufferLease {
 }
 
 fn full(bound: usize) -> ReplyError {
-    ReplyError::from_text(format!("ERR max client buffers of the database exceeded. Limit: {bound} bytes"))
+    Rejection::BufferLimit.reply(format_args!("Limit: {bound} bytes"))
 }
 
 impl Drop for BufferLease {

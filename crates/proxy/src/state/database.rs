@@ -222,47 +222,6 @@ impl DatabaseState {
     }
 }
 
-// COMPAT
-impl DatabaseState {
-    /// See [`ProcessState::begin_redirecting_clients`].
-    pub fn begin_redirecting_clients(&self) {
-        self.process.begin_redirecting_clients();
-    }
-
-    /// See [`ProcessState::audit`].
-    pub fn audit(&self) -> &meridian_audit::Audit {
-        self.process.audit()
-    }
-
-    /// See [`ProcessState::settings`].
-    pub fn settings(&self) -> Arc<crate::Settings> {
-        self.process.settings()
-    }
-
-    /// See [`ProcessState::metrics`].
-    pub fn metrics(&self) -> Vec<crate::DatabaseMetrics> {
-        self.process.metrics()
-    }
-
-    /// See [`ProcessState::unseen_errors`].
-    pub fn unseen_errors(&self, metrics: &[crate::DatabaseMetrics]) -> Vec<(String, &'static str)> {
-        self.process.unseen_errors(metrics)
-    }
-
-    /// See [`ProcessState::map`].
-    pub fn map(&self) -> Arc<ClusterMap> {
-        self.process.map()
-    }
-
-    /// See [`ProcessState::ready`].
-    ///
-    /// # Errors
-    /// If the process is not ready.
-    pub async fn ready(&self) -> Result<(), String> {
-        self.process.ready().await
-    }
-}
-
 /// Creates a limiter and registers it, so that this process's share of the rate limit is kept up to date.
 fn limiter(router: &Router, database: DatabaseId) -> Arc<QuotaLimiter> {
     let limiter = Arc::new(QuotaLimiter::default());

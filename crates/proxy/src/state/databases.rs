@@ -10,8 +10,8 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use meridian_router::{ClientCaches, DatabaseUsage, ManageError, Router, UsageMeter, local::TouchedKeys};
-use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ListedDatabase, ShardId};
+use meridian_router::{ClientCaches, DatabaseUsage, Router, UsageMeter, local::TouchedKeys};
+use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
@@ -88,24 +88,6 @@ impl Databases {
             db.process.router.served().remove(id);
             db.clients.list().iter().for_each(|client| client.kill());
         }
-    }
-}
-
-impl DatabaseState {
-    /// Creates, changes or drops a database. On return, every reachable process knows of the change.
-    ///
-    /// # Errors
-    /// Fails if the change is rejected or the cluster does not answer.
-    pub async fn change_database(&self, change: DatabaseChange) -> Result<(), ManageError> {
-        self.process.router.change_database(change).await
-    }
-
-    /// Lists all databases, or the named one, with their usage.
-    ///
-    /// # Errors
-    /// Fails if the cluster does not answer.
-    pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, ManageError> {
-        self.process.router.list_databases(name).await
     }
 }
 

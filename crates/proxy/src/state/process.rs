@@ -101,6 +101,11 @@ impl ProcessState {
         &self.audit
     }
 
+    /// A client for administration, with the credentials of this process.
+    pub fn admin(&self) -> meridian_admin::Client {
+        self.router.admin()
+    }
+
     /// The settings in force.
     pub fn settings(&self) -> Arc<Settings> {
         self.config.load()

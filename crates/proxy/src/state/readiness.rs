@@ -58,7 +58,7 @@ impl ProcessState {
             // If the cluster does not answer, this process may be the partitioned one, so the shards still count as
             // missing.
             if is_late
-                && let Ok(Ok(down)) = tokio::time::timeout(LEADER_TIMEOUT, self.router.shards_down()).await
+                && let Ok(Ok(down)) = tokio::time::timeout(LEADER_TIMEOUT, self.admin().shards_down()).await
             {
                 missing.retain(|shard| !down.contains(shard));
             }

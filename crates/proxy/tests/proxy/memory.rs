@@ -9,6 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use meridian_admin::UsersChanged;
 use meridian_audit::Audit;
 use meridian_command::{
     EngineCommand, ReplyError, ReplyWriter,
@@ -19,7 +20,7 @@ use meridian_proxy::{
     Server, ServerOptions, Settings, ShardView, Topology, listen,
 };
 use meridian_router::{
-    Router, RouterOptions, UsersChanged,
+    Router, RouterOptions,
     local::{Batch, LocalReadReply, Outcome, Replica, Replicas, TouchedKeys, Tracker},
     pubsub::Hub,
 };

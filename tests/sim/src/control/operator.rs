@@ -11,7 +11,7 @@ use meridian_proto::{
     admin::{ListNodesRequest, Review, SetNodeStateRequest, admin_service_client::AdminServiceClient},
     meta,
 };
-use meridian_router::{ManageError, Router, RouterOptions};
+use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::{Channel, Dialer};
 use meridian_topology::{ClusterMap, DatabaseChange, Limits, NodeId, NodeState, Placement};
 use parking_lot::Mutex;
@@ -57,7 +57,8 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
     let (begun, survey) = (Instant::now(), Arc::default());
     let (maps, map) = watch::channel(Arc::default());
     tokio::spawn(look(Arc::clone(&world), maps, Arc::clone(&survey)));
-    let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: RPC_TIMEOUT });
+    let router =
+        Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: RPC_TIMEOUT });
     tokio::spawn(writer::write(Arc::clone(&world), Arc::clone(&router)));
     let mut operator = Operator {
         world: Arc::clone(&world),
@@ -145,12 +146,12 @@ impl Operator {
     }
 
     async fn change(&mut self, name: String, change: DatabaseChange, state: Option<(Placement, u32)>) {
-        let outcome = self.router.change_database(change).await;
+        let outcome = self.router.admin().change_database(change).await;
         self.world.note(format!("{name} is to be {state:?}: {outcome:?}"));
         match outcome {
-            Ok(()) => self.desired.acknowledged(name, state),
-            Err(ManageError::Unreachable(_)) => self.desired.possible(name, state),
-            Err(ManageError::Refused(_) | ManageError::Conflict) => {}
+            Ok(_) => self.desired.acknowledged(name, state),
+            Err(error) if error.is_refusal() => {}
+            Err(_) => self.desired.possible(name, state),
         }
     }
 

@@ -7,7 +7,7 @@ use meridian_topology::{DatabaseChange, NodeState};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    operator::{POLL_INTERVAL, Operator, Survey},
+    operator::{Operator, POLL_INTERVAL, Survey},
     recovery,
     scenario::Action,
     world::{host_of, node_on},
@@ -81,7 +81,8 @@ async fn settled(operator: &Operator) -> Result<Option<Survey>, Violation> {
         if unexplained.is_some() || state != last {
             (last, since) = (state, answered);
             open = unexplained.unwrap_or_else(|| format!("the map keeps changing: {:?}", survey.review));
-        } else if since.elapsed() >= if survey.review.blockers.is_empty() { STABLE_AND_CLEAN } else { STABLE_PERIOD }
+        } else if since.elapsed()
+            >= if survey.review.blockers.is_empty() { STABLE_AND_CLEAN } else { STABLE_PERIOD }
         {
             return Ok(Some(survey));
         }
@@ -126,8 +127,11 @@ async fn remove_destroyed(operator: &Operator, survey: &Survey) {
 
 async fn accept_losses(operator: &Operator, Survey { map, .. }: &Survey) {
     for database in map.databases.values().filter(|one| one.uses().any(|shard| map.is_abandoned(shard))) {
-        let outcome =
-            operator.router.change_database(DatabaseChange::AcceptLoss { name: database.name.clone() }).await;
+        let outcome = operator
+            .router
+            .admin()
+            .change_database(DatabaseChange::AcceptLoss { name: database.name.clone() })
+            .await;
         operator.world.note(format!("{} accepts its loss: {outcome:?}", database.name));
     }
 }

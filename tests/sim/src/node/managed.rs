@@ -139,7 +139,7 @@ async fn create_database(router: &Router) {
             spread: 0,
             reads: Default::default(),
         };
-        if router.change_database(create).await.is_err() {
+        if router.admin().change_database(create).await.is_err() {
             tokio::time::sleep(FOUND_AGAIN).await;
         }
     }
@@ -193,6 +193,6 @@ async fn serve(
 /// Has the database live elsewhere. Amid faults that may fail; the next one that is asked may still do it.
 async fn place(world: Arc<World>, host: NodeId, router: Arc<Router>, placement: Placement) {
     let change = DatabaseChange::SetPlacement { name: "default".to_owned(), placement, spread: 0 };
-    let changed = router.change_database(change).await;
+    let changed = router.admin().change_database(change).await;
     world.note(format!("node {host}: placed: {changed:?}"));
 }

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use meridian_admin::UsersChanged;
 use meridian_command::{ReplyError, acl::User};
-use meridian_router::UsersChanged;
 use meridian_topology::{ReadLevel, Token, UserChange};
 
 use super::Accounts;

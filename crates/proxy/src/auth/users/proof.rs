@@ -5,6 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use meridian_command::ReplyError;
 
 use super::{Account, Accounts, DEFAULT_USER};
+use crate::Rejection;
 
 /// Proof of a successful credential check. Only this module can create one, and a session has permissions only while
 /// it holds one.
@@ -29,8 +30,7 @@ pub(crate) enum LoginError {
 }
 
 impl LoginError {
-    pub(crate) const ADDRESS: ReplyError =
-        ReplyError::new("NOPERM the address of this client is not in the allow-list of the database");
+    pub(crate) const ADDRESS: ReplyError = ReplyError::new(Rejection::Address.prefix());
 }
 
 impl Login {

@@ -1,4 +1,4 @@
-//! What the nodes that are left still have of every group.
+//! Determines from the surviving replicas which groups cannot elect a leader, and which writes are lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,39 +8,49 @@ use std::{
 use meridian_proto::admin::HeldReplica;
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 
-use crate::output::shard_name as name;
+/// The replicas that each surviving node reports.
+pub(super) type SurvivingReplicas = BTreeMap<NodeId, Vec<HeldReplica>>;
 
-/// What the nodes that are left say of their replicas.
-pub(super) type Held = BTreeMap<NodeId, Vec<HeldReplica>>;
+/// The last log entry of a surviving replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogEnd {
+    pub(super) term: u64,
+    pub(super) index: u64,
+    pub(super) node: NodeId,
+}
 
-/// A group that cannot go on by itself.
+/// A Raft group without a leader. Its text says how it would be recovered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stopped {
+pub struct LeaderlessGroup {
     pub(super) shard: ShardId,
-    /// Its replicas that are left, the one with most first: term and index of the last entry, and whose it is.
-    pub(super) left: Vec<(u64, u64, NodeId)>,
-    /// Those who vote in it and are lost.
+    /// The surviving replicas with a non-empty log, the most up-to-date first.
+    pub(super) logs: Vec<LogEnd>,
+    /// The lost voters.
     lost: BTreeSet<NodeId>,
-    /// Whether every acknowledged write is on at least one of those that are left.
-    whole: bool,
-    /// Whether those who are left can elect a leader; `None`: a change of voters was under way, and time will tell.
+    /// Whether every acknowledged write is on at least one surviving replica.
+    has_all_writes: bool,
+    /// Whether the survivors form a quorum. `None`: unknown, because a membership change was in flight.
     pub(super) can_elect: Option<bool>,
     /// A surviving node that has not opened its replica, which may hold data.
     closed: Option<NodeId>,
 }
 
 /// The groups that have no leader.
-pub(super) fn stopped(map: &ClusterMap, held: &Held, lost: &BTreeSet<NodeId>) -> Vec<Stopped> {
-    // A shard without replicas is not founded yet, or abandoned already.
+pub(super) fn leaderless_groups(
+    map: &ClusterMap,
+    held: &SurvivingReplicas,
+    lost: &BTreeSet<NodeId>,
+) -> Vec<LeaderlessGroup> {
+    // A shard without replicas is not bootstrapped yet, or already abandoned.
     let groups = map.shards.iter().filter(|(_, info)| !info.replicas.is_empty()).map(|(shard, info)| {
         let replicas =
             held.iter().flat_map(|(node, replicas)| replicas.iter().map(|replica| (*node, replica)));
         let replicas: Vec<_> = replicas.filter(|(_, replica)| replica.shard == shard.0).collect();
         (*shard, info, replicas)
     });
-    let mut stopped = Vec::new();
+    let mut leaderless = Vec::new();
     for (shard, info, replicas) in groups {
-        // One that was just left alone takes itself for the leader for a moment yet.
+        // A leader that has just lost its quorum still reports itself as the leader.
         let has_majority = |replica: &HeldReplica| {
             let left = replica.voters.iter().filter(|node| held.contains_key(&NodeId(**node))).count();
             left > replica.voters.len() / 2
@@ -48,22 +58,22 @@ pub(super) fn stopped(map: &ClusterMap, held: &Held, lost: &BTreeSet<NodeId>) ->
         if replicas.iter().any(|(_, replica)| replica.leads && has_majority(replica)) {
             continue;
         }
-        let mut left: Vec<(u64, u64, NodeId)> = replicas
+        let mut logs: Vec<LogEnd> = replicas
             .iter()
             .filter(|(_, replica)| replica.last_index > 0)
-            .map(|(node, replica)| (replica.last_term, replica.last_index, *node))
+            .map(|(node, replica)| LogEnd { term: replica.last_term, index: replica.last_index, node: *node })
             .collect();
-        left.sort_unstable_by_key(|(term, index, node)| (std::cmp::Reverse((*term, *index)), *node));
-        // The log may name others than the map, of which one may be old: both lists have to be safe.
+        logs.sort_unstable_by_key(|log| (std::cmp::Reverse((log.term, log.index)), log.node));
+        // The log and the map may name different voters, and either may be stale, so both sets are checked.
         let by_map: BTreeSet<NodeId> = info.voters().collect();
-        let best = left.first().and_then(|(.., best)| replicas.iter().find(|(node, _)| node == best));
+        let best = logs.first().and_then(|best| replicas.iter().find(|(node, _)| *node == best.node));
         let by_log = best.map_or_else(
             || by_map.clone(),
             |(_, replica)| replica.voters.iter().map(|node| NodeId(*node)).collect(),
         );
-        let is_whole = |voters: &BTreeSet<NodeId>| {
-            let present = left.iter().filter(|(.., node)| voters.contains(node)).count();
-            // A majority that acknowledged something has a member among them.
+        let meets_every_quorum = |voters: &BTreeSet<NodeId>| {
+            let present = logs.iter().filter(|log| voters.contains(&log.node)).count();
+            // Every quorum that acknowledged a write includes a survivor.
             present + voters.len() / 2 + 1 > voters.len()
         };
         let present = by_log.iter().filter(|node| held.contains_key(node)).count();
@@ -71,32 +81,38 @@ pub(super) fn stopped(map: &ClusterMap, held: &Held, lost: &BTreeSet<NodeId>) ->
         let settled = best.is_some() && !changing && by_map == by_log;
         let is_closed =
             |node: &NodeId| held.contains_key(node) && !replicas.iter().any(|(holder, _)| holder == node);
-        stopped.push(Stopped {
-            closed: info.replicas.keys().copied().find(is_closed).filter(|_| left.is_empty()),
+        leaderless.push(LeaderlessGroup {
+            closed: info.replicas.keys().copied().find(is_closed).filter(|_| logs.is_empty()),
             shard,
-            whole: settled && is_whole(&by_map),
+            has_all_writes: settled && meets_every_quorum(&by_map),
             can_elect: (!changing).then_some(present > by_log.len() / 2),
             lost: by_map.union(&by_log).filter(|node| lost.contains(node)).copied().collect(),
-            left,
+            logs,
         });
     }
-    stopped
+    leaderless
 }
 
-impl Stopped {
-    /// Whether the loss of nodes explains that it has no leader.
+impl LeaderlessGroup {
+    /// Whether the lost nodes explain that the group has no leader.
     pub(super) fn is_explained(&self) -> bool {
         !self.lost.is_empty() && self.can_elect != Some(true) && self.closed.is_none()
     }
 }
 
-pub(super) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+/// `shard 2`, or `meta`.
+pub fn group_name(shard: ShardId) -> String {
+    if shard == ShardId::META { "meta".to_owned() } else { format!("shard {shard}") }
+}
+
+/// Node ids separated by commas, as `--lost` takes them.
+pub fn node_list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")
 }
 
-impl fmt::Display for Stopped {
+impl fmt::Display for LeaderlessGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", name(self.shard))?;
+        write!(f, "{}: ", group_name(self.shard))?;
         if let Some(node) = self.closed {
             return write!(
                 f,
@@ -109,17 +125,21 @@ impl fmt::Display for Stopped {
                 "has no leader although a majority of its replicas survives, whose logs say why. It is left as it is"
             );
         }
-        let Some((term, index, best)) = self.left.first() else {
+        let Some(LogEnd { term, index, node: best }) = self.logs.first() else {
             return write!(f, "no surviving node has a copy, its data is lost");
         };
         write!(f, "continues with the copy of node {best}, up to log entry {index} of term {term}. ")?;
-        for (term, index, node) in &self.left[1..] {
+        for LogEnd { term, index, node } in &self.logs[1..] {
             write!(f, "Node {node} has entries up to {index} of term {term}. ")?;
         }
-        if self.whole {
+        if self.has_all_writes {
             return write!(f, "No acknowledged write is lost");
         }
-        write!(f, "Later writes that only nodes {} had are lost, even acknowledged ones", list(&self.lost))
+        write!(
+            f,
+            "Later writes that only nodes {} had are lost, even acknowledged ones",
+            node_list(&self.lost)
+        )
     }
 }
 
@@ -129,41 +149,44 @@ mod tests {
 
     use super::*;
 
-    fn replica(last: (u64, u64), voters: &[u64], leads: bool) -> HeldReplica {
-        let (last_term, last_index) = last;
+    fn replica(last_term: u64, last_index: u64, voters: &[u64], leads: bool) -> HeldReplica {
         HeldReplica { shard: 1, last_term, last_index, voters: voters.to_vec(), changing: false, leads }
     }
 
-    fn look(voters: &[u64], held: &[(u64, HeldReplica)]) -> Vec<Stopped> {
+    fn assess(voters: &[u64], held: &[(u64, HeldReplica)]) -> Vec<LeaderlessGroup> {
         let replicas = voters.iter().map(|node| (NodeId(*node), ReplicaRole::Voter)).collect();
         let shards = [(ShardId(1), ShardInfo { replicas, ..ShardInfo::default() })].into();
         let map = ClusterMap { shards, ..ClusterMap::default() };
-        let held: Held = held.iter().map(|(node, replica)| (NodeId(*node), vec![replica.clone()])).collect();
+        let held: SurvivingReplicas =
+            held.iter().map(|(node, replica)| (NodeId(*node), vec![replica.clone()])).collect();
         let lost = voters.iter().map(|node| NodeId(*node)).filter(|node| !held.contains_key(node)).collect();
-        stopped(&map, &held, &lost)
+        leaderless_groups(&map, &held, &lost)
     }
 
     #[test]
     fn a_group_with_a_leader_is_left_alone() {
         let voters = [1, 2, 3];
         assert_eq!(
-            look(&voters, &[(1, replica((4, 9), &voters, true)), (2, replica((4, 9), &voters, false))]),
+            assess(&voters, &[(1, replica(4, 9, &voters, true)), (2, replica(4, 9, &voters, false))]),
             []
         );
     }
 
     #[test]
     fn a_leader_that_was_just_left_alone_is_none() {
-        assert_eq!(look(&[1, 2, 3], &[(1, replica((4, 9), &[1, 2, 3], true))]).len(), 1);
+        assert_eq!(assess(&[1, 2, 3], &[(1, replica(4, 9, &[1, 2, 3], true))]).len(), 1);
     }
 
     #[test]
     fn the_replica_with_the_latest_term_goes_on() {
         let voters = [1, 2, 3, 4, 5];
-        let held = [(1, replica((4, 90), &voters, false)), (2, replica((5, 7), &voters, false))];
-        let found = look(&voters, &held);
+        let held = [(1, replica(4, 90, &voters, false)), (2, replica(5, 7, &voters, false))];
+        let found = assess(&voters, &held);
         assert_eq!(found[0].can_elect, Some(false));
-        assert_eq!(found[0].left, [(5, 7, NodeId(2)), (4, 90, NodeId(1))]);
+        assert_eq!(
+            found[0].logs,
+            [LogEnd { term: 5, index: 7, node: NodeId(2) }, LogEnd { term: 4, index: 90, node: NodeId(1) }]
+        );
         let text = found[0].to_string();
         assert!(
             text.contains("copy of node 2, up to log entry 7") && text.contains("only nodes 3,4,5 had"),
@@ -174,19 +197,19 @@ mod tests {
     #[test]
     fn half_of_the_voters_have_everything_that_was_acknowledged() {
         let text = |voters: &[u64], by_log: &[u64]| {
-            look(voters, &[(1, replica((4, 9), by_log, false))])[0].to_string()
+            assess(voters, &[(1, replica(4, 9, by_log, false))])[0].to_string()
         };
         assert!(text(&[1, 2], &[1, 2]).ends_with("No acknowledged write is lost"));
         assert!(text(&[1, 2, 3], &[1, 2, 3]).contains("even acknowledged ones"));
-        // The map has heard of others since.
+        // The map has newer voters than the log.
         assert!(text(&[1, 2, 3], &[1, 2]).contains("even acknowledged ones"));
     }
 
     #[test]
     fn a_group_that_only_takes_its_time_is_not_recovered() {
         let voters = [1, 2, 3];
-        let held = [(1, replica((4, 9), &voters, false)), (2, replica((4, 9), &voters, false))];
-        assert!(!look(&voters, &held)[0].is_explained());
+        let held = [(1, replica(4, 9, &voters, false)), (2, replica(4, 9, &voters, false))];
+        assert!(!assess(&voters, &held)[0].is_explained());
     }
 
     #[test]
@@ -194,21 +217,21 @@ mod tests {
         let replicas = [(NodeId(2), ReplicaRole::Voter), (NodeId(4), ReplicaRole::Learner)].into();
         let shards = [(ShardId(1), ShardInfo { replicas, ..ShardInfo::default() })].into();
         let map = ClusterMap { shards, ..ClusterMap::default() };
-        let held = [(NodeId(2), vec![HeldReplica { changing: true, ..replica((1, 9), &[2, 4], false) }])];
-        let found = stopped(&map, &held.into(), &[NodeId(4)].into());
+        let held = [(NodeId(2), vec![HeldReplica { changing: true, ..replica(1, 9, &[2, 4], false) }])];
+        let found = leaderless_groups(&map, &held.into(), &[NodeId(4)].into());
         assert!(found[0].is_explained());
-        assert_eq!(found[0].left, [(1, 9, NodeId(2))]);
+        assert_eq!(found[0].logs, [LogEnd { term: 1, index: 9, node: NodeId(2) }]);
     }
 
     #[test]
     fn a_new_shard_with_a_surviving_majority_is_not_abandoned() {
-        let empty = || replica((0, 0), &[], false);
-        assert!(!look(&[2, 3, 4], &[(3, empty()), (4, empty())])[0].is_explained());
+        let empty = || replica(0, 0, &[], false);
+        assert!(!assess(&[2, 3, 4], &[(3, empty()), (4, empty())])[0].is_explained());
     }
 
     #[test]
     fn a_group_of_which_nothing_is_left_is_named() {
-        let found = look(&[2, 3], &[]);
+        let found = assess(&[2, 3], &[]);
         assert!(found[0].is_explained() && found[0].to_string().contains("no surviving node"));
     }
 }

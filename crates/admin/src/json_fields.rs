@@ -3,51 +3,51 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::Failed;
-use crate::encoding::without_bom;
+use crate::Error;
 
-/// Up to here a float holds every whole number.
+/// The largest float up to which every integer is exact.
 const EXACT_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
 
 /// The fields of an object that were not read yet. A field that is `null` counts as left out.
 #[derive(Debug, Default)]
-pub(super) struct Fields {
+pub(crate) struct JsonFields {
     rest: Map<String, Value>,
-    /// The names that were asked for.
+    /// The names that were read, for the message about an unknown field.
     known: Vec<&'static str>,
 }
 
-fn invalid(reason: impl std::fmt::Display) -> Failed {
-    Failed::bad_request(format!("invalid request: {reason}"))
+/// The error of a malformed request.
+pub(crate) fn invalid(reason: impl std::fmt::Display) -> Error {
+    Error::Invalid(format!("invalid request: {reason}"))
 }
 
-impl Fields {
-    /// An empty body is an empty object.
-    pub(super) fn parse(body: &[u8]) -> Result<Fields, Failed> {
-        let body = without_bom(body);
+impl JsonFields {
+    /// An empty body counts as an empty object, and a byte order mark is skipped.
+    pub(crate) fn parse(body: &[u8]) -> Result<JsonFields, Error> {
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
         if body.trim_ascii().is_empty() {
-            return Ok(Fields::default());
+            return Ok(JsonFields::default());
         }
-        Ok(Fields { rest: serde_json::from_slice(body).map_err(invalid)?, known: Vec::new() })
+        Ok(JsonFields { rest: serde_json::from_slice(body).map_err(invalid)?, known: Vec::new() })
     }
 
-    pub(super) fn is_null(&self, name: &str) -> bool {
+    pub(crate) fn is_null(&self, name: &str) -> bool {
         self.rest.get(name).is_some_and(Value::is_null)
     }
 
-    pub(super) fn take<T: DeserializeOwned>(&mut self, name: &'static str) -> Result<Option<T>, Failed> {
+    pub(crate) fn take<T: DeserializeOwned>(&mut self, name: &'static str) -> Result<Option<T>, Error> {
         self.known.push(name);
         let value = self.rest.remove(name).unwrap_or_default();
         serde_json::from_value(value).map_err(|error| invalid(format!("`{name}`: {error}")))
     }
 
     /// A nested object; an empty one if it is left out.
-    pub(super) fn object(&mut self, name: &'static str) -> Result<Fields, Failed> {
-        Ok(Fields { rest: self.take(name)?.unwrap_or_default(), known: Vec::new() })
+    pub(crate) fn object(&mut self, name: &'static str) -> Result<JsonFields, Error> {
+        Ok(JsonFields { rest: self.take(name)?.unwrap_or_default(), known: Vec::new() })
     }
 
     /// A whole number. It may be written as a float, which is what `0.5 * 2**30` gives in Python.
-    pub(super) fn count<T: TryFrom<u64>>(&mut self, name: &'static str) -> Result<Option<T>, Failed> {
+    pub(crate) fn count<T: TryFrom<u64>>(&mut self, name: &'static str) -> Result<Option<T>, Error> {
         let Some(value) = self.take::<Value>(name)? else { return Ok(None) };
         let is_whole = |float: &f64| float.fract() == 0.0 && (0.0..=EXACT_FLOAT_MAX).contains(float);
         let whole = value.as_u64().or_else(|| value.as_f64().filter(is_whole).map(|float| float as u64));
@@ -60,7 +60,7 @@ impl Fields {
     ///
     /// # Errors
     /// If both objects have one, with different values.
-    pub(super) fn nest(&mut self, names: &[&'static str], nested: &mut Fields) -> Result<(), Failed> {
+    pub(crate) fn nest(&mut self, names: &[&'static str], nested: &mut JsonFields) -> Result<(), Error> {
         for name in names {
             let Some(value) = self.take::<Value>(name)? else { continue };
             if nested
@@ -74,8 +74,8 @@ impl Fields {
         Ok(())
     }
 
-    /// Fails if a field is left that nobody has asked for.
-    pub(super) fn finish(self) -> Result<(), Failed> {
+    /// Fails if a field was not read, which means that it is unknown.
+    pub(crate) fn finish(self) -> Result<(), Error> {
         match self.rest.keys().next() {
             Some(name) => {
                 Err(invalid(format!("unknown field `{name}`, expected one of `{}`", self.known.join("`, `"))))

@@ -1,0 +1,146 @@
+//! Waits until the cluster has converged on the desired state, or names the blocker that prevents it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_proto::admin::{Blocker, Review, blocker::Subject};
+use meridian_rt::{Backoff, clock::Instant};
+use meridian_topology::{ClusterMap, Database, NodeState, ShardId};
+
+use crate::{Error, NodeClient, Reviewer, Survey, node_client::ELECTION_BACKOFF, status};
+
+/// How long a node may take to answer a survey.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delays between two surveys.
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(200));
+/// How long a blocker must last to end the wait. A node that restarts is back sooner.
+const BLOCKER_GRACE_PERIOD: Duration = Duration::from_secs(8);
+/// How long the meta group may be without a leader.
+const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The part of the cluster that a change affects.
+#[derive(Clone, Debug, Default)]
+pub struct ChangeScope {
+    /// The affected shards.
+    pub shards: BTreeSet<ShardId>,
+    /// The name of the affected database.
+    pub database: Option<String>,
+}
+
+impl ChangeScope {
+    /// A database, with all shards that it uses.
+    pub fn of_database(database: &Database) -> ChangeScope {
+        ChangeScope { shards: database.uses().collect(), database: Some(database.name.clone()) }
+    }
+
+    /// The blockers of the review that concern this scope.
+    pub fn blockers<'r>(&self, review: &'r Review) -> impl Iterator<Item = &'r Blocker> {
+        review.blockers.iter().filter(|blocker| match &blocker.subject {
+            Some(Subject::Shard(shard)) => self.shards.contains(&ShardId(*shard)),
+            Some(Subject::Database(name)) => self.database.as_ref() == Some(name),
+            None => false,
+        })
+    }
+
+    /// Whether no step is pending for the shards, and at most their redundancy differs from the desired state.
+    pub fn is_settled(&self, review: &Review) -> bool {
+        !review.pending.iter().any(|shard| self.shards.contains(&ShardId(*shard)))
+            && self.blockers(review).all(|blocker| blocker.only_redundancy)
+    }
+}
+
+/// How a [`wait`] has ended.
+#[derive(Clone, Debug)]
+pub enum Convergence {
+    /// The change is complete.
+    Done {
+        /// The blockers that remain in its scope, such as reduced redundancy.
+        warnings: Vec<Blocker>,
+    },
+    /// The timeout has passed while the cluster was still making progress.
+    TimedOut,
+    /// A blocker in the scope has outlasted the grace period.
+    Blocked(Blocker),
+    /// No meta leader has answered for too long, for this reason.
+    Unavailable(String),
+}
+
+/// A blocker with its remedy, in one line.
+pub fn describe_blocker(blocker: &Blocker) -> String {
+    format!("{}. {}", blocker.text, blocker.remedy)
+}
+
+/// Surveys the cluster until a change is complete. For each survey, `check` returns the scope of the change and
+/// whether it is complete.
+///
+/// # Errors
+/// The first error of `check`.
+pub async fn wait<E>(
+    seed: &NodeClient,
+    reviewer: Reviewer,
+    timeout: Option<Duration>,
+    mut check: impl FnMut(&ClusterMap, &Review) -> Result<(ChangeScope, bool), E>,
+) -> Result<Convergence, E> {
+    let mut surveyor = Surveyor { node: seed.clone(), fallbacks: Vec::new() };
+    let (begun, mut backoff, mut blocked_since) = (Instant::now(), POLL_BACKOFF, None);
+    loop {
+        let survey = match surveyor.survey().await {
+            Ok(survey) => survey,
+            Err(error) => return Ok(Convergence::Unavailable(surveyor.explain(&error, reviewer).await)),
+        };
+        // A leader that is new, or of an earlier version, sends no review.
+        let review = survey.review.clone().unwrap_or_else(|| reviewer(&survey.map, &survey.present()));
+        let (scope, is_done) = check(&survey.map, &review)?;
+        if is_done {
+            return Ok(Convergence::Done { warnings: scope.blockers(&review).cloned().collect() });
+        }
+        match scope.blockers(&review).find(|blocker| !blocker.only_redundancy) {
+            Some(blocker) => {
+                if blocked_since.get_or_insert_with(Instant::now).elapsed() >= BLOCKER_GRACE_PERIOD {
+                    return Ok(Convergence::Blocked(blocker.clone()));
+                }
+            }
+            None if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) => {
+                return Ok(Convergence::TimedOut);
+            }
+            None => blocked_since = None,
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Fails over to other nodes, because the seed may be among the nodes that are being removed.
+struct Surveyor {
+    node: NodeClient,
+    /// The addresses of the active nodes in the last survey.
+    fallbacks: Vec<String>,
+}
+
+impl Surveyor {
+    async fn survey(&mut self) -> Result<Survey, Error> {
+        let deadline = Instant::now() + NO_LEADER_TIMEOUT;
+        let mut backoff = Backoff::new(ELECTION_BACKOFF, ELECTION_BACKOFF);
+        loop {
+            match self.node.survey(RPC_TIMEOUT).await {
+                Ok(survey) => {
+                    let active = survey.map.nodes.values().filter(|node| node.state == NodeState::Active);
+                    self.fallbacks = active.map(|node| node.address.clone()).collect();
+                    return Ok(survey);
+                }
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_) => backoff.wait().await,
+            }
+            if let Some(next) = self.fallbacks.pop() {
+                self.node = self.node.to(&next)?;
+                self.fallbacks.insert(0, next);
+            }
+        }
+    }
+
+    async fn explain(&self, error: &Error, reviewer: Reviewer) -> String {
+        let blocker = match error {
+            Error::NoLeader(_) => status::meta_quorum_blocker(&self.node, reviewer).await,
+            _ => None,
+        };
+        blocker.map_or_else(|| error.to_string(), |blocker| describe_blocker(&blocker))
+    }
+}

@@ -1,0 +1,247 @@
+//! Credentials for applications. Each is an ACL user, whose password appears in a Redis URL and in an HTTP token.
+//!
+//! Removing the user revokes the credential and closes its connections. A database may have several credentials, so
+//! they can be rotated without downtime. The cluster stores only password hashes, so a credential is shown only once.
+
+mod description;
+
+pub use description::{CreatedToken, NewToken, TokenDescription, format_time};
+
+use std::{borrow::Cow, time::Duration};
+
+use meridian_command::{
+    acl::{RuleError, User, password_hash},
+    resolve, token,
+};
+use meridian_rt::{clock::wall_ms, random};
+use meridian_topology::{Token, UserChange};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::Serialize;
+
+use crate::Error;
+
+/// The length of a password in hexadecimal digits.
+const PASSWORD_DIGITS: usize = 48;
+
+/// The permissions of a credential.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "&'static str")]
+pub enum TokenAccess {
+    /// All commands in its database.
+    Full,
+    /// All commands except the administrative ones, which in the database `default` affect the whole cluster.
+    NoAdmin,
+    /// Reads of keys by name. It cannot list keys.
+    ReadOnly,
+}
+
+impl From<TokenAccess> for &'static str {
+    /// The name in JSON and in tables, which does not distinguish `NoAdmin`.
+    fn from(access: TokenAccess) -> &'static str {
+        match access {
+            TokenAccess::Full | TokenAccess::NoAdmin => "full",
+            TokenAccess::ReadOnly => "read-only",
+        }
+    }
+}
+
+impl JsonSchema for TokenAccess {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "TokenAccess".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "enum": [TokenAccess::Full, TokenAccess::ReadOnly] })
+    }
+}
+
+impl TokenAccess {
+    /// The rules of `ACL SETUSER` besides the password.
+    pub fn rules(self) -> &'static [&'static str] {
+        match self {
+            TokenAccess::Full => &["~*", "&*", "+@all"],
+            TokenAccess::NoAdmin => &["~*", "&*", "+@all", "-@admin"],
+            TokenAccess::ReadOnly => {
+                // `+@transaction` allows reads inside `MULTI`.
+                &[
+                    "~*",
+                    "resetchannels",
+                    "+@read",
+                    "-@write",
+                    "-@dangerous",
+                    "-scan",
+                    "-randomkey",
+                    "+ping",
+                    "+echo",
+                    "+@transaction",
+                ]
+            }
+        }
+    }
+
+    /// Classifies the ACL rules of a user.
+    pub fn of(rules: &[Vec<u8>]) -> TokenAccess {
+        let may = |call: [&[u8]; 3]| {
+            let user = User::of_rules(rules.iter().map(Vec::as_slice));
+            user.is_ok_and(|user| {
+                resolve(&call).is_ok_and(|(command, name)| user.check(command, &call, name).is_ok())
+            })
+        };
+        match (may([b"SET", b"key", b"value"]), may([b"ACL", b"SETUSER", b"user"])) {
+            (true, true) => TokenAccess::Full,
+            (true, false) => TokenAccess::NoAdmin,
+            (false, _) => TokenAccess::ReadOnly,
+        }
+    }
+
+    /// The access that the options of a new token ask for.
+    pub fn from_options(read_only: bool, no_admin: bool) -> TokenAccess {
+        match (read_only, no_admin) {
+            (true, _) => TokenAccess::ReadOnly,
+            (false, true) => TokenAccess::NoAdmin,
+            (false, false) => TokenAccess::Full,
+        }
+    }
+}
+
+/// A new user of a database, with its password in plain text.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credential {
+    /// The name of the user, by which the credential is listed and revoked.
+    pub name: String,
+    password: String,
+    access: TokenAccess,
+    /// The label and the expiry.
+    pub details: Token,
+}
+
+impl Credential {
+    /// Generates a credential with a random name and password.
+    pub fn generate(database: &str, access: TokenAccess) -> Credential {
+        let (name, password) =
+            (format!("{database}-{:06x}", random::next_u64() & 0xff_ffff), generate_password());
+        Credential { name, password, access, details: Token::default() }
+    }
+
+    /// The token for HTTP.
+    pub fn token(&self) -> String {
+        token::encode(&self.name, &self.password)
+    }
+
+    /// The userinfo part of a Redis URL: `name:password@`.
+    pub fn userinfo(&self) -> String {
+        format!("{}:{}@", self.name, self.password)
+    }
+
+    /// The change that creates the user.
+    ///
+    /// # Errors
+    /// Only if the built-in ACL rules are invalid, which would be a bug.
+    pub fn change(&self) -> Result<UserChange, RuleError> {
+        let password = format!(">{}", self.password);
+        // A token that expires must not create a user that outlives it.
+        let is_limited = self.details.expires_ms.is_some() && self.access == TokenAccess::Full;
+        let rules = self.access.rules().iter().copied().chain(is_limited.then_some("-acl|setuser"));
+        let rules = ["on", &password].into_iter().chain(rules);
+        let user = User::of_rules(rules.map(str::as_bytes))?;
+        Ok(UserChange {
+            name: self.name.clone().into_bytes(),
+            revision: 0,
+            rules: Some(user.rules()),
+            token: self.details.clone(),
+        })
+    }
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credential").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Generates a random password.
+pub fn generate_password() -> String {
+    // Hashing keeps the output of this process's random number generator secret.
+    let drawn = [random::next_u128(), random::next_u128()].map(u128::to_be_bytes).concat();
+    password_hash(&drawn)[..PASSWORD_DIGITS].to_owned()
+}
+
+/// The label and expiry of a token that is created now and is valid for `lifetime`, or forever.
+///
+/// # Errors
+/// [`Error::Invalid`] if the label is too long, or the lifetime is zero or longer than a hundred years.
+pub fn token_details(label: &str, lifetime: Option<Duration>) -> Result<Token, Error> {
+    const LABEL_MAX: usize = 200;
+    const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+    if label.chars().count() > LABEL_MAX {
+        return Err(Error::Invalid(format!("a label has at most {LABEL_MAX} characters")));
+    }
+    if lifetime.is_some_and(|lifetime| lifetime.is_zero() || lifetime > LIFETIME_MAX) {
+        return Err(Error::invalid("a token expires after more than 0 seconds and at most 100 years"));
+    }
+    let expires_ms = lifetime.map(|lifetime| wall_ms() + lifetime.as_millis() as u64);
+    Ok(Token { label: label.to_owned(), created_ms: None, expires_ms })
+}
+
+/// The URLs and tokens that client libraries read from the environment.
+#[derive(Clone, Copy, Default)]
+pub struct ClientEnvironment<'a> {
+    /// The URL for Redis clients, including the credential.
+    pub redis_url: Option<&'a str>,
+    /// The URL for HTTP clients. Without it, the tokens are left out too.
+    pub rest_url: Option<&'a str>,
+    /// The HTTP token with write access.
+    pub token: Option<&'a str>,
+    /// The read-only HTTP token.
+    pub read_only_token: Option<&'a str>,
+}
+
+impl ClientEnvironment<'_> {
+    /// One assignment per line, as in a `.env` file. Variables without a value are left out.
+    pub fn to_dotenv(self) -> String {
+        let ClientEnvironment { redis_url, rest_url, token, read_only_token } = self;
+        let variables = [
+            ("KV_REST_API_URL", rest_url),
+            ("KV_REST_API_TOKEN", rest_url.and(token)),
+            ("KV_REST_API_READ_ONLY_TOKEN", rest_url.and(read_only_token)),
+            ("UPSTASH_REDIS_REST_URL", rest_url),
+            ("UPSTASH_REDIS_REST_TOKEN", rest_url.and(token)),
+            ("KV_URL", redis_url),
+            ("REDIS_URL", redis_url),
+        ];
+        let lines = variables.iter().filter_map(|(name, value)| Some(format!("{name}=\"{}\"\n", (*value)?)));
+        lines.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_of_a_credential_has_its_access_and_only_a_hash() {
+        for access in [TokenAccess::Full, TokenAccess::ReadOnly] {
+            let credential = Credential::generate("shop", access);
+            assert!(credential.name.starts_with("shop-") && credential.name.len() == 11);
+            let change = credential.change().expect("its rules are known");
+            let rules = change.rules.expect("it is made");
+            assert_eq!(TokenAccess::of(&rules), access);
+            assert!(!rules.concat().windows(8).any(|part| part == &credential.password.as_bytes()[..8]));
+            let user = User::of_rules(rules.iter().map(Vec::as_slice)).expect("its own rules");
+            assert!(user.admits(credential.password.as_bytes()) && !user.admits(b"x"));
+            assert_eq!(format!("{credential:?}").matches(&credential.password).count(), 0);
+        }
+    }
+
+    #[test]
+    fn variables_without_a_value_are_left_out() {
+        let text =
+            ClientEnvironment { redis_url: Some("redis://h:1"), token: Some("t"), ..Default::default() }
+                .to_dotenv();
+        assert_eq!(text, "KV_URL=\"redis://h:1\"\nREDIS_URL=\"redis://h:1\"\n");
+    }
+}

@@ -1,0 +1,118 @@
+//! Credentials as JSON, for the HTTP API and `meridian db token list`.
+//!
+//! The doc comments of the types and their fields become descriptions in the OpenAPI document.
+
+use std::time::Duration;
+
+use meridian_rt::clock::rfc3339;
+use meridian_topology::{DatabaseId, ListedDatabase, Token};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{Credential, TokenAccess, token_details};
+use crate::{Error, json_fields::JsonFields};
+
+/// How far the clocks of a proxy and the meta leader may differ, in milliseconds.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
+/// A credential without its secret.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Token")]
+pub struct TokenDescription {
+    /// The name of the user.
+    pub id: String,
+    /// Whether the credential may write.
+    pub access: TokenAccess,
+    /// Whether the credential administers the whole cluster.
+    pub admin: bool,
+    /// The purpose of the credential.
+    pub label: String,
+    /// When the credential was created.
+    #[schemars(extend("format" = "date-time"))]
+    pub created: Option<String>,
+    /// When the credential was last used.
+    #[schemars(extend("format" = "date-time"))]
+    pub last_used: Option<String>,
+    /// When the credential expires.
+    #[schemars(extend("format" = "date-time"))]
+    pub expires: Option<String>,
+}
+
+impl TokenDescription {
+    /// Describes all credentials of a database.
+    pub fn all(listed: &ListedDatabase) -> Vec<TokenDescription> {
+        let tokens = listed.database.users.iter().map(|(name, user)| {
+            let Token { label, created_ms, expires_ms } = &user.token;
+            let access = TokenAccess::of(&user.rules);
+            // A use before the creation belongs to an earlier user of the same name.
+            let is_own = |used_ms: &u64| used_ms.saturating_add(CLOCK_SKEW_MS) >= created_ms.unwrap_or(0);
+            TokenDescription {
+                id: String::from_utf8_lossy(name).into_owned(),
+                access,
+                admin: listed.id == DatabaseId::DEFAULT && access == TokenAccess::Full,
+                label: label.clone(),
+                created: created_ms.map(format_time),
+                last_used: listed.last_used_ms.get(name).copied().filter(is_own).map(format_time),
+                expires: expires_ms.map(format_time),
+            }
+        });
+        tokens.collect()
+    }
+}
+
+/// A new credential with its secret, which is shown only once.
+#[derive(Serialize, JsonSchema)]
+pub struct CreatedToken {
+    id: String,
+    access: TokenAccess,
+    token: String,
+}
+
+impl From<&Credential> for CreatedToken {
+    fn from(credential: &Credential) -> CreatedToken {
+        CreatedToken { id: credential.name.clone(), access: credential.access, token: credential.token() }
+    }
+}
+
+/// The options of a new credential.
+#[derive(Debug, Default, JsonSchema)]
+#[schemars(default, deny_unknown_fields)]
+pub struct NewToken {
+    read_only: bool,
+    no_admin: bool,
+    label: String,
+    #[schemars(with = "u64")]
+    expires_in_seconds: Option<u64>,
+}
+
+impl NewToken {
+    /// Parses the body of a request.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a field is unknown or has the wrong type.
+    pub fn parse(body: &[u8]) -> Result<NewToken, Error> {
+        let mut fields = JsonFields::parse(body)?;
+        let options = NewToken {
+            read_only: fields.take("read_only")?.unwrap_or_default(),
+            no_admin: fields.take("no_admin")?.unwrap_or_default(),
+            label: fields.take("label")?.unwrap_or_default(),
+            expires_in_seconds: fields.count("expires_in_seconds")?,
+        };
+        fields.finish().map(|()| options)
+    }
+
+    /// Generates a credential with these options.
+    ///
+    /// # Errors
+    /// As [`token_details`].
+    pub fn generate(&self, database: &str) -> Result<Credential, Error> {
+        let details = token_details(&self.label, self.expires_in_seconds.map(Duration::from_secs))?;
+        let access = TokenAccess::from_options(self.read_only, self.no_admin);
+        Ok(Credential { details, ..Credential::generate(database, access) })
+    }
+}
+
+/// Formats a Unix time in milliseconds as RFC 3339, to the second.
+pub fn format_time(ms: u64) -> String {
+    format!("{}Z", rfc3339(ms.saturating_mul(1000)).split('.').next().unwrap_or_default())
+}

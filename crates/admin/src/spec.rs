@@ -1,0 +1,127 @@
+//! The settings of a database: limits, placement and read level.
+//!
+//! The command line and the HTTP API both express a request as a [`DatabasePatch`]. Creating a database applies the
+//! patch to the default [`DatabaseSpec`]; altering applies it to the current one.
+
+mod description;
+mod patch;
+
+pub use description::{DatabaseDescription, creation_from_description};
+pub use patch::{DatabasePatch, LimitsPatch, NewDatabase, PlacementPatch, requested_name};
+
+use meridian_command::settings::eviction;
+use meridian_topology::{
+    AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, PlacementError, ReadLevel, Region,
+    UserChange,
+};
+
+use crate::Error;
+
+/// The name of the policy that is stored as an empty string.
+const NO_EVICTION: &str = "noeviction";
+
+/// The complete settings of a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseSpec {
+    /// The quotas.
+    pub limits: Limits,
+    /// Where the replicas should be.
+    pub placement: Placement,
+    /// The number of exclusive shards; 0: the database shares a shard.
+    pub spread: u32,
+    /// The default read level.
+    pub reads: ReadLevel,
+}
+
+impl DatabaseSpec {
+    /// The current settings of a database.
+    pub fn of(database: &Database) -> DatabaseSpec {
+        DatabaseSpec {
+            limits: database.limits.clone(),
+            placement: database.placement.clone(),
+            spread: database.spread,
+            reads: database.reads,
+        }
+    }
+
+    /// These settings, with the fields that the patch sets replaced.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a value of the patch does not parse. That does not depend on `self`.
+    pub fn apply(&self, patch: &DatabasePatch) -> Result<DatabaseSpec, Error> {
+        Ok(DatabaseSpec {
+            placement: apply_placement(&self.placement, &patch.placement)?,
+            limits: apply_limits(&self.limits, &patch.limits)?,
+            spread: patch.placement.spread.unwrap_or(self.spread),
+            reads: patch.reads.unwrap_or(self.reads),
+        })
+    }
+
+    /// The change that creates a database with these settings.
+    pub fn creation(self, name: &str, users: Vec<UserChange>) -> DatabaseChange {
+        let DatabaseSpec { limits, placement, spread, reads } = self;
+        DatabaseChange::Create { name: name.to_owned(), limits, users, placement, spread, reads }
+    }
+
+    /// The change that gives `before` these settings, or `None` if it has them already. Unchanged parts are left out,
+    /// because any placement in a change moves a database off a shared shard.
+    pub fn alteration(self, id: DatabaseId, before: &Database) -> Option<DatabaseChange> {
+        let is_moved = self.placement != before.placement || self.spread != before.spread;
+        let placement = is_moved.then_some((self.placement, self.spread));
+        let limits = Some(self.limits).filter(|limits| *limits != before.limits);
+        let reads = Some(self.reads).filter(|reads| *reads != before.reads);
+        let differs = limits.is_some() || reads.is_some() || placement.is_some();
+        let (name, seen) = (before.name.clone(), (id, before.revision));
+        differs.then_some(DatabaseChange::Alter { name, seen, limits, reads, placement })
+    }
+}
+
+fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, Error> {
+    let allowed = patch.allowed_ips.as_ref().map(AllowList::parse).transpose().map_err(Error::invalid)?;
+    let eviction = patch.eviction.as_deref().map(parse_eviction).transpose()?;
+    Ok(Limits {
+        allowed: allowed.unwrap_or_else(|| before.allowed.clone()),
+        memory_bytes: patch.memory_bytes.unwrap_or(before.memory_bytes),
+        eviction: eviction.unwrap_or_else(|| before.eviction.clone()),
+        connections: patch.connections.unwrap_or(before.connections),
+        commands_per_second: patch.commands_per_second.unwrap_or(before.commands_per_second),
+        burst: patch.burst.unwrap_or(before.burst),
+        request_bytes: patch.request_bytes.unwrap_or(before.request_bytes),
+        commands_per_day: patch.commands_per_day.unwrap_or(before.commands_per_day),
+    })
+}
+
+fn apply_placement(before: &Placement, patch: &PlacementPatch) -> Result<Placement, Error> {
+    let region = |name: &String| Region(name.as_str().into());
+    let survive = patch.survive.as_ref().map_or(Ok(before.survive), |word| word.parse());
+    Ok(Placement {
+        home: patch.home.as_ref().map_or_else(|| before.home.clone(), |home| home.as_ref().map(region)),
+        survive: survive.map_err(|error: PlacementError| Error::invalid(error))?,
+        read_regions: match &patch.read_regions {
+            Some(names) => names.iter().map(region).collect(),
+            None => before.read_regions.clone(),
+        },
+        voters: patch.voters.unwrap_or(before.voters),
+    })
+}
+
+/// Converts the name of an eviction policy, in any case, to the value of [`Limits::eviction`].
+///
+/// # Errors
+/// [`Error::Invalid`] if there is no such policy. The message lists the valid ones.
+pub fn parse_eviction(policy: &str) -> Result<String, Error> {
+    let policy = policy.trim().to_ascii_lowercase();
+    match policy.as_str() {
+        "" | NO_EVICTION => Ok(String::new()),
+        name if eviction::WORDS.contains(&name) => Ok(policy),
+        _ => Err(Error::Invalid(format!(
+            "\"{policy}\" is no eviction policy, write one of {}",
+            eviction::WORDS.join(", ")
+        ))),
+    }
+}
+
+/// The name of the eviction policy in these limits.
+pub fn eviction_name(limits: &Limits) -> &str {
+    if limits.eviction.is_empty() { NO_EVICTION } else { &limits.eviction }
+}

@@ -1,0 +1,152 @@
+//! A database as JSON, for the HTTP API, `meridian db show --json` and the manifest of a backup.
+//!
+//! The doc comments of the types and their fields become descriptions in the OpenAPI document.
+
+use meridian_topology::{AllowList, DatabaseChange, ListedDatabase, Traffic, slot_count};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{DatabasePatch, DatabaseSpec, LimitsPatch, PlacementPatch, eviction_name};
+use crate::Error;
+
+/// A database with its settings and its usage.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Database")]
+pub struct DatabaseDescription {
+    name: String,
+    limits: LimitsPatch,
+    reads: String,
+    placement: PlacementPatch,
+    slots: SlotsDescription,
+    usage: UsageDescription,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
+struct SlotsDescription {
+    /// The number of shards that own slots of the database.
+    shards: usize,
+    /// The number of slots that are being migrated.
+    moving: u32,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
+struct UsageDescription {
+    memory_bytes: u64,
+    /// The size of one replica on disk: the keys in the last snapshot, and the commands in the log since then.
+    storage_bytes: u64,
+    keys: u64,
+    connections: u64,
+    commands_per_second: u64,
+    today: TrafficDescription,
+    total: TrafficDescription,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
+struct TrafficDescription {
+    commands: u64,
+    input_bytes: u64,
+    output_bytes: u64,
+}
+
+impl From<Traffic> for TrafficDescription {
+    fn from(Traffic { commands, input_bytes, output_bytes }: Traffic) -> TrafficDescription {
+        TrafficDescription { commands, input_bytes, output_bytes }
+    }
+}
+
+impl DatabaseDescription {
+    /// Describes a database. Its settings have the form of a patch, so a client can send them back unchanged.
+    pub fn of(listed: &ListedDatabase) -> DatabaseDescription {
+        let database = &listed.database;
+        let (limits, placement) = (&database.limits, &database.placement);
+        DatabaseDescription {
+            name: database.name.clone(),
+            limits: LimitsPatch {
+                memory_bytes: Some(limits.memory_bytes),
+                eviction: Some(eviction_name(limits).to_owned()),
+                connections: Some(limits.connections),
+                commands_per_second: Some(limits.commands_per_second),
+                burst: Some(limits.burst),
+                request_bytes: Some(limits.request_bytes),
+                commands_per_day: Some(limits.commands_per_day),
+                allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
+            },
+            reads: database.reads.to_string(),
+            placement: PlacementPatch {
+                home: Some(placement.home.as_ref().map(ToString::to_string)),
+                survive: Some(placement.survive.to_string()),
+                read_regions: Some(placement.read_regions.iter().map(ToString::to_string).collect()),
+                voters: Some(placement.voters),
+                spread: Some(database.spread),
+            },
+            slots: SlotsDescription {
+                shards: database.slots.shards().len(),
+                moving: database.moving.as_ref().map_or(0, |migration| slot_count(&migration.runs).into()),
+            },
+            usage: UsageDescription {
+                memory_bytes: listed.memory_bytes,
+                storage_bytes: listed.storage_bytes,
+                keys: listed.keys,
+                connections: listed.connections,
+                commands_per_second: listed.rate,
+                today: listed.today.into(),
+                total: listed.total.into(),
+            },
+        }
+    }
+
+    /// The description of a database as a JSON object.
+    pub fn json(listed: &ListedDatabase) -> Value {
+        json!(DatabaseDescription::of(listed))
+    }
+}
+
+/// The change that creates the database `name` with the settings in the JSON of a [`DatabaseDescription`].
+///
+/// # Errors
+/// [`Error::Invalid`] if the JSON is no object, or has a setting that this version does not know.
+pub fn creation_from_description(name: &str, description: &Value) -> Result<DatabaseChange, Error> {
+    if !description.is_object() {
+        return Err(Error::invalid("the description of the database is no JSON object"));
+    }
+    let settings = ["limits", "placement", "reads"].map(|field| (field, description[field].clone()));
+    let patch = DatabasePatch::parse(Value::from_iter(settings).to_string().as_bytes())?;
+    Ok(DatabaseSpec::default().apply(&patch)?.creation(name, Vec::new()))
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::{Database, DatabaseId, Limits, ReadLevel, Region, ShardId, SlotMap};
+
+    use super::*;
+
+    #[test]
+    fn a_database_is_created_from_its_description() {
+        let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+        database.limits = Limits { memory_bytes: 5, eviction: "allkeys-lru".to_owned(), ..Limits::default() };
+        database.reads = ReadLevel::Session;
+        database.placement.home = Some(Region("iad".into()));
+        let listed = ListedDatabase {
+            last_used_ms: [].into(),
+            id: DatabaseId(3),
+            database: database.clone(),
+            connections: 1,
+            rate: 2,
+            memory_bytes: 3,
+            storage_bytes: 4,
+            keys: 5,
+            total: Traffic::default(),
+            today: Traffic::default(),
+        };
+        let description = DatabaseDescription::json(&listed);
+        assert!(description["limits"].get("allowed_ips").is_none());
+        let create = DatabaseSpec::of(&database).creation("copy", Vec::new());
+        assert_eq!(creation_from_description("copy", &description), Ok(create));
+        let unknown = json!({ "name": "shop", "limits": { "wishes": 3 } });
+        assert!(creation_from_description("copy", &unknown).is_err());
+    }
+}

@@ -1,0 +1,300 @@
+//! A request to create or alter a database, and its JSON.
+//!
+//! The doc comments of the types and their fields become descriptions in the OpenAPI document.
+
+use std::borrow::Cow;
+
+use meridian_topology::{Database, DatabaseChange, DatabaseId, ReadLevel};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::DatabaseSpec;
+use crate::{
+    Error,
+    json_fields::{JsonFields, invalid},
+};
+
+/// The fields of `limits`, which may stand at the top level too.
+const LIMIT_FIELDS: [&str; 8] = [
+    "memory_bytes",
+    "eviction",
+    "connections",
+    "commands_per_second",
+    "burst",
+    "request_bytes",
+    "commands_per_day",
+    "allowed_ips",
+];
+
+/// The limits of a database. 0 is no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Limits", default, deny_unknown_fields)]
+pub struct LimitsPatch {
+    /// Bytes of data, counted for one replica.
+    #[schemars(with = "u64")]
+    pub memory_bytes: Option<u64>,
+    /// The eviction policy, a value of `maxmemory-policy`.
+    #[schemars(with = "String")]
+    pub eviction: Option<String>,
+    /// Concurrent connections.
+    #[schemars(with = "u64")]
+    pub connections: Option<u64>,
+    /// The rate limit.
+    #[schemars(with = "u64")]
+    pub commands_per_second: Option<u64>,
+    /// The burst size of the rate limit, in commands. 0: the same as `commands_per_second`.
+    #[schemars(with = "u64")]
+    pub burst: Option<u64>,
+    /// The maximum size of one command.
+    #[schemars(with = "u64")]
+    pub request_bytes: Option<u64>,
+    /// Commands per day (UTC).
+    #[schemars(with = "u64")]
+    pub commands_per_day: Option<u64>,
+    /// The allowed client networks in CIDR notation. An empty list allows all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<String>")]
+    pub allowed_ips: Option<Vec<String>>,
+}
+
+impl LimitsPatch {
+    fn read(mut fields: JsonFields) -> Result<LimitsPatch, Error> {
+        let patch = LimitsPatch {
+            memory_bytes: fields.count("memory_bytes")?,
+            eviction: fields.take("eviction")?,
+            connections: fields.count("connections")?,
+            commands_per_second: fields.count("commands_per_second")?,
+            burst: fields.count("burst")?,
+            request_bytes: fields.count("request_bytes")?,
+            commands_per_day: fields.count("commands_per_day")?,
+            allowed_ips: fields.take("allowed_ips")?,
+        };
+        fields.finish().map(|()| patch)
+    }
+}
+
+/// Where the replicas of a database should be.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Placement", default, deny_unknown_fields)]
+pub struct PlacementPatch {
+    /// The region where writes are fastest; null: none.
+    #[schemars(with = "Option<String>")]
+    pub home: Option<Option<String>>,
+    /// The failure that the database must survive.
+    #[schemars(with = "String", extend("enum" = ["zone", "region"]))]
+    pub survive: Option<String>,
+    /// Further regions that get a replica for follower reads.
+    #[schemars(with = "Vec<String>")]
+    pub read_regions: Option<Vec<String>>,
+    /// The number of voters; 0: derived from `survive`.
+    #[schemars(with = "u32")]
+    pub voters: Option<u32>,
+    /// The number of exclusive shards; 0: the database shares a shard.
+    #[schemars(with = "u32")]
+    pub spread: Option<u32>,
+}
+
+impl PlacementPatch {
+    fn read(mut fields: JsonFields) -> Result<PlacementPatch, Error> {
+        // Both `null` and an empty name remove the home region.
+        let is_null = fields.is_null("home");
+        let home = fields.take::<String>("home")?.map(|name| Some(name).filter(|name| !name.is_empty()));
+        let patch = PlacementPatch {
+            home: home.or(is_null.then_some(None)),
+            survive: fields.take("survive")?,
+            read_regions: fields.take("read_regions")?,
+            voters: fields.count("voters")?,
+            spread: fields.count("spread")?,
+        };
+        fields.finish().map(|()| patch)
+    }
+}
+
+/// Settings of a database. Omitted fields keep their values. Limits may stand in `limits` or at the top level.
+#[derive(Clone, Debug, Default, PartialEq, Eq, JsonSchema)]
+#[schemars(rename = "Alteration", default, deny_unknown_fields, transform = add_top_level_limits)]
+pub struct DatabasePatch {
+    /// The name of the database. It cannot change.
+    #[schemars(with = "String")]
+    pub name: Option<String>,
+    /// The limits to set.
+    pub limits: LimitsPatch,
+    /// The parts of the placement to set.
+    pub placement: PlacementPatch,
+    /// The default read level.
+    #[schemars(with = "String")]
+    pub reads: Option<ReadLevel>,
+}
+
+fn add_top_level_limits(schema: &mut Schema) {
+    let limits = LimitsPatch::json_schema(&mut SchemaGenerator::default());
+    if let (Some(Value::Object(properties)), Some(Value::Object(limits))) =
+        (schema.get_mut("properties"), limits.get("properties"))
+    {
+        properties.extend(limits.clone());
+    }
+}
+
+impl DatabasePatch {
+    /// Parses and validates the body of a request.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a field is unknown or has a wrong value.
+    pub fn parse(body: &[u8]) -> Result<DatabasePatch, Error> {
+        let mut fields = JsonFields::parse(body)?;
+        let name = fields.take("name")?;
+        let mut limits = fields.object("limits")?;
+        let placement = PlacementPatch::read(fields.object("placement")?)?;
+        let reads = fields.take::<String>("reads")?.map(|level| level.parse::<ReadLevel>());
+        let reads = reads.transpose().map_err(Error::invalid)?;
+        fields.nest(&LIMIT_FIELDS, &mut limits)?;
+        fields.finish()?;
+        let patch = DatabasePatch { name, limits: LimitsPatch::read(limits)?, placement, reads };
+        DatabaseSpec::default().apply(&patch).map(|_| patch)
+    }
+
+    /// The change that applies this patch to `before`, or `None` if the patch changes nothing.
+    pub(crate) fn alteration(
+        &self,
+        id: DatabaseId,
+        before: &Database,
+    ) -> Result<Option<DatabaseChange>, Error> {
+        if self.name.as_ref().is_some_and(|name| *name != before.name) {
+            return Err(invalid("`name`: a database cannot be renamed"));
+        }
+        Ok(DatabaseSpec::of(before).apply(self)?.alteration(id, before))
+    }
+}
+
+/// A request to create a database: a [`DatabasePatch`] whose name is required.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewDatabase {
+    /// The name of the database.
+    pub name: String,
+    /// The settings that differ from the defaults.
+    pub patch: DatabasePatch,
+}
+
+impl NewDatabase {
+    /// Parses and validates the body of a request.
+    ///
+    /// # Errors
+    /// As [`DatabasePatch::parse`], and if the name is missing.
+    pub fn parse(body: &[u8]) -> Result<NewDatabase, Error> {
+        let patch = DatabasePatch::parse(body)?;
+        Ok(NewDatabase { name: patch.name.clone().ok_or_else(|| invalid("missing field `name`"))?, patch })
+    }
+}
+
+impl JsonSchema for NewDatabase {
+    fn schema_name() -> Cow<'static, str> {
+        "NewDatabase".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut schema = DatabasePatch::json_schema(generator);
+        schema.insert("required".to_owned(), json!(["name"]));
+        schema
+    }
+}
+
+/// The `name` in the body of a request, even if its other fields are invalid. For the audit log.
+pub fn requested_name(body: &[u8]) -> Option<String> {
+    JsonFields::parse(body).ok()?.take("name").ok()?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use meridian_topology::{Limits, Region, ShardId, SlotMap};
+
+    use super::*;
+
+    fn shop() -> Database {
+        let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+        database.limits = Limits { memory_bytes: 5, connections: 7, ..Limits::default() };
+        database.placement.home = Some(Region("fra".into()));
+        database
+    }
+
+    fn patch(body: &str) -> Result<Option<DatabaseChange>, String> {
+        let change = DatabasePatch::parse(body.as_bytes());
+        change.and_then(|patch| patch.alteration(DatabaseId(1), &shop())).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn limits_are_flat_or_nested_and_those_not_named_stay() {
+        for body in [
+            r#"{"connections":0,"eviction":"AllKeys-LRU"}"#,
+            r#"{"limits":{"connections":0.0,"eviction":"allkeys-lru"},"placement":{"home":"fra"}}"#,
+            "\u{feff}{\"limits\":{\"connections\":0},\"eviction\":\"allkeys-lru\"}",
+        ] {
+            let Ok(Some(DatabaseChange::Alter {
+                limits: Some(limits), reads: None, placement: None, ..
+            })) = patch(body)
+            else {
+                panic!("{body}");
+            };
+            assert_eq!((limits.memory_bytes, limits.connections, &*limits.eviction), (5, 0, "allkeys-lru"));
+        }
+    }
+
+    #[test]
+    fn repeating_the_settings_changes_nothing() {
+        let placement = r#"{"home":"fra","survive":"zone","read_regions":[],"voters":0,"spread":0}"#;
+        let all =
+            format!(r#"{{"name":"shop","memory_bytes":5,"reads":"linearizable","placement":{placement}}}"#);
+        for body in ["", "{}", r#"{"placement":{}}"#, &all] {
+            assert_eq!(patch(body), Ok(None), "{body}");
+        }
+    }
+
+    #[test]
+    fn null_removes_the_home() {
+        let changed = patch(r#"{"placement":{"home":null},"reads":"session"}"#);
+        let Ok(Some(DatabaseChange::Alter { placement: Some((placement, 0)), reads, .. })) = changed else {
+            panic!("{changed:?}");
+        };
+        assert_eq!((placement.home, reads), (None, Some(ReadLevel::Session)));
+    }
+
+    #[test]
+    fn the_parser_and_the_schema_have_the_same_fields() {
+        let generator = &mut SchemaGenerator::default();
+        for (schema, body) in [
+            (DatabasePatch::json_schema(generator), r#"{"x":1}"#),
+            (LimitsPatch::json_schema(generator), r#"{"limits":{"x":1}}"#),
+            (PlacementPatch::json_schema(generator), r#"{"placement":{"x":1}}"#),
+        ] {
+            let error = patch(body).unwrap_err();
+            let (_, expected) = error.split_once("expected one of ").unwrap();
+            let parsed: BTreeSet<&str> = expected.split(", ").map(|name| name.trim_matches('`')).collect();
+            let properties = schema.get("properties").and_then(Value::as_object).unwrap();
+            assert_eq!(parsed, properties.keys().map(String::as_str).collect::<BTreeSet<_>>());
+        }
+    }
+
+    #[test]
+    fn a_wrong_field_is_named() {
+        for (body, named) in [
+            (r#"{"limit":{"memory_bytes":1}}"#, "unknown field `limit`"),
+            (r#"{"home":"fra"}"#, "unknown field `home`"),
+            (r#"{"limits":{"memory":1}}"#, "unknown field `memory`"),
+            (r#"{"placement":{"region":null}}"#, "unknown field `region`"),
+            (r#"{"burst":1,"limits":{"burst":2}}"#, "`burst` is given twice"),
+            (r#"{"burst":1.5}"#, "`burst`"),
+            (r#"{"burst":-1}"#, "`burst`"),
+            (r#"{"burst":1e30}"#, "`burst`"),
+            (r#"{"burst":"1"}"#, "`burst`"),
+            (r#"{"placement":{"spread":4294967296}}"#, "`spread`"),
+            (r#"{"reads":5}"#, "`reads`"),
+            (r#"{"reads":"strong"}"#, "linearizable"),
+            (r#"{"eviction":"lru"}"#, "allkeys-lru"),
+            (r#"{"name":"other"}"#, "renamed"),
+        ] {
+            assert!(patch(body).is_err_and(|line| line.contains(named)), "{body}: {:?}", patch(body));
+        }
+    }
+}

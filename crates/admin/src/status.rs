@@ -1,0 +1,119 @@
+//! The status of a cluster, gathered from its nodes. It needs no meta leader.
+
+mod model;
+
+pub use model::{
+    BlockerSummary, CertificateExpiry, ClusterStatus, CrossSlotCount, NodeSummary, ReplicaHealth,
+    ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,
+};
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+use meridian_proto::{
+    admin::{Blocker, BreakRequest, StatusResponse, blocker::Subject},
+    convert::bytes_of_u128,
+};
+use meridian_topology::{ClusterMap, NodeId, ShardId};
+
+use crate::{Error, NodeClient, Reviewer};
+
+/// How long a node may take to report its status.
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The status that each node has reported; `None` for a node that did not answer.
+pub type NodeStatuses = BTreeMap<NodeId, Option<StatusResponse>>;
+
+/// The answers of one round of status calls.
+#[derive(Clone, Debug)]
+pub struct StatusPoll {
+    /// The map of the first process that answered.
+    pub map: ClusterMap,
+    /// One entry per node of the map.
+    pub statuses: NodeStatuses,
+}
+
+impl StatusPoll {
+    /// Fetches the map from `seed`, or else from the first of `fallbacks` that answers, and then every node's status.
+    ///
+    /// # Errors
+    /// The error of `seed`, if none of these processes has a map.
+    pub async fn run(seed: &NodeClient, fallbacks: &[String]) -> Result<StatusPoll, Error> {
+        let mut map = fetch_map(seed).await;
+        for fallback in fallbacks.iter().filter_map(|address| seed.to(address).ok()) {
+            if map.is_ok() {
+                break;
+            }
+            map = fetch_map(&fallback).await.or(map);
+        }
+        let map = map?;
+        let calls = map.nodes.values().map(|node| async move {
+            let status = async { seed.to(&node.address)?.status(RPC_TIMEOUT).await };
+            // Another process may have taken over the address.
+            (node.id, status.await.ok().filter(|status| status.node == node.id.0))
+        });
+        let statuses = join_all(calls).await.into_iter().collect();
+        Ok(StatusPoll { map, statuses })
+    }
+
+    /// The status model. Only [`gather`] adds the blocker of a meta group without a quorum, and the breakable nodes.
+    pub fn status(&self) -> ClusterStatus {
+        ClusterStatus::new(&self.map, &self.statuses)
+    }
+
+    /// The blocker of a meta group without a quorum, which has no leader that could report it.
+    fn meta_blocker(&self, reviewer: Reviewer) -> Option<Blocker> {
+        let answering = self.statuses.iter().filter(|(_, status)| status.is_some()).map(|(node, _)| *node);
+        let meta = Some(Subject::Shard(ShardId::META.0));
+        let blockers = reviewer(&self.map, &answering.collect()).blockers;
+        blockers.into_iter().find(|blocker| blocker.shard_is_down && blocker.subject == meta)
+    }
+
+    /// The nodes on which the setting `drills` allows faults. A request without a fault only asks for that.
+    async fn breakable_nodes(&self, seed: &NodeClient) -> Vec<u64> {
+        let is_up = |node: NodeId| self.statuses.get(&node).is_some_and(Option::is_some);
+        let calls = self.map.nodes.values().filter(|node| is_up(node.id)).map(|node| async move {
+            let cluster = bytes_of_u128(self.map.cluster.0);
+            let request = BreakRequest { cluster, node: node.id.0, ..BreakRequest::default() };
+            let client = seed.to(&node.address).ok()?;
+            // Earlier versions lack the call, and allow no faults.
+            let answer =
+                client.call(RPC_TIMEOUT, |mut stub| async move { stub.r#break(request).await }).await;
+            answer.ok()?.by_setting.then_some(node.id.0)
+        });
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+}
+
+/// The complete status of the cluster.
+///
+/// # Errors
+/// As [`StatusPoll::run`].
+pub async fn gather(
+    seed: &NodeClient,
+    fallbacks: &[String],
+    reviewer: Reviewer,
+) -> Result<ClusterStatus, Error> {
+    let poll = StatusPoll::run(seed, fallbacks).await?;
+    let mut status = poll.status();
+    if status.blockers.is_none() {
+        status.blockers = poll.meta_blocker(reviewer).map(|blocker| vec![BlockerSummary::from(&blocker)]);
+    }
+    status.breakable = poll.breakable_nodes(seed).await;
+    Ok(status)
+}
+
+/// Explains an [`Error::NoLeader`] of `seed`: returns the blocker of the meta group if no quorum of it answers.
+pub async fn meta_quorum_blocker(seed: &NodeClient, reviewer: Reviewer) -> Option<Blocker> {
+    StatusPoll::run(seed, &[]).await.ok()?.meta_blocker(reviewer)
+}
+
+async fn fetch_map(node: &NodeClient) -> Result<ClusterMap, Error> {
+    let map = node.status(RPC_TIMEOUT).await?.map.ok_or_else(|| {
+        let address = node.address();
+        Error::NotApplied(format!(
+            "the process at {address} belongs to no cluster yet: meridian init makes one"
+        ))
+    })?;
+    ClusterMap::try_from(map).map_err(Error::malformed)
+}

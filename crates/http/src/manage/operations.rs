@@ -1,0 +1,139 @@
+//! Carries out the operations of the management API with an [`meridian_admin::Client`].
+//!
+//! The doc comments of the response types become descriptions in the OpenAPI document.
+
+use http::StatusCode;
+use meridian_admin::{
+    Client, Error,
+    credentials::{CreatedToken, Credential, NewToken, TokenAccess, TokenDescription},
+    spec::{DatabaseDescription, DatabasePatch, NewDatabase},
+};
+use meridian_topology::{DatabaseChange, UserChange};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{
+    openapi,
+    routes::{ManageOperation, RouteMatch},
+};
+
+/// The status and the error line of a failed request.
+#[derive(Debug)]
+pub(super) struct ManageFailure {
+    pub(super) status: StatusCode,
+    pub(super) line: String,
+}
+
+impl ManageFailure {
+    pub(super) fn new(status: StatusCode, reason: impl std::fmt::Display) -> ManageFailure {
+        ManageFailure { status, line: format!("ERR {reason}") }
+    }
+}
+
+impl From<Error> for ManageFailure {
+    fn from(error: Error) -> ManageFailure {
+        let status = match error {
+            Error::NotFound(_) => StatusCode::NOT_FOUND,
+            Error::Exists(_) | Error::Conflict => StatusCode::CONFLICT,
+            // `Denied` concerns the credential of this process, not the caller's token.
+            Error::Invalid(_) | Error::Denied(_) => StatusCode::BAD_REQUEST,
+            Error::Tls(_) | Error::NoLeader(_) | Error::NotApplied(_) | Error::Unknown(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+        };
+        ManageFailure::new(status, error)
+    }
+}
+
+/// All databases.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Databases")]
+pub(super) struct DatabaseList(Vec<DatabaseDescription>);
+
+/// All credentials of a database.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Tokens")]
+pub(super) struct TokenList(Vec<TokenDescription>);
+
+/// A new database, with one credential for full access and one for reads.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CreatedDatabase {
+    #[serde(flatten)]
+    database: DatabaseDescription,
+    tokens: Vec<CreatedToken>,
+}
+
+/// Returns the body of the response, or `null` if it has none.
+pub(super) async fn execute(
+    admin: &Client,
+    matched: &RouteMatch,
+    body: &[u8],
+) -> Result<Value, ManageFailure> {
+    let parameter = |at: usize| matched.parameters.get(at).map_or("", String::as_str);
+    let (name, token_id) = (parameter(0), parameter(1));
+    Ok(match matched.route.operation {
+        ManageOperation::List => {
+            let listed = admin.list_databases(None).await?;
+            json!(DatabaseList(listed.iter().map(DatabaseDescription::of).collect()))
+        }
+        ManageOperation::Create => {
+            let created = create_database(admin, NewDatabase::parse(body)?).await?;
+            json!(created)
+        }
+        ManageOperation::Show => DatabaseDescription::json(&admin.database(name).await?),
+        ManageOperation::Alter => {
+            admin.alter_database(name, &DatabasePatch::parse(body)?).await?;
+            DatabaseDescription::json(&admin.database(name).await?)
+        }
+        ManageOperation::Drop => {
+            admin.change_database(DatabaseChange::Drop { name: name.to_owned() }).await?;
+            Value::Null
+        }
+        ManageOperation::ListTokens => {
+            let listed = admin.database(name).await?;
+            json!(TokenList(TokenDescription::all(&listed)))
+        }
+        ManageOperation::CreateToken => {
+            let credential = NewToken::parse(body)?.generate(name)?;
+            let (database, changes) = (admin.database(name).await?.id, vec![new_user(&credential)?]);
+            admin.change_database(DatabaseChange::Users { database, changes }).await?;
+            json!(CreatedToken::from(&credential))
+        }
+        ManageOperation::RevokeToken => {
+            let listed = admin.database(name).await?;
+            let user = listed.database.users.get(token_id.as_bytes());
+            let user = user.ok_or_else(|| Error::NotFound(format!("there is no token \"{token_id}\"")))?;
+            let changes = vec![UserChange::removal(token_id.as_bytes(), user)];
+            admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
+            Value::Null
+        }
+        ManageOperation::Document => openapi::document(),
+    })
+}
+
+async fn create_database(admin: &Client, new: NewDatabase) -> Result<CreatedDatabase, ManageFailure> {
+    let credentials =
+        [TokenAccess::Full, TokenAccess::ReadOnly].map(|access| Credential::generate(&new.name, access));
+    let users = credentials.iter().map(new_user).collect::<Result<_, _>>()?;
+    admin.create_database(&new.name, &new.patch, users).await?;
+    let database = DatabaseDescription::of(&admin.database(&new.name).await?);
+    Ok(CreatedDatabase { database, tokens: credentials.iter().map(CreatedToken::from).collect() })
+}
+
+fn new_user(credential: &Credential) -> Result<UserChange, ManageFailure> {
+    credential.change().map_err(|error| ManageFailure::new(StatusCode::INTERNAL_SERVER_ERROR, error.text()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_follows_the_kind_of_the_error_and_not_its_text() {
+        let text = || "there is no node in the region \"sin\", only in fra".to_owned();
+        let errors =
+            [Error::NotFound(text()), Error::Exists(text()), Error::Invalid(text()), Error::Unknown(text())];
+        assert_eq!(errors.map(|error| ManageFailure::from(error).status.as_u16()), [404, 409, 400, 503]);
+    }
+}

@@ -1,0 +1,103 @@
+//! The flags that select a cluster, and the reporting that all commands for administrators share.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_admin::{Client, NodeClient, convergence::describe_blocker, status};
+use meridian_meta::plan::{self, Stalls};
+use meridian_proto::admin::Review;
+use meridian_rt::net::Pool;
+use meridian_topology::{ClusterMap, DatabaseChange, NodeId};
+
+use crate::{failure::Failure, output, process, tls::Access};
+
+/// How long the cluster may take to answer a command's call, including an election.
+pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a process that has missed a revocation may still accept the credential under its lease.
+const AUTH_LEASE_WAIT: Duration = Duration::from_secs(2);
+
+/// The cluster that a command is for.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ClusterTarget {
+    /// Address (`listen`) of any node of the cluster
+    #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
+    pub(crate) address: String,
+    #[command(flatten)]
+    pub(crate) access: Access,
+}
+
+impl ClusterTarget {
+    /// A client of the node at `--address`.
+    ///
+    /// # Errors
+    /// As [`connect`].
+    pub(crate) fn connect(&self) -> Result<NodeClient, Failure> {
+        connect(&self.address, &self.access)
+    }
+
+    /// Runs a command with a client of the node at `--address`.
+    ///
+    /// # Errors
+    /// Those of `command`. If it has reached no meta leader because the group has no quorum, that blocker instead.
+    pub(crate) async fn run<T>(
+        &self,
+        command: impl AsyncFnOnce(&NodeClient) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let seed = self.connect()?;
+        match command(&seed).await {
+            Err(failure) if failure.is_no_leader() => {
+                let blocker = status::meta_quorum_blocker(&seed, local_review).await;
+                Err(blocker.map_or(failure, |blocker| Failure::blocked(describe_blocker(&blocker))))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Makes a change, and warns of the processes that have not confirmed it. Returns their names.
+    pub(crate) async fn change(&self, change: DatabaseChange) -> Result<Vec<String>, Failure> {
+        self.run(async |seed| apply_change(seed, change).await).await
+    }
+}
+
+/// A client of the node at `address`. It connects on first use.
+///
+/// # Errors
+/// If the address is malformed, or the certificates cannot be used.
+pub(crate) fn connect(address: &str, access: &Access) -> Result<NodeClient, Failure> {
+    let seed = NodeClient::new(address, &Pool::new(access.dialer()?));
+    seed.map_err(|error| Failure::usage(format!("--address {error}")))
+}
+
+/// The [`meridian_admin::Reviewer`] of the command line.
+pub(crate) fn local_review(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Review {
+    plan::with_view(map, present, |view| plan::review(view, &Stalls::default())).describe(map)
+}
+
+/// As [`ClusterTarget::change`], for a command that has a client already.
+pub(crate) async fn apply_change(seed: &NodeClient, change: DatabaseChange) -> Result<Vec<String>, Failure> {
+    let unconfirmed = Client::from(seed.clone()).change_database(change).await?;
+    note_unconfirmed(&unconfirmed);
+    Ok(unconfirmed)
+}
+
+/// Warns of the processes that have not confirmed a change.
+pub(crate) fn note_unconfirmed(unconfirmed: &[String]) {
+    for process in unconfirmed {
+        output::note(&format!("{process} does not answer: it hears of the change when it is back"));
+    }
+}
+
+/// Reports a committed revocation.
+///
+/// # Errors
+/// If any process has not confirmed it. Its lease has then expired, unless it is partitioned from all others.
+pub(crate) async fn report_revocation(unconfirmed: &[String]) -> Result<(), Failure> {
+    if unconfirmed.is_empty() {
+        return output::print("revoked\n");
+    }
+    tokio::time::sleep(AUTH_LEASE_WAIT).await;
+    Err(Failure::running(format!(
+        "the revocation is made and need not be repeated, but is not confirmed by {}: a process that is cut off from \
+         all others may accept the credential until it is back",
+        unconfirmed.join(", ")
+    )))
+}
