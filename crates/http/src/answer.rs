@@ -19,12 +19,12 @@ use meridian_proxy::{BufferLease, QuotaAllowance, Rejection};
 use meridian_rt::clock::wall_ms;
 
 use crate::{
-    json::{self, Malformed, Results},
-    peer::Peer,
+    json::{self, JsonResults, MalformedReply},
+    peer::HttpConnection,
 };
 
 /// What is sent at once, or bit by bit.
-pub(crate) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, Malformed>>;
+pub(crate) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, MalformedReply>>;
 
 /// Replies of more bytes are written as JSON while they are sent.
 const LONG: usize = 256 << 10;
@@ -52,13 +52,13 @@ pub(crate) fn response(status: StatusCode, kind: HeaderValue, body: Body) -> Res
 }
 
 /// Results as JSON. Long ones are written as fast as the client takes them, so that only the replies are held.
-pub(crate) fn results(status: StatusCode, mut results: Results) -> Response<Body> {
+pub(crate) fn results(status: StatusCode, mut results: JsonResults) -> Response<Body> {
     let length = results.bytes_left();
     if length <= LONG {
         let mut text = Vec::with_capacity(length + 32);
         return match results.write(&mut text, usize::MAX) {
             Ok(_) => json(status, text),
-            Err(Malformed) => {
+            Err(MalformedReply) => {
                 error_as(StatusCode::INTERNAL_SERVER_ERROR, ReplyError::INTERNAL_MALFORMED.line())
             }
         };
@@ -131,7 +131,11 @@ pub(crate) fn allowing(
 }
 
 /// Hands a long body over in pieces, so that the connection knows whether its client takes them. `lease` ends with it.
-pub(crate) fn watched(mut response: Response<Body>, peer: &Arc<Peer>, lease: BufferLease) -> Response<Body> {
+pub(crate) fn watched(
+    mut response: Response<Body>,
+    peer: &Arc<HttpConnection>,
+    lease: BufferLease,
+) -> Response<Body> {
     match response.body().size_hint().exact() {
         Some(length) if length <= PIECE as u64 => return response,
         Some(length) => drop(response.headers_mut().insert(CONTENT_LENGTH, length.into())),
@@ -145,7 +149,7 @@ pub(crate) fn watched(mut response: Response<Body>, peer: &Arc<Peer>, lease: Buf
             if rest.is_empty() {
                 match body.next().await? {
                     Ok(next) => rest = next,
-                    Err(_) => return Some((Err(Malformed), (body, rest, sending, lease))),
+                    Err(_) => return Some((Err(MalformedReply), (body, rest, sending, lease))),
                 }
             }
             let piece = rest.split_to(rest.len().min(PIECE));

@@ -13,33 +13,33 @@ use serde::de::IgnoredAny;
 
 use crate::{
     answer::{Body, response},
-    json::Malformed,
-    peer::InFlight,
+    json::MalformedReply,
+    peer::RequestInFlight,
 };
 
 /// How often a silent stream says that it is there: proxies between close what is silent, and a client that has gone is
 /// noticed only when something is sent to it.
-const HEARTBEAT: Duration = Duration::from_secs(15);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Either of them ends a line of a stream of events.
 const LINE_BREAKS: [char; 2] = ['\n', '\r'];
 
 /// How a client parses events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Framing {
+pub(crate) enum EventFraming {
     /// As the standard says: the `data:` lines up to an empty line are one event.
     Standard,
     /// As `@upstash/redis` does: every `data:` line is an event, and its message is JSON if it parses as such.
     SingleLine,
 }
 
-impl Framing {
+impl EventFraming {
     /// The SDK's telemetry header can be turned off, but it always posts JSON, which `EventSource` cannot do.
-    pub(crate) fn of(head: &Parts) -> Framing {
+    pub(crate) fn of(head: &Parts) -> EventFraming {
         let is_json = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/json");
         let posts_json = head.method == Method::POST && head.headers.get(CONTENT_TYPE).is_some_and(is_json);
         let is_sdk = posts_json || head.headers.contains_key("upstash-telemetry-sdk");
-        if is_sdk { Framing::SingleLine } else { Framing::Standard }
+        if is_sdk { EventFraming::SingleLine } else { EventFraming::Standard }
     }
 }
 
@@ -48,21 +48,21 @@ impl Framing {
 pub(crate) fn events(
     caller: Box<Caller>,
     replies: Vec<u8>,
-    framing: Framing,
-    in_flight: InFlight,
+    framing: EventFraming,
+    in_flight: RequestInFlight,
 ) -> Response<Body> {
     let begin = (caller, in_flight, Some(replies));
     let stream = stream::unfold(begin, move |(mut caller, in_flight, first)| async move {
         let heard = match first {
             Some(replies) => Some(replies),
-            None => match tokio::time::timeout(HEARTBEAT, caller.messages()).await {
+            None => match tokio::time::timeout(HEARTBEAT_INTERVAL, caller.messages()).await {
                 Ok(messages) => Some(messages?),
                 Err(_) => None,
             },
         };
         let text = heard
             .map_or_else(|| ": ping\n\n".to_owned(), |messages| written(&Bytes::from(messages), framing));
-        Some((Ok::<_, Malformed>(Frame::data(Bytes::from(text))), (caller, in_flight, None)))
+        Some((Ok::<_, MalformedReply>(Frame::data(Bytes::from(text))), (caller, in_flight, None)))
     });
     let body = Either::Right(BodyExt::boxed_unsync(StreamBody::new(stream)));
     let mut response = response(StatusCode::OK, HeaderValue::from_static("text/event-stream"), body);
@@ -73,7 +73,7 @@ pub(crate) fn events(
 }
 
 /// Messages as events. What is malformed ends them: nothing behind it could be understood.
-fn written(messages: &Bytes, framing: Framing) -> String {
+fn written(messages: &Bytes, framing: EventFraming) -> String {
     let mut text = String::new();
     let mut rest = messages.clone();
     while let Ok(Some((message, length))) = decode(&rest) {
@@ -95,12 +95,12 @@ fn written(messages: &Bytes, framing: Framing) -> String {
 }
 
 /// The kind of an event, its names, and its message or count, separated by commas.
-fn joined(parts: &[Value], framing: Framing) -> String {
+fn joined(parts: &[Value], framing: EventFraming) -> String {
     let texts = parts.iter().map(part).enumerate().map(|(at, text)| match (framing, at + 1 == parts.len()) {
-        (Framing::Standard, true) => text,
-        (Framing::SingleLine, true) => single_line(text),
+        (EventFraming::Standard, true) => text,
+        (EventFraming::SingleLine, true) => single_line(text),
         // The subscriber has chosen the first name, and knows where it ends. The publisher has chosen the second.
-        (Framing::Standard, false) if at < 2 => text,
+        (EventFraming::Standard, false) if at < 2 => text,
         (_, false) => escaped_name(&text),
     });
     texts.collect::<Vec<_>>().join(",")
@@ -139,18 +139,18 @@ mod tests {
     fn a_message_is_an_event_with_its_parts_joined_by_commas() {
         let messages =
             b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$3\r\na,b\r\n";
-        let text = written(&Bytes::from_static(messages), Framing::Standard);
+        let text = written(&Bytes::from_static(messages), EventFraming::Standard);
         assert_eq!(text, "data: subscribe,c,1\n\ndata: message,c,a,b\n\n");
         let lines = b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$8\r\na\r\nb\rc\nd\r\n";
-        let text = written(&Bytes::from_static(lines), Framing::Standard);
+        let text = written(&Bytes::from_static(lines), EventFraming::Standard);
         assert_eq!(text, "data: message,c,a\ndata: b\ndata: c\ndata: d\n\n");
         assert_eq!(
-            written(&Bytes::from_static(b"+OK\r\n+1.5 [0 x] \"GET\"\r\n"), Framing::Standard),
+            written(&Bytes::from_static(b"+OK\r\n+1.5 [0 x] \"GET\"\r\n"), EventFraming::Standard),
             "data: \"OK\"\n\ndata: 1.5 [0 x] \"GET\"\n\n"
         );
     }
 
-    fn event(parts: &[&'static str], framing: Framing) -> String {
+    fn event(parts: &[&'static str], framing: EventFraming) -> String {
         joined(&parts.iter().map(|part| Value::Bulk((*part).into())).collect::<Vec<_>>(), framing)
     }
 
@@ -162,19 +162,19 @@ mod tests {
             ("\"a\r\"", r#"message,c,"\"a\r\"""#),
             ("{\r\n\"a\": 1\n}", r#"message,c,{  "a": 1 }"#),
         ] {
-            assert_eq!(event(&["message", "c", message], Framing::SingleLine), line);
+            assert_eq!(event(&["message", "c", message], EventFraming::SingleLine), line);
         }
     }
 
     #[test]
     fn a_channel_cannot_pose_as_another() {
-        for framing in [Framing::Standard, Framing::SingleLine] {
+        for framing in [EventFraming::Standard, EventFraming::SingleLine] {
             assert_eq!(
                 event(&["pmessage", "*", "admin,x\r\ny", "z"], framing),
                 "pmessage,*,admin%2Cx%0D%0Ay,z"
             );
         }
-        assert_eq!(event(&["message", "a,b", "c"], Framing::SingleLine), "message,a%2Cb,c");
-        assert_eq!(event(&["message", "a,b", "c"], Framing::Standard), "message,a,b,c");
+        assert_eq!(event(&["message", "a,b", "c"], EventFraming::SingleLine), "message,a%2Cb,c");
+        assert_eq!(event(&["message", "a,b", "c"], EventFraming::Standard), "message,a,b,c");
     }
 }

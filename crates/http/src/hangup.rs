@@ -12,23 +12,23 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::peer::Peer;
+use crate::peer::HttpConnection;
 
 /// A connection whose flush fails once the client of an event stream has closed it. hyper flushes whenever its task wakes.
-pub(crate) struct Watched<S> {
+pub(crate) struct HangupDetector<S> {
     stream: S,
-    peer: Arc<Peer>,
+    peer: Arc<HttpConnection>,
     /// The first byte of a pipelined request, read while looking for the end.
     ahead: Option<u8>,
 }
 
-impl<S> Watched<S> {
-    pub(crate) fn new(stream: S, peer: Arc<Peer>) -> Watched<S> {
-        Watched { stream, peer, ahead: None }
+impl<S> HangupDetector<S> {
+    pub(crate) fn new(stream: S, peer: Arc<HttpConnection>) -> HangupDetector<S> {
+        HangupDetector { stream, peer, ahead: None }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for HangupDetector<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -44,7 +44,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HangupDetector<S> {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
         if self.ahead.is_none() && self.peer.streams_events.load(Ordering::Relaxed) {

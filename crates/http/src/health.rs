@@ -9,20 +9,20 @@ use http_body_util::Full;
 
 /// What may be asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum HealthProbe {
     /// Whether the process lives.
     Lives,
     /// Whether clients can be served.
     Ready,
 }
 
-impl Question {
+impl HealthProbe {
     /// What a request asks, if it is one of these questions. With a body it would be a command.
-    pub(crate) fn of(method: &Method, path: &str) -> Option<Question> {
+    pub(crate) fn of(method: &Method, path: &str) -> Option<HealthProbe> {
         match path {
             _ if !matches!(*method, Method::GET | Method::HEAD) => None,
-            "/healthz" => Some(Question::Lives),
-            "/readyz" => Some(Question::Ready),
+            "/healthz" => Some(HealthProbe::Lives),
+            "/readyz" => Some(HealthProbe::Ready),
             _ => None,
         }
     }
@@ -33,8 +33,8 @@ impl Question {
         ready: impl Future<Output = Result<(), String>>,
     ) -> Response<Full<Bytes>> {
         let answer = match self {
-            Question::Lives => Ok(()),
-            Question::Ready => ready.await,
+            HealthProbe::Lives => Ok(()),
+            HealthProbe::Ready => ready.await,
         };
         match answer {
             Ok(()) => text(StatusCode::OK, "ok\n".to_owned()),
@@ -59,7 +59,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_readiness_depends_on_the_shards() {
-        let asked = |method: Method, path: &str| Question::of(&method, path);
+        let asked = |method: Method, path: &str| HealthProbe::of(&method, path);
         assert_eq!(asked(Method::POST, "/healthz"), None);
         assert_eq!(asked(Method::GET, "/healthz/"), None);
         let down = async || Err("no leader".to_owned());

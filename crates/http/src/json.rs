@@ -1,6 +1,6 @@
 //! Replies as JSON.
 //!
-//! Clients over HTTP get what RESP 2 has: a map is a flat array, a floating-point number is a string. [`Results`] writes them
+//! Clients over HTTP get what RESP 2 has: a map is a flat array, a floating-point number is a string. [`JsonResults`] writes them
 //! piece by piece, so that a large reply is never there twice.
 
 use std::{collections::BTreeMap, ops::Range};
@@ -8,11 +8,11 @@ use std::{collections::BTreeMap, ops::Range};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 
-use crate::limits::Answered;
+use crate::limits::LocalReply;
 
 /// How strings are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Strings {
+pub(crate) enum StringEncoding {
     /// As text; what is no UTF-8 becomes U+FFFD.
     #[default]
     Text,
@@ -45,37 +45,37 @@ pub(crate) fn line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// A reply is none, or only half of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a shard has answered with something that is no reply")]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedReply;
 
 /// What an array has for commands of which no shard has heard, and for those that were not executed.
 #[derive(Debug, Default)]
-pub(crate) struct Others {
+pub(crate) struct ReplyPlaceholders {
     /// By their place among all.
-    pub(crate) answered: BTreeMap<usize, Answered>,
+    pub(crate) answered: BTreeMap<usize, LocalReply>,
     /// The error for a command behind the last reply.
     pub(crate) unanswered: &'static [u8],
 }
 
 /// Replies on their way to JSON: `{"result":…}` or `{"error":…}`, one or an array of them.
 #[derive(Debug)]
-pub(crate) struct Results {
+pub(crate) struct JsonResults {
     replies: Bytes,
     /// How much of them is written.
     at: usize,
-    strings: Strings,
+    strings: StringEncoding,
     /// How many there are in the array; none for one result alone.
     count: Option<usize>,
-    others: Others,
+    others: ReplyPlaceholders,
     /// How many are begun.
     begun: usize,
-    next: Next,
+    next: JsonWriteStep,
     /// How many elements are left of every array inside the result that is being written.
     open: Vec<usize>,
 }
 
 /// What is written next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
+enum JsonWriteStep {
     /// A result, or the end.
     Result,
     /// A value inside a result.
@@ -85,19 +85,38 @@ enum Next {
     Nothing,
 }
 
-impl Results {
+impl JsonResults {
     /// The first of some replies.
-    pub(crate) fn one(replies: Bytes, strings: Strings) -> Results {
-        Results::new(replies, strings, None, Others::default())
+    pub(crate) fn one(replies: Bytes, strings: StringEncoding) -> JsonResults {
+        JsonResults::new(replies, strings, None, ReplyPlaceholders::default())
     }
 
     /// An array of so many.
-    pub(crate) fn many(replies: Bytes, strings: Strings, count: usize, others: Others) -> Results {
-        Results::new(replies, strings, Some(count), others)
+    pub(crate) fn many(
+        replies: Bytes,
+        strings: StringEncoding,
+        count: usize,
+        others: ReplyPlaceholders,
+    ) -> JsonResults {
+        JsonResults::new(replies, strings, Some(count), others)
     }
 
-    fn new(replies: Bytes, strings: Strings, count: Option<usize>, others: Others) -> Results {
-        Results { replies, at: 0, strings, count, others, begun: 0, next: Next::Result, open: Vec::new() }
+    fn new(
+        replies: Bytes,
+        strings: StringEncoding,
+        count: Option<usize>,
+        others: ReplyPlaceholders,
+    ) -> JsonResults {
+        JsonResults {
+            replies,
+            at: 0,
+            strings,
+            count,
+            others,
+            begun: 0,
+            next: JsonWriteStep::Result,
+            open: Vec::new(),
+        }
     }
 
     /// Bytes of replies that are not written yet.
@@ -113,24 +132,24 @@ impl Results {
     ///
     /// # Errors
     /// If a reply is none. What was written until then is no JSON.
-    pub(crate) fn write(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<bool, Malformed> {
-        while self.next != Next::Nothing && out.len() < bytes {
+    pub(crate) fn write(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<bool, MalformedReply> {
+        while self.next != JsonWriteStep::Nothing && out.len() < bytes {
             match self.next {
-                Next::Result => self.result(out)?,
-                Next::Value => self.value(out)?,
-                Next::String(left) => self.string(left, out)?,
-                Next::Nothing => {}
+                JsonWriteStep::Result => self.result(out)?,
+                JsonWriteStep::Value => self.value(out)?,
+                JsonWriteStep::String(left) => self.string(left, out)?,
+                JsonWriteStep::Nothing => {}
             }
         }
-        Ok(self.next != Next::Nothing)
+        Ok(self.next != JsonWriteStep::Nothing)
     }
 
     /// Begins the next result, or ends all.
-    fn result(&mut self, out: &mut Vec<u8>) -> Result<(), Malformed> {
+    fn result(&mut self, out: &mut Vec<u8>) -> Result<(), MalformedReply> {
         let place = self.begun;
         match self.count {
             None if place > 0 => {
-                self.next = Next::Nothing;
+                self.next = JsonWriteStep::Nothing;
                 return Ok(());
             }
             None => {}
@@ -140,7 +159,7 @@ impl Results {
                 }
                 if place == count {
                     out.push(b']');
-                    self.next = Next::Nothing;
+                    self.next = JsonWriteStep::Nothing;
                     return Ok(());
                 }
                 if place > 0 {
@@ -150,7 +169,7 @@ impl Results {
         }
         self.begun += 1;
         if let Some(answered) = self.others.answered.get(&place) {
-            Results::one(answered.reply().clone(), self.strings).write(out, usize::MAX)?;
+            JsonResults::one(answered.reply().clone(), self.strings).write(out, usize::MAX)?;
         } else if self.rest().is_empty() && !self.others.unanswered.is_empty() {
             error(self.others.unanswered, out);
         } else if self.rest().first() == Some(&b'-') {
@@ -158,14 +177,14 @@ impl Results {
             error(&self.replies[line][1..], out);
         } else {
             out.extend_from_slice(b"{\"result\":");
-            self.next = Next::Value;
+            self.next = JsonWriteStep::Value;
         }
         Ok(())
     }
 
     /// Goes behind the next line; where it stands.
-    fn take_line(&mut self) -> Result<Range<usize>, Malformed> {
-        let length = line(self.rest()).ok_or(Malformed)?.0.len();
+    fn take_line(&mut self) -> Result<Range<usize>, MalformedReply> {
+        let length = line(self.rest()).ok_or(MalformedReply)?.0.len();
         let line = self.take(length);
         self.at += 2;
         Ok(line)
@@ -179,10 +198,11 @@ impl Results {
     }
 
     /// Writes a value, or the beginning of one.
-    fn value(&mut self, out: &mut Vec<u8>) -> Result<(), Malformed> {
+    fn value(&mut self, out: &mut Vec<u8>) -> Result<(), MalformedReply> {
         let whole = self.take_line()?;
-        let (kind, head) = self.replies[whole].split_first().ok_or(Malformed)?;
-        let length = || str::from_utf8(head).ok().and_then(|length| length.parse().ok()).ok_or(Malformed);
+        let (kind, head) = self.replies[whole].split_first().ok_or(MalformedReply)?;
+        let length =
+            || str::from_utf8(head).ok().and_then(|length| length.parse().ok()).ok_or(MalformedReply);
         match kind {
             b'+' if self.open.is_empty() && head == b"OK" => out.extend_from_slice(b"\"OK\""),
             b'+' => self.text(head, out),
@@ -193,11 +213,11 @@ impl Results {
             b'$' => {
                 let length: usize = length()?;
                 if self.rest().len() < length.saturating_add(2) {
-                    return Err(Malformed);
+                    return Err(MalformedReply);
                 }
                 if length > STRING_BYTES {
                     out.push(b'"');
-                    self.next = Next::String(length);
+                    self.next = JsonWriteStep::String(length);
                     return Ok(());
                 }
                 let text = self.take(length);
@@ -213,7 +233,7 @@ impl Results {
                 }
                 out.push(b']');
             }
-            _ => return Err(Malformed),
+            _ => return Err(MalformedReply),
         }
         self.end_value(out);
         Ok(())
@@ -221,8 +241,8 @@ impl Results {
 
     fn text(&self, text: &[u8], out: &mut Vec<u8>) {
         match self.strings {
-            Strings::Text => string(text, out),
-            Strings::Base64 => {
+            StringEncoding::Text => string(text, out),
+            StringEncoding::Base64 => {
                 out.push(b'"');
                 base64(text, out);
                 out.push(b'"');
@@ -231,25 +251,25 @@ impl Results {
     }
 
     /// Writes a part of a long string.
-    fn string(&mut self, left: usize, out: &mut Vec<u8>) -> Result<(), Malformed> {
+    fn string(&mut self, left: usize, out: &mut Vec<u8>) -> Result<(), MalformedReply> {
         let length = match self.strings {
             _ if left <= STRING_BYTES => left,
-            Strings::Text => whole_characters(&self.rest()[..STRING_BYTES]),
-            Strings::Base64 => STRING_BYTES,
+            StringEncoding::Text => whole_characters(&self.rest()[..STRING_BYTES]),
+            StringEncoding::Base64 => STRING_BYTES,
         };
         let part = self.take(length);
         let part = &self.replies[part];
         match self.strings {
-            Strings::Text => {
+            StringEncoding::Text => {
                 let start = out.len();
                 string(part, out);
                 // Its quotation marks are not those of the whole.
                 out.pop();
                 out.remove(start);
             }
-            Strings::Base64 => base64(part, out),
+            StringEncoding::Base64 => base64(part, out),
         }
-        self.next = Next::String(left - length);
+        self.next = JsonWriteStep::String(left - length);
         if left == length {
             out.push(b'"');
             self.end_string()?;
@@ -258,14 +278,14 @@ impl Results {
         Ok(())
     }
 
-    fn end_string(&mut self) -> Result<(), Malformed> {
+    fn end_string(&mut self) -> Result<(), MalformedReply> {
         let end = self.take(2);
-        if self.replies[end] == *b"\r\n" { Ok(()) } else { Err(Malformed) }
+        if self.replies[end] == *b"\r\n" { Ok(()) } else { Err(MalformedReply) }
     }
 
     /// A value is written: ends the arrays that end with it, and perhaps the result.
     fn end_value(&mut self, out: &mut Vec<u8>) {
-        self.next = Next::Value;
+        self.next = JsonWriteStep::Value;
         while let Some(left) = self.open.last_mut() {
             *left -= 1;
             if *left > 0 {
@@ -275,7 +295,7 @@ impl Results {
             self.open.pop();
         }
         out.push(b'}');
-        self.next = Next::Result;
+        self.next = JsonWriteStep::Result;
     }
 }
 
@@ -303,15 +323,15 @@ mod tests {
 
     use super::*;
 
-    fn all(mut results: Results) -> Result<String, Malformed> {
+    fn all(mut results: JsonResults) -> Result<String, MalformedReply> {
         let mut out = Vec::new();
         assert!(!results.write(&mut out, usize::MAX)?);
         assert_eq!(results.bytes_left(), 0);
         Ok(String::from_utf8(out).expect("JSON is text"))
     }
 
-    fn written(reply: &[u8], strings: Strings) -> String {
-        all(Results::one(Bytes::copy_from_slice(reply), strings)).expect("a whole reply")
+    fn written(reply: &[u8], strings: StringEncoding) -> String {
+        all(JsonResults::one(Bytes::copy_from_slice(reply), strings)).expect("a whole reply")
     }
 
     #[test]
@@ -335,27 +355,32 @@ mod tests {
             ),
             ("*1\r\n-ERR x\r\n", r#"["ERR x"]"#, r#"["ERR x"]"#),
         ] {
-            assert_eq!(written(reply.as_bytes(), Strings::Text), format!("{{\"result\":{text}}}"));
-            assert_eq!(written(reply.as_bytes(), Strings::Base64), format!("{{\"result\":{base64}}}"));
+            assert_eq!(written(reply.as_bytes(), StringEncoding::Text), format!("{{\"result\":{text}}}"));
+            assert_eq!(written(reply.as_bytes(), StringEncoding::Base64), format!("{{\"result\":{base64}}}"));
         }
-        assert_eq!(written(b"-ERR \"x\"\r\n", Strings::Base64), r#"{"error":"ERR \"x\""}"#);
-        assert_eq!(written(b"$2\r\n\xff\xfe\r\n", Strings::Text), "{\"result\":\"\u{fffd}\u{fffd}\"}");
-        assert_eq!(written(b"$2\r\n\xff\xfe\r\n", Strings::Base64), r#"{"result":"//4="}"#);
+        assert_eq!(written(b"-ERR \"x\"\r\n", StringEncoding::Base64), r#"{"error":"ERR \"x\""}"#);
+        assert_eq!(written(b"$2\r\n\xff\xfe\r\n", StringEncoding::Text), "{\"result\":\"\u{fffd}\u{fffd}\"}");
+        assert_eq!(written(b"$2\r\n\xff\xfe\r\n", StringEncoding::Base64), r#"{"result":"//4="}"#);
     }
 
     #[test]
     fn half_a_reply_is_none() {
         for reply in ["", "$5\r\nab", "*2\r\n:1\r\n", ":1", "-ERR", "$x\r\n", "?\r\n", "$1\r\nabc"] {
-            let results = Results::one(Bytes::copy_from_slice(reply.as_bytes()), Strings::Text);
-            assert_eq!(all(results), Err(Malformed), "{reply:?}");
+            let results = JsonResults::one(Bytes::copy_from_slice(reply.as_bytes()), StringEncoding::Text);
+            assert_eq!(all(results), Err(MalformedReply), "{reply:?}");
         }
     }
 
     #[test]
     fn an_array_has_an_error_for_every_command_without_a_reply() {
         let replies = Bytes::from_static(b":1\r\n-ERR x\r\n");
-        let answered = [0, 2].map(|place| (place, Answered::of(&ReplyError::SYNTAX))).into();
-        let results = Results::many(replies, Strings::Text, 5, Others { answered, unanswered: b"ERR gone" });
+        let answered = [0, 2].map(|place| (place, LocalReply::of(&ReplyError::SYNTAX))).into();
+        let results = JsonResults::many(
+            replies,
+            StringEncoding::Text,
+            5,
+            ReplyPlaceholders { answered, unanswered: b"ERR gone" },
+        );
         let refused = r#"{"error":"ERR syntax error"}"#;
         let expected =
             format!(r#"[{refused},{{"result":1}},{refused},{{"error":"ERR x"}},{{"error":"ERR gone"}}]"#);
@@ -371,7 +396,7 @@ mod tests {
             for shift in 0..4 {
                 let text = [&b"xyz"[..shift], &text.repeat(3 * STRING_BYTES / text.len())].concat();
                 let reply = [format!("*2\r\n${}\r\n", text.len()).as_bytes(), &text, b"\r\n:1\r\n"].concat();
-                let mut results = Results::one(Bytes::from(reply), Strings::Text);
+                let mut results = JsonResults::one(Bytes::from(reply), StringEncoding::Text);
                 let (mut whole, mut pieces) = (Vec::new(), 0);
                 loop {
                     let mut piece = Vec::new();

@@ -19,7 +19,7 @@ mod request;
 mod server;
 mod service;
 
-pub use operators::{Operated, serve_operators};
+pub use operators::{MonitoredProcess, serve_operators};
 pub use server::Server;
 
 // COMPAT

@@ -9,31 +9,31 @@ use meridian_command::{Command, EngineCommand, Group, ProxyCommand, ReplyError, 
 use smallvec::SmallVec;
 
 /// For how long a request may wait for entries of a stream (`XREAD BLOCK`). Then the answer is that there are none.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
+const BLOCK_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The last second at which a field of a hash can expire: in the year 4199.
 const LAST_EXPIRY: i64 = ((1 << 46) - 1) / 1000;
 
 /// Lets a command through, perhaps in other words, or answers it. What is no command at all is let through: the proxy has the
 /// right words for that.
-pub(crate) fn admit(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), Answered> {
+pub(crate) fn admit(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), LocalReply> {
     // An empty list is no mistake for Upstash.
     if matches!(&*words, [name] if name.eq_ignore_ascii_case(b"UNLINK")) {
-        return Err(Answered::NOTHING_DONE);
+        return Err(LocalReply::NOTHING_DONE);
     }
-    check(words, largest_word).map_err(|error| Answered::of(&error))
+    check(words, largest_word).map_err(|error| LocalReply::of(&error))
 }
 
 /// The reply to a command of which no shard hears.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answered(Bytes);
+pub(crate) struct LocalReply(Bytes);
 
-impl Answered {
-    const NOTHING_DONE: Answered = Answered(Bytes::from_static(b":0\r\n"));
+impl LocalReply {
+    const NOTHING_DONE: LocalReply = LocalReply(Bytes::from_static(b":0\r\n"));
 
-    pub(crate) fn of(error: &ReplyError) -> Answered {
+    pub(crate) fn of(error: &ReplyError) -> LocalReply {
         let mut reply = Vec::new();
         error.write(&mut reply);
-        Answered(reply.into())
+        LocalReply(reply.into())
     }
 
     /// As RESP.
@@ -134,7 +134,7 @@ fn needs_connection(command: Command) -> bool {
 
 /// Has a command wait for no longer than a request may. `time` is the word behind `BLOCK`.
 fn shorten(time: &mut Cow<'_, [u8]>) {
-    let longest = LONGEST_WAIT.as_millis() as i64;
+    let longest = BLOCK_TIMEOUT_MAX.as_millis() as i64;
     // What is no time is refused by the command itself; 0 is for ever.
     if parse_i64(time).is_some_and(|time| time == 0 || time > longest) {
         *time = Cow::Owned(longest.to_string().into_bytes());

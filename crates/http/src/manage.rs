@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::{
     answer::{self, Body},
     encoding::decoded,
-    peer::{Peer, STALLED},
+    peer::{HttpConnection, STALL_TIMEOUT},
 };
 use operations::ManageFailure;
 use routes::RouteMatch;
@@ -35,7 +35,7 @@ pub(crate) fn is_for(path: &str) -> bool {
 }
 
 /// Answers a request for this API.
-pub(crate) async fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let query = head.uri.query().unwrap_or_default();
     let caller = match peer.let_in(&head.headers, query).await {
@@ -64,7 +64,7 @@ pub(crate) async fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> Resp
         };
         return answer::error_as(status, line.as_bytes());
     };
-    let body = match timeout(STALLED, Limited::new(body, BODY_MAX).collect()).await {
+    let body = match timeout(STALL_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(_)) => return answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large"),
         Err(_) => return answer::stalled(),

@@ -18,17 +18,17 @@ use meridian_rt::{
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-use crate::health::{Question, text};
+use crate::health::{HealthProbe, text};
 
 /// More connections at a time are closed at once: they shall not take the descriptors that clients need.
 const CONNECTIONS_MAX: usize = 64;
 /// How long one may last. It is for one request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause after a failed accept: out of file descriptors, accepting at once would only spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What operators may ask of a process.
-pub trait Operated: Send + Sync + 'static {
+pub trait MonitoredProcess: Send + Sync + 'static {
     /// All metrics, and the type of their text. May take milliseconds.
     fn metrics(&self) -> (&'static str, String);
 
@@ -37,7 +37,7 @@ pub trait Operated: Send + Sync + 'static {
 }
 
 /// Answers operators for as long as the runtime lives.
-pub async fn serve_operators(listener: TcpListener, operated: Arc<dyn Operated>) {
+pub async fn serve_operators(listener: TcpListener, operated: Arc<dyn MonitoredProcess>) {
     let connections = TaskTracker::new();
     loop {
         match listener.accept().await {
@@ -47,17 +47,17 @@ pub async fn serve_operators(listener: TcpListener, operated: Arc<dyn Operated>)
             Ok((_, address)) => tracing::info!(%address, "too many connections for metrics: closed"),
             Err(error) => {
                 tracing::info!(%error, "accept failed");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn serve(stream: TcpStream, operated: Arc<dyn Operated>) {
+async fn serve(stream: TcpStream, operated: Arc<dyn MonitoredProcess>) {
     let mut builder = Builder::new(TokioExecutor::new()).http1_only();
     builder.http1().timer(TokioTimer::new()).keep_alive(false);
     let service = service_fn(move |request| answer(Arc::clone(&operated), request).boxed());
-    match timeout(PATIENCE, builder.serve_connection(TokioIo::new(stream), service)).await {
+    match timeout(CONNECTION_TIMEOUT, builder.serve_connection(TokioIo::new(stream), service)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "a connection for metrics has ended early"),
         Err(_) => tracing::debug!("a connection for metrics has taken too long"),
@@ -65,12 +65,12 @@ async fn serve(stream: TcpStream, operated: Arc<dyn Operated>) {
 }
 
 async fn answer(
-    operated: Arc<dyn Operated>,
+    operated: Arc<dyn MonitoredProcess>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, _) = request.into_parts();
     let (method, path) = (&head.method, head.uri.path());
-    if let Some(question) = Question::of(method, path) {
+    if let Some(question) = HealthProbe::of(method, path) {
         return Ok(question.answer(operated.ready()).await);
     }
     Ok(match path {

@@ -13,15 +13,15 @@ use tokio_util::sync::CancellationToken;
 
 /// A connection without a request for so long is closed: longer than load balancers keep theirs, so that it is they who
 /// close them, and not while a request is on its way.
-const IDLE: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a new connection may take to send the head of a request.
-const FIRST: Duration = Duration::from_secs(30);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a body may make no progress, in either direction.
-pub(crate) const STALLED: Duration = Duration::from_secs(60);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One connection of a client. Its requests use the same [`Caller`] one after the other; with HTTP/2 there may be several
 /// at a time.
-pub(crate) struct Peer {
+pub(crate) struct HttpConnection {
     pub(crate) db: Arc<DatabaseState>,
     pub(crate) address: SocketAddr,
     pub(crate) local: SocketAddr,
@@ -31,7 +31,7 @@ pub(crate) struct Peer {
         reason = "a connection that only listens to events keeps the list, and nothing in it"
     )]
     pub(crate) idle: Mutex<Vec<Box<Caller>>>,
-    requests: Mutex<Requests>,
+    requests: Mutex<RequestActivity>,
     /// Cancelled when the connection is to be closed, after the requests that are under way: at the end of the server too.
     pub(crate) leaves: CancellationToken,
     /// Cancelled when it is to be closed at once.
@@ -43,12 +43,12 @@ pub(crate) struct Peer {
 }
 
 /// A long reply that is being sent.
-pub(crate) struct Sending {
+pub(crate) struct StreamedReply {
     advanced: Arc<Mutex<Instant>>,
-    _under_way: InFlight,
+    _in_flight: RequestInFlight,
 }
 
-impl Sending {
+impl StreamedReply {
     /// The client has room for another piece.
     pub(crate) fn advance(&self) {
         *self.advanced.lock() = Instant::now();
@@ -57,7 +57,7 @@ impl Sending {
 
 /// What is known of a connection's requests.
 #[derive(Clone, Copy, Debug)]
-struct Requests {
+struct RequestActivity {
     /// Whether there was any.
     any: bool,
     in_flight: usize,
@@ -65,23 +65,23 @@ struct Requests {
     quiet_since: Instant,
 }
 
-impl Requests {
+impl RequestActivity {
     /// Whether the client has had its time.
     fn are_over(&self, now: Instant) -> bool {
-        let patience = if self.any { IDLE } else { FIRST };
-        self.in_flight == 0 && now.saturating_duration_since(self.quiet_since) >= patience
+        let timeout = if self.any { IDLE_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
+        self.in_flight == 0 && now.saturating_duration_since(self.quiet_since) >= timeout
     }
 }
 
-impl Peer {
+impl HttpConnection {
     pub(crate) fn new(
         db: Arc<DatabaseState>,
         address: SocketAddr,
         local: SocketAddr,
         leaves: CancellationToken,
-    ) -> Arc<Peer> {
-        let requests = Requests { any: false, in_flight: 0, quiet_since: Instant::now() };
-        Arc::new(Peer {
+    ) -> Arc<HttpConnection> {
+        let requests = RequestActivity { any: false, in_flight: 0, quiet_since: Instant::now() };
+        Arc::new(HttpConnection {
             db,
             address,
             local,
@@ -95,18 +95,18 @@ impl Peer {
     }
 
     /// Notes a request, until the result is dropped.
-    pub(crate) fn begin(self: &Arc<Peer>) -> InFlight {
+    pub(crate) fn begin(self: &Arc<HttpConnection>) -> RequestInFlight {
         let mut requests = self.requests.lock();
         requests.any = true;
         requests.in_flight += 1;
-        InFlight(Arc::clone(self))
+        RequestInFlight(Arc::clone(self))
     }
 
     /// Notes a long reply, until the result is dropped.
-    pub(crate) fn begin_sending(self: &Arc<Peer>) -> Sending {
+    pub(crate) fn begin_sending(self: &Arc<HttpConnection>) -> StreamedReply {
         let advanced = Arc::new(Mutex::new(Instant::now()));
         self.sending.lock().push(Arc::downgrade(&advanced));
-        Sending { advanced, _under_way: self.begin() }
+        StreamedReply { advanced, _in_flight: self.begin() }
     }
 
     /// Whether there was a request.
@@ -126,9 +126,9 @@ impl Peer {
         self.idle.lock().truncate(1);
         let mut sending = self.sending.lock();
         sending.retain(|advanced| advanced.strong_count() > 0);
-        let is_stalled = |since: Instant| now.saturating_duration_since(since) >= STALLED;
+        let is_stalled = |since: Instant| now.saturating_duration_since(since) >= STALL_TIMEOUT;
         // Short replies wait in the buffers of the library, which would never end the connection.
-        let does_not_leave = requests.are_over(now) && is_stalled(requests.quiet_since + IDLE);
+        let does_not_leave = requests.are_over(now) && is_stalled(requests.quiet_since + IDLE_TIMEOUT);
         if does_not_leave
             || sending.iter().filter_map(Weak::upgrade).any(|advanced| is_stalled(*advanced.lock()))
         {
@@ -138,9 +138,9 @@ impl Peer {
 }
 
 /// A request that is being answered.
-pub(crate) struct InFlight(Arc<Peer>);
+pub(crate) struct RequestInFlight(Arc<HttpConnection>);
 
-impl Drop for InFlight {
+impl Drop for RequestInFlight {
     fn drop(&mut self) {
         let mut requests = self.0.requests.lock();
         requests.in_flight -= 1;
@@ -155,12 +155,12 @@ mod tests {
     #[test]
     fn a_connection_ends_when_it_is_quiet_for_long() {
         let begun = Instant::now();
-        let new = Requests { any: false, in_flight: 0, quiet_since: begun };
-        let used = Requests { any: true, ..new };
-        let busy = Requests { in_flight: 1, ..used };
+        let new = RequestActivity { any: false, in_flight: 0, quiet_since: begun };
+        let used = RequestActivity { any: true, ..new };
+        let busy = RequestActivity { in_flight: 1, ..used };
         let over = |after: Duration| [new, used, busy].map(|requests| requests.are_over(begun + after));
-        assert_eq!(over(FIRST / 2), [false, false, false]);
-        assert_eq!(over(FIRST), [true, false, false]);
-        assert_eq!(over(IDLE), [true, true, false]);
+        assert_eq!(over(FIRST_REQUEST_TIMEOUT / 2), [false, false, false]);
+        assert_eq!(over(FIRST_REQUEST_TIMEOUT), [true, false, false]);
+        assert_eq!(over(IDLE_TIMEOUT), [true, true, false]);
     }
 }

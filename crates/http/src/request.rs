@@ -9,12 +9,12 @@ use serde_json::value::RawValue;
 
 use crate::{
     encoding::without_bom,
-    limits::{Answered, admit},
+    limits::{LocalReply, admit},
 };
 
 /// What the first segment of a path chooses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Endpoint {
+pub(crate) enum RestEndpoint {
     /// One command, in the path or in the body.
     Command(Vec<Vec<u8>>),
     /// Commands, one after the other.
@@ -25,21 +25,21 @@ pub(crate) enum Endpoint {
     Events(Vec<Vec<u8>>),
 }
 
-impl Endpoint {
+impl RestEndpoint {
     /// That of a path.
-    pub(crate) fn of(path: &str) -> Endpoint {
+    pub(crate) fn of(path: &str) -> RestEndpoint {
         let path = path.strip_prefix('/').unwrap_or(path);
         let path = path.strip_prefix('/').unwrap_or(path);
         let path = path.strip_suffix('/').unwrap_or(path);
         if path.is_empty() {
-            return Endpoint::Command(Vec::new());
+            return RestEndpoint::Command(Vec::new());
         }
         let words = || path.split('/').map(|word| percent_decode_str(word).collect()).collect();
         match path.split('/').next() {
-            Some("pipeline") if path == "pipeline" => Endpoint::Pipeline,
-            Some("multi-exec") if path == "multi-exec" => Endpoint::Transaction,
-            Some("subscribe" | "psubscribe" | "monitor") => Endpoint::Events(words()),
-            _ => Endpoint::Command(words()),
+            Some("pipeline") if path == "pipeline" => RestEndpoint::Pipeline,
+            Some("multi-exec") if path == "multi-exec" => RestEndpoint::Transaction,
+            Some("subscribe" | "psubscribe" | "monitor") => RestEndpoint::Events(words()),
+            _ => RestEndpoint::Command(words()),
         }
     }
 }
@@ -62,11 +62,11 @@ pub(crate) fn token(query: &str) -> Option<Vec<u8>> {
 
 /// The commands of a request.
 #[derive(Debug, Default)]
-pub(crate) struct Commands {
+pub(crate) struct RequestCommands {
     /// Those that are executed.
     pub(crate) calls: Calls,
     /// The others, by their place among all.
-    pub(crate) answered: BTreeMap<usize, Answered>,
+    pub(crate) answered: BTreeMap<usize, LocalReply>,
 }
 
 /// Why a body holds no commands.
@@ -88,7 +88,7 @@ impl fmt::Display for Malformed {
 const ONE: &str = r#"["SET","key","value"]"#;
 const MANY: &str = r#"[["SET","key","value"],["GET","key"]]"#;
 
-impl Commands {
+impl RequestCommands {
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.calls.len() + self.answered.len()
@@ -118,17 +118,21 @@ impl Commands {
 
     /// The commands that a request for `endpoint` holds. For a stream of events, the command that begins it.
     pub(crate) fn of(
-        endpoint: Endpoint,
+        endpoint: RestEndpoint,
         query: &str,
         body: &[u8],
         largest_word: u64,
-    ) -> Result<Commands, Malformed> {
+    ) -> Result<RequestCommands, Malformed> {
         match endpoint {
-            Endpoint::Command(words) if words.is_empty() => Commands::one(without_bom(body), largest_word),
-            Endpoint::Command(words) => Ok(Commands::in_path(words, query, body, largest_word)),
-            Endpoint::Pipeline | Endpoint::Transaction => Commands::many(without_bom(body), largest_word),
-            Endpoint::Events(words) => {
-                let mut commands = Commands::default();
+            RestEndpoint::Command(words) if words.is_empty() => {
+                RequestCommands::one(without_bom(body), largest_word)
+            }
+            RestEndpoint::Command(words) => Ok(RequestCommands::in_path(words, query, body, largest_word)),
+            RestEndpoint::Pipeline | RestEndpoint::Transaction => {
+                RequestCommands::many(without_bom(body), largest_word)
+            }
+            RestEndpoint::Events(words) => {
+                let mut commands = RequestCommands::default();
                 words.iter().for_each(|word| commands.calls.word(word));
                 commands.calls.end();
                 Ok(commands)
@@ -137,7 +141,7 @@ impl Commands {
     }
 
     /// One command of a path, a body that is its next argument, and options from the query.
-    fn in_path(words: Vec<Vec<u8>>, query: &str, body: &[u8], largest_word: u64) -> Commands {
+    fn in_path(words: Vec<Vec<u8>>, query: &str, body: &[u8], largest_word: u64) -> RequestCommands {
         let mut words: Vec<Cow<'_, [u8]>> = words.into_iter().map(Cow::Owned).collect();
         if !body.is_empty() {
             words.push(Cow::Borrowed(body));
@@ -146,25 +150,25 @@ impl Commands {
             words.push(Cow::Owned(name));
             words.extend(value.map(Cow::Owned));
         }
-        let mut commands = Commands::default();
+        let mut commands = RequestCommands::default();
         commands.add(&mut words, largest_word);
         commands
     }
 
     /// One command: a JSON array.
-    fn one(body: &[u8], largest_word: u64) -> Result<Commands, Malformed> {
+    fn one(body: &[u8], largest_word: u64) -> Result<RequestCommands, Malformed> {
         let words: Vec<&RawValue> =
             serde_json::from_slice(body).map_err(|error| Malformed::new(error, ONE))?;
         if words.is_empty() {
             return Err(Malformed::new("it is empty", ONE));
         }
-        let mut commands = Commands::default();
+        let mut commands = RequestCommands::default();
         commands.read(&words, largest_word);
         Ok(commands)
     }
 
     /// Several commands: a JSON array of such arrays.
-    fn many(body: &[u8], largest_word: u64) -> Result<Commands, Malformed> {
+    fn many(body: &[u8], largest_word: u64) -> Result<RequestCommands, Malformed> {
         let all: Vec<Vec<&RawValue>> =
             serde_json::from_slice(body).map_err(|error| Malformed::new(error, MANY))?;
         if all.is_empty() {
@@ -173,7 +177,7 @@ impl Commands {
         if let Some(place) = all.iter().position(Vec::is_empty) {
             return Err(Malformed::new(format!("command {}: it is empty", place + 1), MANY));
         }
-        let mut commands = Commands::default();
+        let mut commands = RequestCommands::default();
         for words in &all {
             commands.read(words, largest_word);
         }
@@ -188,7 +192,7 @@ impl Commands {
             Err(reason) => {
                 let place = self.len();
                 let error = ReplyError::from_text(Malformed::new(reason, ONE).0);
-                self.answered.insert(place, Answered::of(&error));
+                self.answered.insert(place, LocalReply::of(&error));
             }
         }
     }
@@ -265,35 +269,36 @@ fn unescape(json: &str) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn all(commands: &Commands) -> Vec<Vec<String>> {
+    fn all(commands: &RequestCommands) -> Vec<Vec<String>> {
         let text = |word: &[u8]| word.escape_ascii().to_string();
         (0..commands.calls.len()).map(|call| commands.calls.words(call).map(text).collect()).collect()
     }
 
     #[test]
     fn a_path_is_a_command_unless_it_is_an_endpoint() {
-        let command =
-            |words: &[&str]| Endpoint::Command(words.iter().map(|word| word.as_bytes().to_vec()).collect());
+        let command = |words: &[&str]| {
+            RestEndpoint::Command(words.iter().map(|word| word.as_bytes().to_vec()).collect())
+        };
         for (path, expected) in [
             ("/", command(&[])),
             ("//get/a/", command(&["get", "a"])),
             ("/set/a%2Fb/c+d%20e", command(&["set", "a/b", "c+d e"])),
             ("/set/a//b", command(&["set", "a", "", "b"])),
             ("/publish/pipeline/x", command(&["publish", "pipeline", "x"])),
-            ("/pipeline", Endpoint::Pipeline),
-            ("/pipeline/", Endpoint::Pipeline),
-            ("/multi-exec", Endpoint::Transaction),
-            ("/subscribe/a", Endpoint::Events(vec![b"subscribe".to_vec(), b"a".to_vec()])),
+            ("/pipeline", RestEndpoint::Pipeline),
+            ("/pipeline/", RestEndpoint::Pipeline),
+            ("/multi-exec", RestEndpoint::Transaction),
+            ("/subscribe/a", RestEndpoint::Events(vec![b"subscribe".to_vec(), b"a".to_vec()])),
         ] {
-            assert_eq!(Endpoint::of(path), expected, "{path}");
+            assert_eq!(RestEndpoint::of(path), expected, "{path}");
         }
-        assert_eq!(Endpoint::of("/get/%ff"), Endpoint::Command(vec![b"get".to_vec(), vec![0xff]]));
+        assert_eq!(RestEndpoint::of("/get/%ff"), RestEndpoint::Command(vec![b"get".to_vec(), vec![0xff]]));
     }
 
     #[test]
     fn the_body_is_an_argument_and_options_follow_it() {
         let words = vec![b"set".to_vec(), b"a".to_vec()];
-        let commands = Commands::in_path(words, "EX=100&_token=x%3D&NX&get=", b"[1]\xff", 100);
+        let commands = RequestCommands::in_path(words, "EX=100&_token=x%3D&NX&get=", b"[1]\xff", 100);
         assert_eq!(all(&commands), [["set", "a", "[1]\\xff", "EX", "100", "NX", "get"]]);
         assert_eq!(token("EX=1&_token=a+b%3D"), Some(b"a+b=".to_vec()));
         assert_eq!(token("my_token=a"), None);
@@ -302,7 +307,7 @@ mod tests {
     #[test]
     fn json_is_taken_to_the_digit() {
         let body = r#"["SET", "a\u0000\ud83d\ude00\ud800é", 1.50, 1e21, 12345678901234567890, -0, true, ""]"#;
-        let commands = Commands::one(body.as_bytes(), 100).expect("well formed");
+        let commands = RequestCommands::one(body.as_bytes(), 100).expect("well formed");
         let calls: Vec<Vec<u8>> = commands.calls.words(0).map(<[u8]>::to_vec).collect();
         let expected: Vec<Vec<u8>> =
             ["SET", "a\0😀\u{fffd}é", "1.50", "1e21", "12345678901234567890", "-0", "true", ""]
@@ -319,7 +324,7 @@ mod tests {
             ("[]", "it is empty"),
             (r#"["GET","a"] x"#, "trailing characters"),
         ] {
-            let error = Commands::one(body.as_bytes(), 100).expect_err(body).to_string();
+            let error = RequestCommands::one(body.as_bytes(), 100).expect_err(body).to_string();
             assert!(error.starts_with("ERR invalid request: ") && error.contains(reason), "{body}: {error}");
         }
         for (body, reason) in [
@@ -328,18 +333,18 @@ mod tests {
             (r#"[["GET","a"],[]]"#, "command 2: it is empty"),
             ("[[\"GET\",\"\u{1}\"]]", "control character"),
         ] {
-            let error = Commands::many(body.as_bytes(), 100).expect_err(body).to_string();
+            let error = RequestCommands::many(body.as_bytes(), 100).expect_err(body).to_string();
             assert!(error.contains(reason), "{body}: {error}");
         }
-        assert!(Commands::one(b"[\"GET\",\"\xff\"]", 100).is_err());
+        assert!(RequestCommands::one(b"[\"GET\",\"\xff\"]", 100).is_err());
     }
 
     #[test]
     fn answered_commands_keep_their_places() {
         let body = br#"[["MULTI"],["GET","a"],["SET","a",null],["GET","b"],["SET","a",{"b":1}],["UNLINK"]]"#;
-        let commands = Commands::many(body, 100).expect("well formed");
+        let commands = RequestCommands::many(body, 100).expect("well formed");
         assert_eq!(all(&commands), [["GET", "a"], ["GET", "b"]]);
-        let text = |answered: &Answered| String::from_utf8_lossy(answered.reply()).into_owned();
+        let text = |answered: &LocalReply| String::from_utf8_lossy(answered.reply()).into_owned();
         let answered: Vec<_> =
             commands.answered.iter().map(|(place, answered)| (*place, text(answered))).collect();
         let expected = [
@@ -357,12 +362,12 @@ mod tests {
     #[test]
     fn xclaim_may_have_a_time_that_is_null() {
         let body = br#"["XCLAIM","key","group","consumer",0,"1-1","IDLE",5,"TIME",null,"FORCE"]"#;
-        let commands = Commands::one(body, 100).expect("well formed");
+        let commands = RequestCommands::one(body, 100).expect("well formed");
         assert_eq!(
             all(&commands),
             [["XCLAIM", "key", "group", "consumer", "0", "1-1", "IDLE", "5", "FORCE"]]
         );
-        let commands = Commands::one(br#"["SET","TIME",null]"#, 100).expect("well formed");
+        let commands = RequestCommands::one(br#"["SET","TIME",null]"#, 100).expect("well formed");
         assert_eq!(commands.answered.len(), 1);
     }
 }

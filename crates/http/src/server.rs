@@ -29,14 +29,14 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{hangup::Watched, json, peer::Peer};
+use crate::{hangup::HangupDetector, json, peer::HttpConnection};
 
 /// How often killed clients and idle connections are looked for.
-const TICK: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often HTTP/2 clients are asked whether they are there.
-const ALIVE: Duration = Duration::from_secs(60);
+const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a failed accept: out of file descriptors, accepting at once would only spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a refused connection may take to receive the reason.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What a client without TLS is told where only TLS is spoken.
@@ -60,8 +60,8 @@ impl Server {
         async move {
             let Server { listeners, db } = self;
             let connections = TaskTracker::new();
-            let mut peers: Vec<Weak<Peer>> = Vec::new();
-            let mut tick = interval(TICK);
+            let mut peers: Vec<Weak<HttpConnection>> = Vec::new();
+            let mut tick = interval(SWEEP_INTERVAL);
             tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
             for listener in &listeners {
                 let (address, tls) = (listener.address(), listener.tls().is_some());
@@ -91,15 +91,15 @@ impl Server {
                         },
                         Err(error) => {
                             tracing::info!(%error, "accept failed");
-                            tokio::time::sleep(ACCEPT_PAUSE).await;
+                            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         }
                     },
                 }
             }
             drop(listeners);
             connections.close();
-            let patience = Duration::from_secs(db.process().settings().shutdown_timeout_seconds);
-            if timeout(patience, connections.wait()).await.is_err() {
+            let drain_timeout = Duration::from_secs(db.process().settings().shutdown_timeout_seconds);
+            if timeout(drain_timeout, connections.wait()).await.is_err() {
                 tracing::info!(connections = connections.len(), "HTTP clients are cut off: not done in time");
             }
         }
@@ -113,10 +113,10 @@ fn enter(
     address: SocketAddr,
     db: &Arc<DatabaseState>,
     drain: &CancellationToken,
-) -> io::Result<Arc<Peer>> {
+) -> io::Result<Arc<HttpConnection>> {
     let socket = accepted.socket();
     prepare(socket, db.process().settings().tcp_keepalive_seconds)?;
-    Ok(Peer::new(Arc::clone(db), address, socket.local_addr()?, drain.child_token()))
+    Ok(HttpConnection::new(Arc::clone(db), address, socket.local_addr()?, drain.child_token()))
 }
 
 /// The answer to whatever is asked on a connection that is not served.
@@ -152,7 +152,7 @@ async fn refuse(accepted: Accepted) {
 }
 
 /// Answers the requests of one connection.
-async fn serve(accepted: Accepted, peer: Arc<Peer>, drain: CancellationToken) {
+async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: CancellationToken) {
     let (address, leaves) = (peer.address, peer.leaves.clone());
     let opened = tokio::select! {
         biased;
@@ -161,14 +161,14 @@ async fn serve(accepted: Accepted, peer: Arc<Peer>, drain: CancellationToken) {
     };
     let Some(stream) = opened else { return };
     let mut builder = Builder::new(TokioExecutor::new());
-    // [`Peer::tidy`] sees to the time that a client has for a request, for all at once: hyper would set a timer for each.
+    // [`HttpConnection::tidy`] sees to the time that a client has for a request, for all at once: hyper would set a timer for each.
     builder.http1().header_read_timeout(None).half_close(true);
-    builder.http2().timer(TokioTimer::new()).keep_alive_interval(ALIVE);
+    builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL);
     let asked = Arc::clone(&peer);
     // Boxed for the time of the request: hyper keeps room for the future as long as the connection lasts.
     let service = service_fn(move |request| Arc::clone(&asked).answer(request).boxed());
     let mut connection =
-        pin!(builder.serve_connection(TokioIo::new(Watched::new(stream, Arc::clone(&peer))), service));
+        pin!(builder.serve_connection(TokioIo::new(HangupDetector::new(stream, Arc::clone(&peer))), service));
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,

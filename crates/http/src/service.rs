@@ -23,13 +23,13 @@ use tokio::time::timeout;
 use crate::{
     answer::{self, Body, CONSISTENCY, SYNC_TOKEN},
     encoding::decoded,
-    events::{self, Framing},
-    health::Question,
-    json::{self, Others, Results, Strings},
-    limits::Answered,
+    events::{self, EventFraming},
+    health::HealthProbe,
+    json::{self, JsonResults, ReplyPlaceholders, StringEncoding},
+    limits::LocalReply,
     manage,
-    peer::{InFlight, Peer, STALLED},
-    request::{self, Commands, Endpoint},
+    peer::{HttpConnection, RequestInFlight, STALL_TIMEOUT},
+    request::{self, RequestCommands, RestEndpoint},
 };
 
 const WRONG_TOKEN: &[u8] = b"WRONGPASS invalid or missing auth token";
@@ -51,24 +51,25 @@ fn work<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
 
 /// How a client wants its replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Format {
-    Json(Strings),
+enum ReplyFormat {
+    Json(StringEncoding),
     Resp,
 }
 
-impl Format {
-    fn of(headers: &HeaderMap) -> Result<Format, &'static [u8]> {
+impl ReplyFormat {
+    fn of(headers: &HeaderMap) -> Result<ReplyFormat, &'static [u8]> {
         let is = |name: &str, value: &str| {
             headers.get(name).is_some_and(|given| given.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
         };
-        let strings = if is("upstash-encoding", "base64") { Strings::Base64 } else { Strings::Text };
+        let strings =
+            if is("upstash-encoding", "base64") { StringEncoding::Base64 } else { StringEncoding::Text };
         let name = "upstash-response-format";
         if !headers.contains_key(name) || is(name, "json") {
-            return Ok(Format::Json(strings));
+            return Ok(ReplyFormat::Json(strings));
         }
         match (is(name, "resp2"), strings) {
-            (true, Strings::Text) => Ok(Format::Resp),
-            (true, Strings::Base64) => {
+            (true, StringEncoding::Text) => Ok(ReplyFormat::Resp),
+            (true, StringEncoding::Base64) => {
                 Err(b"ERR Upstash-Encoding is for JSON: leave it out with Upstash-Response-Format: resp2")
             }
             (false, _) => Err(b"ERR Upstash-Response-Format is json or resp2"),
@@ -76,15 +77,15 @@ impl Format {
     }
 }
 
-impl Peer {
+impl HttpConnection {
     /// Answers a request.
     pub(crate) async fn answer(
-        self: Arc<Peer>,
+        self: Arc<HttpConnection>,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Infallible> {
         let in_flight = self.begin();
         self.streams_events.store(false, Ordering::Relaxed);
-        if let Some(question) = Question::of(request.method(), request.uri().path()) {
+        if let Some(question) = HealthProbe::of(request.method(), request.uri().path()) {
             return Ok(question.answer(self.db.process().ready()).await.map(Either::Left));
         }
         if manage::is_for(request.uri().path()) && request.method() != Method::OPTIONS {
@@ -103,9 +104,9 @@ impl Peer {
     }
 
     async fn execute(
-        self: &Arc<Peer>,
+        self: &Arc<HttpConnection>,
         request: Request<Incoming>,
-        in_flight: InFlight,
+        in_flight: RequestInFlight,
     ) -> Result<Response<Body>, Box<Response<Body>>> {
         let (head, body) = request.into_parts();
         let mut caller = self.let_in(&head.headers, head.uri.query().unwrap_or_default()).await?;
@@ -127,11 +128,11 @@ impl Peer {
         let token = URL_SAFE_NO_PAD.encode(caller.token());
         let (allowance, lease) = (caller.allowance(), caller.lease_replies());
         let mut response = match answered {
-            Ok(Answer::Events(begun)) => {
+            Ok(RequestOutcome::Events(begun)) => {
                 self.streams_events.store(head.version < Version::HTTP_2, Ordering::Relaxed);
-                events::events(caller, begun, Framing::of(&head), in_flight)
+                events::events(caller, begun, EventFraming::of(&head), in_flight)
             }
-            Ok(Answer::Response(response)) => {
+            Ok(RequestOutcome::Response(response)) => {
                 self.keep(caller);
                 response
             }
@@ -201,15 +202,19 @@ impl Peer {
 }
 
 /// What comes of a request whose client was let in.
-enum Answer {
+enum RequestOutcome {
     Response(Response<Body>),
     /// A stream of events, which begins with these replies.
     Events(Vec<u8>),
 }
 
-async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<Answer, Box<Response<Body>>> {
+async fn respond(
+    caller: &mut Caller,
+    head: &Parts,
+    body: Incoming,
+) -> Result<RequestOutcome, Box<Response<Body>>> {
     let settings = caller.settings();
-    let format = Format::of(&head.headers).map_err(refuse)?;
+    let format = ReplyFormat::of(&head.headers).map_err(refuse)?;
     let mut lease = caller.lease_request();
     let limit = request_limit(&settings);
     let body = read(body, &head.headers, limit, &mut lease).await?;
@@ -218,43 +223,47 @@ async fn respond(caller: &mut Caller, head: &Parts, body: Incoming) -> Result<An
     let has_body = matches!(head.method, Method::POST | Method::PUT);
     let malformed = |error: request::Malformed| refuse(error.to_string().as_bytes());
     let key = head.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
-    let under_key = |commands: &mut Commands| match key {
+    let under_key = |commands: &mut RequestCommands| match key {
         Some(key) => commands.set_idempotency_key(key).map_err(|error| refuse(error.line())),
         None => Ok(()),
     };
-    let endpoint = Endpoint::of(head.uri.path());
-    let is_in_path = matches!(&endpoint, Endpoint::Command(words) if !words.is_empty());
+    let endpoint = RestEndpoint::of(head.uri.path());
+    let is_in_path = matches!(&endpoint, RestEndpoint::Command(words) if !words.is_empty());
     let body: &[u8] = if is_in_path && !has_body { &[] } else { &body };
     let query = head.uri.query().unwrap_or_default();
     let json_bytes = if is_in_path { 0 } else { body.len() };
-    let parse =
-        |endpoint| work(json_bytes, || Commands::of(endpoint, query, body, largest)).map_err(malformed);
+    let parse = |endpoint| {
+        work(json_bytes, || RequestCommands::of(endpoint, query, body, largest)).map_err(malformed)
+    };
     let response = match endpoint {
-        Endpoint::Command(_) => {
+        RestEndpoint::Command(_) => {
             let mut commands = parse(endpoint)?;
             under_key(&mut commands)?;
             one(caller, &mut commands, format).await
         }
-        Endpoint::Pipeline | Endpoint::Transaction if !has_body => {
+        RestEndpoint::Pipeline | RestEndpoint::Transaction if !has_body => {
             return Err(Box::new(answer::error_as(
                 StatusCode::METHOD_NOT_ALLOWED,
                 b"ERR commands for /pipeline and /multi-exec are sent with POST",
             )));
         }
-        Endpoint::Pipeline => {
+        RestEndpoint::Pipeline => {
             let mut commands = parse(endpoint)?;
             under_key(&mut commands)?;
             pipeline(caller, commands, format).await
         }
-        Endpoint::Transaction => {
+        RestEndpoint::Transaction => {
             let commands = parse(endpoint)?;
             // It is answered in JSON whatever was asked for.
-            let strings = if let Format::Json(strings) = format { strings } else { Strings::Text };
+            let strings =
+                if let ReplyFormat::Json(strings) = format { strings } else { StringEncoding::Text };
             transaction(caller, commands, key, strings).await
         }
-        Endpoint::Events(_) => return begin_events(caller, parse(endpoint)?.calls).await.map(Answer::Events),
+        RestEndpoint::Events(_) => {
+            return begin_events(caller, parse(endpoint)?.calls).await.map(RequestOutcome::Events);
+        }
     };
-    Ok(Answer::Response(response))
+    Ok(RequestOutcome::Response(response))
 }
 
 fn refuse(line: &[u8]) -> Box<Response<Body>> {
@@ -291,7 +300,9 @@ async fn read(
     let mut length = 0;
     let mut whole = Bytes::new();
     let mut parts = BytesMut::new();
-    while let Some(frame) = timeout(STALLED, body.frame()).await.map_err(|_| Box::new(answer::stalled()))? {
+    while let Some(frame) =
+        timeout(STALL_TIMEOUT, body.frame()).await.map_err(|_| Box::new(answer::stalled()))?
+    {
         let frame =
             frame.map_err(|error| refuse(format!("ERR the body was not sent: {error}").as_bytes()))?;
         let Ok(data) = frame.into_data() else { continue };
@@ -331,7 +342,7 @@ fn unanswered(reason: CallError) -> Response<Body> {
 }
 
 /// Executes one command.
-async fn one(caller: &mut Caller, commands: &mut Commands, format: Format) -> Response<Body> {
+async fn one(caller: &mut Caller, commands: &mut RequestCommands, format: ReplyFormat) -> Response<Body> {
     let replies = match commands.answered.pop_first() {
         Some((_, answered)) => answered.reply().to_vec(),
         None => match caller.call(&mut commands.calls).await {
@@ -345,8 +356,10 @@ async fn one(caller: &mut Caller, commands: &mut Commands, format: Format) -> Re
     let error = replies.strip_prefix(b"-").and_then(json::line).map(|(line, _)| line.to_vec());
     let status = error.as_deref().map_or(StatusCode::OK, answer::status);
     let response = match format {
-        Format::Resp => answer::binary(status, replies),
-        Format::Json(strings) => answer::results(status, Results::one(Bytes::from(replies), strings)),
+        ReplyFormat::Resp => answer::binary(status, replies),
+        ReplyFormat::Json(strings) => {
+            answer::results(status, JsonResults::one(Bytes::from(replies), strings))
+        }
     };
     match error {
         Some(line) => answer::with_retry_after(response, &line),
@@ -355,7 +368,7 @@ async fn one(caller: &mut Caller, commands: &mut Commands, format: Format) -> Re
 }
 
 /// Executes commands one after the other; each has its own result or error.
-async fn pipeline(caller: &mut Caller, mut commands: Commands, format: Format) -> Response<Body> {
+async fn pipeline(caller: &mut Caller, mut commands: RequestCommands, format: ReplyFormat) -> Response<Body> {
     let replies = match caller.call(&mut commands.calls).await {
         Ok(replies) => replies,
         Err(reason) => return unanswered(reason),
@@ -365,17 +378,17 @@ async fn pipeline(caller: &mut Caller, mut commands: Commands, format: Format) -
     {
         let status = answer::status(line);
         let response = match format {
-            Format::Resp => answer::binary(status, replies.clone()),
-            Format::Json(_) => answer::error_as(status, line),
+            ReplyFormat::Resp => answer::binary(status, replies.clone()),
+            ReplyFormat::Json(_) => answer::error_as(status, line),
         };
         return answer::with_retry_after(response, line);
     }
     let count = commands.len();
-    let Format::Json(strings) = format else {
+    let ReplyFormat::Json(strings) = format else {
         return answer::binary(StatusCode::OK, work(replies.len(), || in_places(replies, &commands)));
     };
-    let others = Others { answered: commands.answered, unanswered: NOT_EXECUTED };
-    answer::results(StatusCode::OK, Results::many(Bytes::from(replies), strings, count, others))
+    let others = ReplyPlaceholders { answered: commands.answered, unanswered: NOT_EXECUTED };
+    answer::results(StatusCode::OK, JsonResults::many(Bytes::from(replies), strings, count, others))
 }
 
 /// Where every one of `count` commands was refused because a limit is used up: the error that has to be waited out longest.
@@ -390,7 +403,7 @@ fn used_up(replies: &[u8], count: usize) -> Option<&[u8]> {
 }
 
 /// The replies to a pipeline, with those of commands that no shard has heard of, and an error for every command without any.
-fn in_places(replies: Vec<u8>, commands: &Commands) -> Vec<u8> {
+fn in_places(replies: Vec<u8>, commands: &RequestCommands) -> Vec<u8> {
     let mut others = Vec::new();
     let mut at = 0;
     for place in 0..commands.len() {
@@ -398,7 +411,7 @@ fn in_places(replies: Vec<u8>, commands: &Commands) -> Vec<u8> {
         if let Some(answered) = commands.answered.get(&place) {
             others.push((at, answered.clone()));
         } else if rest.is_empty() {
-            others.push((at, Answered::of(&ReplyError::from_bytes(NOT_EXECUTED.to_vec()))));
+            others.push((at, LocalReply::of(&ReplyError::from_bytes(NOT_EXECUTED.to_vec()))));
         } else {
             at += meridian_resp::reply_length(rest).ok().flatten().unwrap_or(rest.len());
         }
@@ -419,11 +432,11 @@ fn in_places(replies: Vec<u8>, commands: &Commands) -> Vec<u8> {
 /// Executes commands all at once, or none of them.
 async fn transaction(
     caller: &mut Caller,
-    commands: Commands,
+    commands: RequestCommands,
     key: Option<&[u8]>,
-    strings: Strings,
+    strings: StringEncoding,
 ) -> Response<Body> {
-    if let Some(line) = commands.answered.values().find_map(Answered::error) {
+    if let Some(line) = commands.answered.values().find_map(LocalReply::error) {
         return answer::error(line);
     }
     // By itself: were it refused, the commands behind it would be executed one by one.
@@ -456,7 +469,7 @@ async fn transaction(
 }
 
 /// What has come of a transaction, from the replies to its commands and to EXEC.
-fn outcome(replies: &Bytes, commands: Commands, strings: Strings) -> Response<Body> {
+fn outcome(replies: &Bytes, commands: RequestCommands, strings: StringEncoding) -> Response<Body> {
     let mut rest = &replies[..];
     // The first that was not queued says more than EXEC, which refuses for its sake.
     for _ in 0..commands.calls.len() {
@@ -472,8 +485,8 @@ fn outcome(replies: &Bytes, commands: Commands, strings: Strings) -> Response<Bo
             let count = str::from_utf8(&head[1..]).ok().and_then(|count| count.parse::<usize>().ok());
             let count = count.unwrap_or_default() + commands.answered.len();
             let results = replies.slice(replies.len() - results.len()..);
-            let others = Others { answered: commands.answered, ..Others::default() };
-            let results = Results::many(results, strings, count, others);
+            let others = ReplyPlaceholders { answered: commands.answered, ..ReplyPlaceholders::default() };
+            let results = JsonResults::many(results, strings, count, others);
             answer::results(StatusCode::OK, results)
         }
         _ => not_executed(),

@@ -5,11 +5,15 @@ use std::path::PathBuf;
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 
 use crate::{
-    administrators, audit, backup, cert, check, complaint,
+    backup,
+    cluster::{check, init, node, recover, status},
+    complaint,
     config::{self, Config, Settings},
-    db, dev, drill, export,
+    db, drill, export,
     failure::Failure,
-    import, init, node, output, recover, run, start, status,
+    import, output,
+    security::{administrators, audit, cert, tls},
+    server::{dev, run, start},
 };
 
 /// A Redis-compatible key-value store, replicated over regions by Raft.
@@ -25,24 +29,24 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Verb {
     /// Run a whole cluster in this process, to try it or to develop against it
-    Dev(dev::Arguments),
+    Dev(dev::DevArguments),
     /// Run one node of a cluster, or a proxy
     #[command(after_help = AFTER_START)]
     Start(StartArguments),
     /// Create the cluster, once, after its nodes were started
-    Init(init::Arguments),
+    Init(init::InitArguments),
     /// Show nodes, shards, leaders and how far replicas are behind
-    Status(status::Arguments),
+    Status(status::StatusArguments),
     /// Compare the replicas of shards, and repair those that differ
-    Check(check::Arguments),
+    Check(check::CheckArguments),
     /// Create databases for applications, limit them, and give out credentials
-    Db(db::Arguments),
+    Db(db::DbArguments),
     /// List nodes, drain them, or remove them from the cluster
-    Node(node::Arguments),
+    Node(node::NodeArguments),
     /// Break a cluster on purpose, and measure what its clients notice
     Drill(drill::Arguments),
     /// Restore service after the majority of the nodes was lost for good
-    Recover(recover::Arguments),
+    Recover(recover::RecoverArguments),
     /// Back up all databases to a folder or to S3, check backups, and restore them
     Backup(backup::Arguments),
     /// Import data from a Redis or Valkey server, a cluster, or a file, and check that it has arrived
@@ -50,13 +54,13 @@ enum Verb {
     /// Write a database to a snapshot file of Redis or to JSON Lines
     Export(export::Arguments),
     /// Give administrators tokens with a role, list them, and revoke them
-    Admin(administrators::Arguments),
+    Admin(administrators::AdminArguments),
     /// Make certificates for TLS: an authority (CA), nodes and administrators
-    Cert(cert::Arguments),
+    Cert(cert::CertArguments),
     /// Show the settings
     Config(ConfigArguments),
     /// Check the audit log
-    Audit(audit::Arguments),
+    Audit(audit::AuditArguments),
     /// Print a script that lets a shell complete commands and options
     Completions(CompletionsArguments),
 }
@@ -128,7 +132,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         }
         Verb::Config(ConfigArguments { verb: ConfigVerb::Print(arguments) }) => {
             let config = Config::load(arguments.settings, arguments.config.as_deref())?;
-            crate::tls::Tls::check(&config)?;
+            tls::Tls::check(&config)?;
             output::print(&config.to_toml()?)
         }
     }

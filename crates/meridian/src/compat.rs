@@ -8,8 +8,8 @@ pub(crate) mod admin {
     use meridian_topology::{AdminRole, ClusterMap};
     use tonic::{Response, Status};
 
+    pub(crate) use crate::cluster::target::ClusterTarget as Target;
     use crate::failure::Failure;
-    pub(crate) use crate::target::ClusterTarget as Target;
 
     impl Target {
         pub(crate) fn admin(&self) -> Result<Admin, Failure> {
@@ -81,7 +81,7 @@ pub(crate) mod converge {
         (unfinished, timeout): (&str, Option<Duration>),
         check: impl FnMut(&ClusterMap, &Review) -> Result<(Scope, bool), Failure>,
     ) -> Result<bool, Failure> {
-        crate::wait::until_converged(&admin.node, unfinished, timeout, check).await
+        crate::cluster::wait::until_converged(&admin.node, unfinished, timeout, check).await
     }
 }
 
@@ -101,4 +101,8 @@ pub(crate) mod status {
             StatusPoll::run(&super::admin::Admin::at(&addresses[0], dialer)?.node, &addresses[1..]).await?;
         Ok((poll.map, poll.statuses))
     }
+}
+
+pub(crate) mod tls {
+    pub(crate) use crate::security::tls::AdminAccess as Access;
 }

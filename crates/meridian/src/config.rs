@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use clap::{Args, Command};
 use serde::Serialize;
 
-use crate::{failure::Failure, logging::LogFormat};
+use crate::{failure::Failure, server::logging::LogFormat};
 
 pub(crate) use address::{CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, complete, node_address};
 use address::{

@@ -15,22 +15,22 @@ use meridian_admin::{
 use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, ReadLevel};
 
 use crate::{
+    cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
     config::{Size, count},
     failure::Failure,
     output, process,
-    target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
 };
 
-use placement::GivenPlacement;
+use placement::PlacementFlags;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct DbArguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: DbVerb,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum DbVerb {
     /// Create a database
     Create(ChangeArguments),
     /// List all databases with what they use
@@ -40,7 +40,7 @@ enum Verb {
     /// Change limits of a database, where it lives, or how it is read. What is not given stays
     Alter(ChangeArguments),
     /// Show where a database lives, how long reads and writes take, and what each failure would cost
-    Explain(explain::Arguments),
+    Explain(explain::ExplainArguments),
     /// Delete a database with all of its data, for good
     Drop(DropArguments),
     /// Serve a database again without the keys that were on shards which have lost all copies
@@ -65,9 +65,9 @@ struct ChangeArguments {
     #[arg(long, value_name = "LEVEL")]
     reads: Option<ReadLevel>,
     #[command(flatten)]
-    limits: GivenLimits,
+    limits: LimitFlags,
     #[command(flatten)]
-    placement: GivenPlacement,
+    placement: PlacementFlags,
     /// Change nothing, and show what `meridian db explain` would show afterwards
     #[arg(long)]
     dry_run: bool,
@@ -88,7 +88,7 @@ impl ChangeArguments {
 
 /// Limits as they are given. 0 is no limit.
 #[derive(Debug, clap::Args)]
-struct GivenLimits {
+struct LimitFlags {
     /// Maximum memory for the data, such as 512mb. For this and all other limits, 0 means none
     #[arg(long, value_name = "SIZE")]
     memory: Option<Size>,
@@ -115,7 +115,7 @@ struct GivenLimits {
     allow_ip: Vec<String>,
 }
 
-impl GivenLimits {
+impl LimitFlags {
     fn patch(&self) -> Result<LimitsPatch, Failure> {
         let networks: Vec<&str> =
             self.allow_ip.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).collect();
@@ -181,35 +181,35 @@ struct LossArguments {
     target: ClusterTarget,
 }
 
-impl Verb {
+impl DbVerb {
     fn target(&self) -> &ClusterTarget {
         match self {
-            Verb::Create(arguments) | Verb::Alter(arguments) => &arguments.target,
-            Verb::List(arguments) => &arguments.target,
-            Verb::Show(arguments) => &arguments.target,
-            Verb::Explain(arguments) => &arguments.target,
-            Verb::Drop(arguments) => &arguments.target,
-            Verb::AcceptLoss(arguments) => &arguments.target,
-            Verb::Move(arguments) => &arguments.target,
-            Verb::Env(arguments) | Verb::Rotate(arguments) => &arguments.target,
-            Verb::Token(arguments) => arguments.target(),
+            DbVerb::Create(arguments) | DbVerb::Alter(arguments) => &arguments.target,
+            DbVerb::List(arguments) => &arguments.target,
+            DbVerb::Show(arguments) => &arguments.target,
+            DbVerb::Explain(arguments) => &arguments.target,
+            DbVerb::Drop(arguments) => &arguments.target,
+            DbVerb::AcceptLoss(arguments) => &arguments.target,
+            DbVerb::Move(arguments) => &arguments.target,
+            DbVerb::Env(arguments) | DbVerb::Rotate(arguments) => &arguments.target,
+            DbVerb::Token(arguments) => arguments.target(),
         }
     }
 }
 
-pub(crate) fn run(Arguments { verb }: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
     process::run_client(verb.target().run(async |seed| match verb {
-        Verb::Create(arguments) => create(seed, arguments).await,
-        Verb::List(arguments) => list(seed, arguments).await,
-        Verb::Show(arguments) => show_one(seed, arguments).await,
-        Verb::Alter(arguments) => alter(seed, arguments).await,
-        Verb::Explain(arguments) => explain::run(seed, arguments).await,
-        Verb::Drop(arguments) => delete(seed, arguments).await,
-        Verb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
-        Verb::Move(arguments) => relocate::run(seed, arguments).await,
-        Verb::Env(arguments) => credentials::env(seed, arguments, false).await,
-        Verb::Token(arguments) => credentials::run(seed, arguments).await,
-        Verb::Rotate(arguments) => credentials::env(seed, arguments, true).await,
+        DbVerb::Create(arguments) => create(seed, arguments).await,
+        DbVerb::List(arguments) => list(seed, arguments).await,
+        DbVerb::Show(arguments) => show_one(seed, arguments).await,
+        DbVerb::Alter(arguments) => alter(seed, arguments).await,
+        DbVerb::Explain(arguments) => explain::run(seed, arguments).await,
+        DbVerb::Drop(arguments) => delete(seed, arguments).await,
+        DbVerb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
+        DbVerb::Move(arguments) => relocate::run(seed, arguments).await,
+        DbVerb::Env(arguments) => credentials::env(seed, arguments, false).await,
+        DbVerb::Token(arguments) => credentials::run(seed, arguments).await,
+        DbVerb::Rotate(arguments) => credentials::env(seed, arguments, true).await,
     }))
 }
 

@@ -5,43 +5,28 @@
 //! standard error. Exit codes: 0 done, 1 failed while running, 2 not started because of how it was called: an argument,
 //! a setting, an address in use, a directory that belongs to somebody else.
 
-mod administrators;
-mod audit;
 mod backup;
-mod cert;
-mod check;
 mod cli;
+mod cluster;
 mod compat;
 mod complaint;
 mod config;
 mod db;
-mod dev;
 mod drill;
 mod export;
 mod failure;
 mod import;
-mod init;
-mod logging;
-mod node;
 mod output;
 mod process;
 mod progress;
-mod recover;
-mod run;
-mod serve;
+mod security;
+mod server;
 mod signals;
-mod start;
-mod status;
-mod target;
-mod telemetry;
-mod tls;
-mod wait;
-mod wan;
 
 use std::process::ExitCode;
 
 // COMPAT
-use compat::{admin, converge};
+use compat::{admin, converge, status, tls};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -13,10 +13,10 @@ use tabled::builder::Builder;
 
 use super::find;
 use crate::{
+    cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, report_revocation},
     config::Span,
     failure::Failure,
     output,
-    target::{ClusterTarget, RPC_TIMEOUT, apply_change, report_revocation},
 };
 
 #[derive(Debug, clap::Args)]
@@ -27,14 +27,14 @@ pub(super) struct EnvArguments {
     #[arg(long, value_name = "HOST", value_parser = url_host)]
     host: Option<String>,
     #[command(flatten)]
-    details: Details,
+    details: CredentialFlags,
     #[command(flatten)]
     pub(super) target: ClusterTarget,
 }
 
 /// The options of new credentials.
 #[derive(Debug, clap::Args)]
-struct Details {
+struct CredentialFlags {
     /// Leave out the commands of administrators. In the database `default` they administer the whole cluster
     #[arg(long)]
     no_admin: bool,
@@ -46,7 +46,7 @@ struct Details {
     expires: Option<Span>,
 }
 
-impl Details {
+impl CredentialFlags {
     fn generate(&self, database: &ListedDatabase, read_only: bool) -> Result<Credential, Failure> {
         let access = TokenAccess::from_options(read_only, self.no_admin);
         let mut credential = Credential::generate(&database.database.name, access);
@@ -97,7 +97,7 @@ struct CreateArguments {
     #[arg(long)]
     read_only: bool,
     #[command(flatten)]
-    details: Details,
+    details: CredentialFlags,
     #[command(flatten)]
     target: ClusterTarget,
 }
@@ -191,7 +191,7 @@ pub(super) async fn run(seed: &NodeClient, arguments: &TokenArguments) -> Result
 /// Prints new credentials; revokes all others if `alone`.
 pub(super) async fn env(seed: &NodeClient, arguments: &EnvArguments, alone: bool) -> Result<(), Failure> {
     let found = find(seed, &arguments.name).await?;
-    let urls = Urls::of(seed, arguments.host.as_deref()).await?;
+    let urls = ClientUrls::of(seed, arguments.host.as_deref()).await?;
     let (full, read_only) =
         (arguments.details.generate(&found, false)?, arguments.details.generate(&found, true)?);
     // That user is the password of the cluster, not a credential of an application.
@@ -223,14 +223,14 @@ async fn add(
 }
 
 /// Where clients reach the node that is asked, with TLS if it can.
-struct Urls {
+struct ClientUrls {
     /// Scheme, and host with port: the user goes in between.
     redis: Option<(&'static str, String)>,
     http: Option<String>,
 }
 
-impl Urls {
-    async fn of(seed: &NodeClient, host: Option<&str>) -> Result<Urls, Failure> {
+impl ClientUrls {
+    async fn of(seed: &NodeClient, host: Option<&str>) -> Result<ClientUrls, Failure> {
         let status = seed.status(RPC_TIMEOUT).await?;
         let ports = status.client_ports.unwrap_or_default();
         let nodes = status.map.into_iter().flat_map(|map| map.nodes);
@@ -263,6 +263,6 @@ impl Urls {
                  start Node.js with NODE_EXTRA_CA_CERTS=/path/to/ca.crt in its environment",
             );
         }
-        Ok(Urls { redis, http: http.map(|(scheme, host)| format!("{scheme}{host}")) })
+        Ok(ClientUrls { redis, http: http.map(|(scheme, host)| format!("{scheme}{host}")) })
     }
 }

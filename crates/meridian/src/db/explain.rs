@@ -15,23 +15,23 @@ use tabled::builder::Builder;
 
 use super::show;
 use crate::{
+    cluster::target::{ClusterTarget, RPC_TIMEOUT},
     failure::Failure,
     output::{self, columns},
-    target::{ClusterTarget, RPC_TIMEOUT},
 };
 
 /// What a write takes besides the way: a sync of two disks and some work.
-const WORK: Duration = Duration::from_millis(1);
+const WRITE_OVERHEAD: Duration = Duration::from_millis(1);
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Arguments {
+pub(super) struct ExplainArguments {
     /// Name of the database
     name: String,
     #[command(flatten)]
     pub(super) target: ClusterTarget,
 }
 
-pub(super) async fn run(seed: &NodeClient, arguments: &Arguments) -> Result<(), Failure> {
+pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Result<(), Failure> {
     let map = seed.survey(RPC_TIMEOUT).await?.map;
     let Some((_, database)) = map.database_named(&arguments.name) else {
         // Says which there are.
@@ -39,10 +39,10 @@ pub(super) async fn run(seed: &NodeClient, arguments: &Arguments) -> Result<(), 
     };
     let shards = database.slots.shards().into_iter().filter_map(|shard| {
         let info = map.shards.get(&shard)?;
-        Some((shard, Lives::now(info)))
+        Some((shard, ShardLayout::now(info)))
     });
-    let shards: Vec<(ShardId, Lives)> = shards.collect();
-    let distances = Distances::measured(seed, &map).await;
+    let shards: Vec<(ShardId, ShardLayout)> = shards.collect();
+    let distances = RoundTrips::measured(seed, &map).await;
     output::print(&text(&arguments.name, &show::place(&map, database), &map, &shards, &distances))
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) 
     let (present, map) = (survey.present(), survey.map);
     placement.check_consistent().and_then(|()| map.check_placement(placement)).map_err(Failure::running)?;
     let shards = planned(&map, &present, name, placement, spec.spread)?;
-    let distances = Distances::measured(seed, &map).await;
+    let distances = RoundTrips::measured(seed, &map).await;
     let place = match shards.len() {
         1 => placement.to_string(),
         count => format!("{placement}; spread over {count} shards"),
@@ -68,7 +68,7 @@ fn planned(
     name: &str,
     placement: &Placement,
     spread: u32,
-) -> Result<Vec<(ShardId, Lives)>, Failure> {
+) -> Result<Vec<(ShardId, ShardLayout)>, Failure> {
     let mut next = map.clone();
     let shared = (spread == 0).then(|| map.shared_shard(placement)).flatten();
     let mut shards = match (map.database_named(name), shared) {
@@ -95,28 +95,28 @@ fn planned(
         next.shards.entry(*shard).and_modify(|info| info.placement = placement.clone());
     }
     let mut wanted = plan::with_view(&next, present, plan::wanted);
-    let lives = shards.into_iter().map(|shard| {
+    let layout = shards.into_iter().map(|shard| {
         let members = wanted.remove(&shard).unwrap_or_default();
         let is_away = |node: &&NodeId| region(&next, **node) != placement.home.as_ref();
         let leader = members.voters.iter().min_by_key(is_away).copied();
-        (shard, Lives { members, leader })
+        (shard, ShardLayout { members, leader })
     });
-    Ok(lives.collect())
+    Ok(layout.collect())
 }
 
 /// Who has replicas of a shard, and who leads it.
 #[derive(Clone, Debug)]
-struct Lives {
+struct ShardLayout {
     members: Members,
     leader: Option<NodeId>,
 }
 
-impl Lives {
-    fn now(info: &ShardInfo) -> Lives {
+impl ShardLayout {
+    fn now(info: &ShardInfo) -> ShardLayout {
         let others = info.replicas.iter().filter(|(_, role)| **role != ReplicaRole::Voter);
         let members =
             Members { voters: info.voters().collect(), readers: others.map(|(node, _)| *node).collect() };
-        Lives { members, leader: info.leader_hint }
+        ShardLayout { members, leader: info.leader_hint }
     }
 }
 
@@ -126,10 +126,10 @@ fn region(map: &ClusterMap, node: NodeId) -> Option<&Region> {
 
 /// Round-trip times between nodes, as they have measured them.
 #[derive(Debug, Default)]
-struct Distances(BTreeMap<(NodeId, NodeId), Duration>);
+struct RoundTrips(BTreeMap<(NodeId, NodeId), Duration>);
 
-impl Distances {
-    async fn measured(seed: &NodeClient, map: &ClusterMap) -> Distances {
+impl RoundTrips {
+    async fn measured(seed: &NodeClient, map: &ClusterMap) -> RoundTrips {
         let asked = map.nodes.values().map(|node| async move {
             // What a node does not tell is shown as not known.
             let status = seed.to(&node.address).ok()?.status(RPC_TIMEOUT).await.ok()?;
@@ -139,7 +139,7 @@ impl Distances {
                 .map(move |one| ((node.id, NodeId(one.node)), Duration::from_micros(one.micros)));
             Some(times.collect::<Vec<_>>())
         });
-        Distances(join_all(asked).await.into_iter().flatten().flatten().collect())
+        RoundTrips(join_all(asked).await.into_iter().flatten().flatten().collect())
     }
 
     /// Between two regions: that of their closest nodes that have measured it.
@@ -155,15 +155,15 @@ impl Distances {
     }
 
     /// How long a leader waits for a majority of the voters.
-    fn majority(&self, map: &ClusterMap, lives: &Lives) -> Option<Duration> {
-        let home = region(map, lives.leader?)?;
-        let others = lives.members.voters.iter().filter(|node| Some(**node) != lives.leader);
+    fn majority(&self, map: &ClusterMap, layout: &ShardLayout) -> Option<Duration> {
+        let home = region(map, layout.leader?)?;
+        let others = layout.members.voters.iter().filter(|node| Some(**node) != layout.leader);
         let mut times: Vec<Duration> = others
             .map(|node| self.between(map, home, region(map, *node)?))
             .map(|time| time.unwrap_or(Duration::MAX))
             .collect();
         times.sort_unstable();
-        match lives.members.voters.len() / 2 {
+        match layout.members.voters.len() / 2 {
             0 => Some(Duration::ZERO),
             needed => times.get(needed - 1).copied().filter(|time| *time < Duration::MAX),
         }
@@ -174,8 +174,8 @@ fn text(
     name: &str,
     place: &str,
     map: &ClusterMap,
-    shards: &[(ShardId, Lives)],
-    distances: &Distances,
+    shards: &[(ShardId, ShardLayout)],
+    distances: &RoundTrips,
 ) -> String {
     let node = |node: &NodeId| match map.nodes.get(node) {
         Some(info) => format!("{node} ({}/{})", info.region, info.zone),
@@ -184,13 +184,13 @@ fn text(
     let all = |nodes: &BTreeSet<NodeId>| nodes.iter().map(node).collect::<Vec<_>>().join(", ");
     let mut replicas = Builder::default();
     replicas.push_record(["SHARD", "LEADER", "VOTERS", "READ ONLY"]);
-    for (shard, lives) in shards {
-        let leader = lives.leader.as_ref().map_or_else(|| "none".to_owned(), node);
+    for (shard, layout) in shards {
+        let leader = layout.leader.as_ref().map_or_else(|| "none".to_owned(), node);
         replicas.push_record([
             shard.to_string(),
             leader,
-            all(&lives.members.voters),
-            all(&lives.members.readers),
+            all(&layout.members.voters),
+            all(&layout.members.readers),
         ]);
     }
     let mut times = Builder::default();
@@ -210,18 +210,18 @@ fn text(
 /// How long a write, a read, and a read of the nearest copy take for clients in a region, at worst over the shards.
 fn expected(
     map: &ClusterMap,
-    shards: &[(ShardId, Lives)],
-    distances: &Distances,
+    shards: &[(ShardId, ShardLayout)],
+    distances: &RoundTrips,
     clients: &Region,
 ) -> [String; 3] {
-    let way = |lives: &Lives| distances.between(map, clients, region(map, lives.leader?)?);
-    let write = |lives: &Lives| Some(way(lives)? + distances.majority(map, lives)? + WORK);
-    let near = |lives: &Lives| {
-        let copies = lives.members.voters.iter().chain(&lives.members.readers);
+    let way = |layout: &ShardLayout| distances.between(map, clients, region(map, layout.leader?)?);
+    let write = |layout: &ShardLayout| Some(way(layout)? + distances.majority(map, layout)? + WRITE_OVERHEAD);
+    let near = |layout: &ShardLayout| {
+        let copies = layout.members.voters.iter().chain(&layout.members.readers);
         copies.filter_map(|node| distances.between(map, clients, region(map, *node)?)).min()
     };
-    let worst = |time: &dyn Fn(&Lives) -> Option<Duration>| {
-        let times: Option<Vec<Duration>> = shards.iter().map(|(_, lives)| time(lives)).collect();
+    let worst = |time: &dyn Fn(&ShardLayout) -> Option<Duration>| {
+        let times: Option<Vec<Duration>> = shards.iter().map(|(_, layout)| time(layout)).collect();
         match times.and_then(|times| times.into_iter().max()) {
             Some(time) if time < Duration::from_millis(1) => "< 1 ms".to_owned(),
             Some(time) => format!("{} ms", time.as_millis()),
@@ -242,27 +242,28 @@ fn losses(map: &ClusterMap) -> Vec<(String, BTreeSet<NodeId>)> {
 }
 
 /// What becomes of a database that loses these nodes; none stands for whichever node hurts most.
-fn outcome(map: &ClusterMap, shards: &[(ShardId, Lives)], lost: &BTreeSet<NodeId>) -> String {
-    let goes_on = |lives: &Lives| {
-        let voters = &lives.members.voters;
+fn outcome(map: &ClusterMap, shards: &[(ShardId, ShardLayout)], lost: &BTreeSet<NodeId>) -> String {
+    let goes_on = |layout: &ShardLayout| {
+        let voters = &layout.members.voters;
         let left = match lost.is_empty() {
             true => voters.len().saturating_sub(1),
             false => voters.difference(lost).count(),
         };
         left > voters.len() / 2
     };
-    let is_led = |lives: &Lives| lives.leader.is_some_and(|leader| lost.is_empty() || lost.contains(&leader));
-    let is_read = |lives: &Lives| lives.members.readers.iter().any(|node| lost.contains(node));
-    if !shards.iter().all(|(_, lives)| goes_on(lives)) {
+    let is_led =
+        |layout: &ShardLayout| layout.leader.is_some_and(|leader| lost.is_empty() || lost.contains(&leader));
+    let is_read = |layout: &ShardLayout| layout.members.readers.iter().any(|node| lost.contains(node));
+    if !shards.iter().all(|(_, layout)| goes_on(layout)) {
         return "stops until it is back; nothing is lost".to_owned();
     }
-    if shards.iter().any(|(_, lives)| is_led(lives)) {
-        let successors = shards.iter().flat_map(|(_, lives)| lives.members.voters.difference(lost));
+    if shards.iter().any(|(_, layout)| is_led(layout)) {
+        let successors = shards.iter().flat_map(|(_, layout)| layout.members.voters.difference(lost));
         let regions: BTreeSet<&Region> = successors.filter_map(|node| region(map, *node)).collect();
         let regions: Vec<&str> = regions.iter().map(|region| &*region.0).collect();
         return format!("goes on after an election, led in {}", regions.join(" or "));
     }
-    if shards.iter().any(|(_, lives)| is_read(lives)) {
+    if shards.iter().any(|(_, layout)| is_read(layout)) {
         return "goes on; reads there go to its home".to_owned();
     }
     "goes on".to_owned()
@@ -297,9 +298,9 @@ mod tests {
         (map, present)
     }
 
-    fn distances() -> Distances {
+    fn distances() -> RoundTrips {
         let time = |a, b, ms| ((NodeId(a), NodeId(b)), Duration::from_millis(ms));
-        Distances([time(1, 2, 90), time(1, 3, 160), time(2, 3, 220)].into())
+        RoundTrips([time(1, 2, 90), time(1, 3, 160), time(2, 3, 220)].into())
     }
 
     fn explained(placement: Placement) -> String {

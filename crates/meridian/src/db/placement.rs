@@ -6,14 +6,14 @@ use meridian_admin::{NodeClient, convergence::ChangeScope, spec::PlacementPatch}
 use meridian_meta::plan;
 use meridian_topology::Survive;
 
-use crate::{failure::Failure, output, wait::until_converged};
+use crate::{cluster::wait::until_converged, failure::Failure, output};
 
 /// How long is waited for the replicas of a database to be where they are to be. Large ones take longer to get there.
-const SETTLE: Duration = Duration::from_secs(30);
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a database is to live. What is not given stays.
 #[derive(Debug, Default, clap::Args)]
-pub(super) struct GivenPlacement {
+pub(super) struct PlacementFlags {
     /// Region where reads and writes are fastest. An empty name spreads the database over all regions
     #[arg(long, value_name = "REGION")]
     home: Option<String>,
@@ -34,7 +34,7 @@ pub(super) struct GivenPlacement {
     spread: Option<u32>,
 }
 
-impl GivenPlacement {
+impl PlacementFlags {
     pub(super) fn is_given(&self) -> bool {
         self.patch() != PlacementPatch::default()
     }
@@ -56,7 +56,7 @@ impl GivenPlacement {
 /// # Errors
 /// A blocker, introduced by `unfinished`.
 pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> Result<(), Failure> {
-    let settled = until_converged(seed, unfinished, Some(SETTLE), |map, review| {
+    let settled = until_converged(seed, unfinished, Some(PLACEMENT_TIMEOUT), |map, review| {
         let Some((id, database)) = map.database_named(name) else {
             return Ok((ChangeScope::default(), true));
         };

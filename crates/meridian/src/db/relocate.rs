@@ -5,10 +5,12 @@ use meridian_proto::admin::MoveDatabaseRequest;
 use meridian_topology::ShardId;
 
 use crate::{
+    cluster::{
+        target::{ClusterTarget, RPC_TIMEOUT},
+        wait::until_converged,
+    },
     failure::Failure,
     output,
-    target::{ClusterTarget, RPC_TIMEOUT},
-    wait::until_converged,
 };
 
 #[derive(Debug, clap::Args)]

@@ -8,7 +8,7 @@ use meridian_proto::admin::Review;
 use meridian_rt::net::Pool;
 use meridian_topology::{ClusterMap, DatabaseChange, NodeId};
 
-use crate::{failure::Failure, output, process, tls::Access};
+use crate::{failure::Failure, output, process, security::tls::AdminAccess};
 
 /// How long the cluster may take to answer a command's call, including an election.
 pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ pub(crate) struct ClusterTarget {
     #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
     pub(crate) address: String,
     #[command(flatten)]
-    pub(crate) access: Access,
+    pub(crate) access: AdminAccess,
 }
 
 impl ClusterTarget {
@@ -62,7 +62,7 @@ impl ClusterTarget {
 ///
 /// # Errors
 /// If the address is malformed, or the certificates cannot be used.
-pub(crate) fn connect(address: &str, access: &Access) -> Result<NodeClient, Failure> {
+pub(crate) fn connect(address: &str, access: &AdminAccess) -> Result<NodeClient, Failure> {
     let seed = NodeClient::new(address, &Pool::new(access.dialer()?));
     seed.map_err(|error| Failure::usage(format!("--address {error}")))
 }

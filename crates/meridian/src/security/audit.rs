@@ -18,13 +18,13 @@ use crate::{
 const FILE: &str = "audit.log";
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct AuditArguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: AuditVerb,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum AuditVerb {
     /// Check that no record was changed, removed or added. Exits with 1 and names the first that does not fit
     Verify {
         /// Files of the log, or the directory that they are in
@@ -34,8 +34,8 @@ enum Verb {
 }
 
 /// Does what the arguments say.
-pub(crate) fn check(arguments: &Arguments) -> Result<(), Failure> {
-    let Verb::Verify { paths } = &arguments.verb;
+pub(crate) fn check(arguments: &AuditArguments) -> Result<(), Failure> {
+    let AuditVerb::Verify { paths } = &arguments.verb;
     match verify(paths) {
         Ok(whole) => output::print(&report(whole)),
         Err(error @ ChainError::Io { .. }) => Err(Failure::usage(error)),

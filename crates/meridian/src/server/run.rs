@@ -1,4 +1,4 @@
-//! How a process that serves others runs, and how it ends.
+//! The runtime of a server process, and its shutdown or restart.
 
 use std::{
     env, ffi::OsString, os::unix::process::CommandExt, path::PathBuf, process::Command, thread,
@@ -15,7 +15,7 @@ use crate::{failure::Failure, signals};
 
 /// What is to be done when a server has ended well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ServerExit {
     /// It was asked to stop.
     Stop,
     /// It was out of service, and can go on if it begins anew.
@@ -34,7 +34,7 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 /// gets.
 pub(crate) fn run_server(
     threads: usize,
-    server: impl AsyncFnOnce(CancellationToken) -> Result<End, Failure>,
+    server: impl AsyncFnOnce(CancellationToken) -> Result<ServerExit, Failure>,
 ) -> Result<(), Failure> {
     let runtime = runtime(threads)?;
     let end = runtime.block_on(async {
@@ -42,16 +42,16 @@ pub(crate) fn run_server(
         let next_start = Instant::now() + RESTART_INTERVAL;
         let end = Box::pin(server(stop.clone())).await?;
         let is_stopped = match end {
-            End::Stop => true,
-            End::Restart => timeout_at(next_start, stop.cancelled()).await.is_ok(),
-            End::Pause(_) => stop.is_cancelled(),
+            ServerExit::Stop => true,
+            ServerExit::Restart => timeout_at(next_start, stop.cancelled()).await.is_ok(),
+            ServerExit::Pause(_) => stop.is_cancelled(),
         };
-        Ok::<_, Failure>(if is_stopped { End::Stop } else { end })
+        Ok::<_, Failure>(if is_stopped { ServerExit::Stop } else { end })
     })?;
     match end {
-        End::Stop => Ok(()),
-        End::Restart => Err(start_anew(Duration::ZERO)),
-        End::Pause(pause) => Err(start_anew(pause)),
+        ServerExit::Stop => Ok(()),
+        ServerExit::Restart => Err(start_anew(Duration::ZERO)),
+        ServerExit::Pause(pause) => Err(start_anew(pause)),
     }
 }
 

@@ -13,20 +13,22 @@ use serde::Serialize;
 use tabled::builder::Builder;
 
 use crate::{
+    cluster::{
+        target::{ClusterTarget, RPC_TIMEOUT},
+        wait::until_converged,
+    },
     failure::Failure,
     output, process,
-    target::{ClusterTarget, RPC_TIMEOUT},
-    wait::until_converged,
 };
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct NodeArguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: NodeVerb,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum NodeVerb {
     /// List all nodes with their state
     List(ListArguments),
     /// Move all data away from nodes, which stay in the cluster
@@ -62,14 +64,14 @@ struct NodesArguments {
     yes: bool,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &NodeArguments) -> Result<(), Failure> {
     process::run_client(async {
         match &arguments.verb {
-            Verb::List(arguments) => arguments.target.run(async |seed| list(seed, arguments).await).await,
-            Verb::Drain(arguments) => {
+            NodeVerb::List(arguments) => arguments.target.run(async |seed| list(seed, arguments).await).await,
+            NodeVerb::Drain(arguments) => {
                 arguments.target.run(async |seed| change(seed, arguments, NodeState::Drained).await).await
             }
-            Verb::Remove(arguments) => {
+            NodeVerb::Remove(arguments) => {
                 arguments.target.run(async |seed| change(seed, arguments, NodeState::Leaving).await).await
             }
         }
@@ -78,7 +80,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// A node as `list` shows it.
 #[derive(Debug, Serialize)]
-struct Row {
+struct NodeRow {
     id: u64,
     region: String,
     zone: String,
@@ -91,7 +93,7 @@ struct Row {
 
 async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
     let Survey { map, seen, .. } = seed.survey(RPC_TIMEOUT).await?;
-    let rows = map.nodes.values().map(|node| Row {
+    let rows = map.nodes.values().map(|node| NodeRow {
         id: node.id.0,
         region: node.region.to_string(),
         zone: node.zone.to_string(),
@@ -100,7 +102,7 @@ async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failur
         state: state(node.state, seen.iter().find(|seen| seen.node == node.id), held(&map, node.id)),
         replicas: held(&map, node.id),
     });
-    let rows: Vec<Row> = rows.collect();
+    let rows: Vec<NodeRow> = rows.collect();
     if arguments.json {
         return output::print(&(serde_json::to_string(&rows).map_err(Failure::running)? + "\n"));
     }

@@ -9,14 +9,14 @@ use meridian_admin::{
 use meridian_proto::{consistency::CheckRequest, convert::bytes_of_u128};
 use meridian_topology::{NodeId, ShardId};
 
-use crate::{failure::Failure, output, process, target::ClusterTarget};
-use report::{Outcome, ShardReport};
+use crate::{cluster::target::ClusterTarget, failure::Failure, output, process};
+use report::{CheckOutcome, ShardReport};
 
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit codes: 0 if the replicas are equal, 1 if they differ, 2 if they were not compared."
 )]
-pub(crate) struct Arguments {
+pub(crate) struct CheckArguments {
     #[command(flatten)]
     target: ClusterTarget,
     /// Only this shard: its number, or `meta`
@@ -44,7 +44,7 @@ fn parse_shard(text: &str) -> Result<ShardId, String> {
 }
 
 /// Checks, and fails unless all replicas are equal.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
     // Exit code 1 says that replicas differ: no other failure may have it.
     let reports = process::run_client(check_all(arguments)).map_err(Failure::usage)?;
     let with = |outcome| {
@@ -52,14 +52,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             reports.iter().filter(|report| report.outcome == outcome).map(|report| &*report.name).collect();
         (!names.is_empty()).then(|| names.join(", "))
     };
-    if let Some(shards) = with(Outcome::Different) {
+    if let Some(shards) = with(CheckOutcome::Different) {
         return Err(Failure::running(format!("replicas differ: shard {shards}")));
     }
-    with(Outcome::NotCompared)
+    with(CheckOutcome::NotCompared)
         .map_or(Ok(()), |shards| Err(Failure::usage(format!("not compared: shard {shards}"))))
 }
 
-async fn check_all(arguments: &Arguments) -> Result<Vec<ShardReport>, Failure> {
+async fn check_all(arguments: &CheckArguments) -> Result<Vec<ShardReport>, Failure> {
     let seed = arguments.target.connect()?;
     let map = StatusPoll::run(&seed, &[]).await?.map;
     if let Some(shard) = arguments.shard.filter(|shard| !map.shards.contains_key(shard)) {
@@ -78,7 +78,7 @@ async fn check_all(arguments: &Arguments) -> Result<Vec<ShardReport>, Failure> {
             repair_from: 0,
         };
         let mut report = ShardReport::new(&map, shard, consistency::compare(&seed, &request).await?);
-        if let Some(from) = arguments.from.filter(|_| report.outcome == Outcome::Different) {
+        if let Some(from) = arguments.from.filter(|_| report.outcome == CheckOutcome::Different) {
             if !arguments.json {
                 output::print(&report.to_text())?;
             }

@@ -9,15 +9,15 @@ use meridian_admin::recovery::{
 use meridian_meta::plan::data_loss_remedy;
 use meridian_topology::{ClusterId, NodeId};
 
-use crate::{failure::Failure, output, process, target, tls::Access};
+use crate::{cluster::target, failure::Failure, output, process, security::tls::AdminAccess};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct RecoverArguments {
     /// Address (`listen`) of a surviving node
     #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
     address: String,
     #[command(flatten)]
-    access: Access,
+    access: AdminAccess,
     /// Numbers of the lost nodes, as `meridian node list` shows them. They can never come back with their data
     #[arg(long, value_name = "NODE", value_delimiter = ',', required = true)]
     lost: Vec<u64>,
@@ -31,7 +31,7 @@ fn cluster(text: &str) -> Result<ClusterId, String> {
     text.parse().map_err(|error: meridian_topology::ParseClusterIdError| error.to_string())
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
     process::run_client(async {
         let seed = target::connect(&arguments.address, &arguments.access)?;
         let survivors = Survivors::find(&seed, arguments.lost.iter().copied().map(NodeId).collect()).await?;

@@ -17,29 +17,29 @@ use tokio_util::sync::CancellationToken;
 use crate::{failure::Failure, process};
 
 /// How long connections that are cut off may take to end.
-const KILL_WITHIN: Duration = Duration::from_secs(1);
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where clients are served, by what they speak. Each may be several addresses of one host: if the port is 0, the others take
 /// that of the first, and are left out where it is taken.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listen {
+pub(crate) struct ListenAddresses {
     pub(crate) redis: Vec<SocketAddr>,
     pub(crate) redis_tls: Vec<SocketAddr>,
     pub(crate) http: Vec<SocketAddr>,
     pub(crate) https: Vec<SocketAddr>,
-    pub(crate) named: Vec<Named>,
+    pub(crate) named: Vec<NamedAddresses>,
 }
 
 /// One more listener for Redis clients.
 #[derive(Clone, Debug)]
-pub(crate) struct Named {
+pub(crate) struct NamedAddresses {
     /// What it is to its clients.
     pub(crate) listener: Arc<meridian_proxy::Listener>,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) tls: bool,
 }
 
-impl Listen {
+impl ListenAddresses {
     /// The first for Redis clients, without TLS if there is one.
     pub(crate) fn first(&self) -> SocketAddr {
         let first = self.redis.first().or(self.redis_tls.first());
@@ -49,7 +49,7 @@ impl Listen {
 
 /// What a proxy is made of.
 pub(crate) struct ProxyOptions {
-    pub(crate) listen: Listen,
+    pub(crate) listen: ListenAddresses,
     /// What clients with TLS are shown. Needed if there is a listener for them.
     pub(crate) tls: Option<Arc<Credentials>>,
     pub(crate) settings: Settings,
@@ -67,7 +67,7 @@ pub(crate) struct Proxy {
     pub(crate) addresses: Vec<SocketAddr>,
     /// The first for HTTP clients.
     pub(crate) http_address: Option<SocketAddr>,
-    /// Those of each listener with a name, as in [`Listen::named`].
+    /// Those of each listener with a name, as in [`ListenAddresses::named`].
     pub(crate) named: Vec<Vec<SocketAddr>>,
     /// What its clients share.
     pub(crate) db: Arc<DatabaseState>,
@@ -94,7 +94,7 @@ impl Proxy {
             audit: options.audit,
         };
         let served = Arc::clone(server.router.served());
-        let Listen { redis, redis_tls, http, https, named: with_names } = &options.listen;
+        let ListenAddresses { redis, redis_tls, http, https, named: with_names } = &options.listen;
         let mut listeners = listen(redis, None).await?;
         listeners.extend(listen(redis_tls, options.tls.as_ref()).await?);
         let addresses = listeners.iter().map(Listener::address).collect();
@@ -104,7 +104,7 @@ impl Proxy {
         served.set_ports(ports(&listeners, &for_http));
         let mut server = Server::new(listeners, server);
         let mut named = Vec::new();
-        for Named { listener: policy, addresses, tls } in with_names {
+        for NamedAddresses { listener: policy, addresses, tls } in with_names {
             let listeners = listen(addresses, options.tls.as_ref().filter(|_| *tls)).await?;
             named.push(listeners.iter().map(Listener::address).collect());
             listeners.into_iter().for_each(|listener| server.add_listener(listener, policy));
@@ -125,7 +125,7 @@ impl Proxy {
         self.drain.cancel();
         self.db.cut_off();
         // Nobody listens any more. What an HTTP client still waits for comes to its end by itself.
-        drop(timeout(KILL_WITHIN, self.end()).await);
+        drop(timeout(KILL_TIMEOUT, self.end()).await);
     }
 
     /// Lets clients finish what is under way, and ends.

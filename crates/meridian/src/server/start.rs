@@ -18,17 +18,32 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    audit,
     config::{ClientTopology, Config, ProtectedMode, Role, cluster_secrets},
     failure::Failure,
-    logging, process,
-    run::{End, run_server, start_anew},
-    serve::{Listen, Proxy, ProxyOptions},
+    process,
+    security::{audit, tls::Tls},
+    server::{
+        logging,
+        run::{ServerExit, run_server, start_anew},
+        serve::{ListenAddresses, Proxy, ProxyOptions},
+        telemetry::{Telemetry, traces},
+        wan::{NodeRegions, Wan},
+    },
     signals,
-    telemetry::{Telemetry, traces},
-    tls::Tls,
-    wan::{Places, Wan},
 };
+
+/// The settings and services that a node and a proxy both run with.
+struct StartContext<'a> {
+    config: &'a Config,
+    /// The path of the file with the settings; empty if there is none.
+    config_file: String,
+    tls: &'a Tls,
+    telemetry: &'a Telemetry,
+    /// Not opened yet.
+    audit: Audit,
+    /// Cancelled by a signal.
+    stop: CancellationToken,
+}
 
 /// Runs the process until a signal ends it.
 pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
@@ -53,9 +68,12 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
             telemetry.serve(process::listen(address).await?)?;
         }
         let traces = traces::export(config, &telemetry)?;
+        let audit = audit::of(config);
+        let context =
+            StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, audit, stop };
         let end = match config.has_role(Role::Node) {
-            true => run_node(config, (&tls, places), file, &telemetry, stop).await,
-            false => run_proxy(config, &tls, file, &telemetry, stop).await,
+            true => run_node(&context, places).await,
+            false => run_proxy(&context).await,
         };
         if let Some(traces) = traces {
             traces.flush().await;
@@ -65,7 +83,7 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
 }
 
 /// Makes other regions as far away as the settings say.
-fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<Places>, Failure> {
+fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<NodeRegions>, Failure> {
     if config.wan.is_empty() || !config.has_role(Role::Node) {
         return Ok(None);
     }
@@ -79,20 +97,14 @@ fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<Places>, Failure> {
     Ok(Some(places))
 }
 
-async fn run_node(
-    config: &Config,
-    (tls, places): (&Tls, Option<Places>),
-    file: String,
-    telemetry: &Telemetry,
-    stop: CancellationToken,
-) -> Result<End, Failure> {
+async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Result<ServerExit, Failure> {
+    let StartContext { config, tls, telemetry, audit, .. } = context;
     let listener = process::listen(process::resolve("listen", &config.listen).await?[0]).await?;
     let address = addresses::of_node(config, listener.local_addr().map_err(Failure::running)?).await?;
     let clients = match config.has_role(Role::Proxy) {
         true => Some(addresses::for_clients(config, &address).await?),
         false => None,
     };
-    let audit = audit::of(config);
     let ordered = watch::Sender::new(None);
     let drills = breakable(tls, &ordered);
     let options = NodeOptions {
@@ -128,11 +140,8 @@ async fn run_node(
     }
     let node = Node::start(options, listener).await.map_err(Failure::usage)?;
     telemetry.watch_node(node.observer());
-    let result = match audit::open(&audit, config, None).await {
-        Ok(()) => {
-            let ends = (stop, ordered.subscribe());
-            serve(config, (tls, places), (file, audit.clone()), &node, clients, telemetry, ends).await
-        }
+    let result = match audit::open(audit, config, None).await {
+        Ok(()) => serve(context, &node, places, clients, ordered.subscribe()).await,
         Err(failure) => Err(failure),
     };
     node.shutdown().await;
@@ -162,17 +171,16 @@ fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<Fa
 
 /// Serves clients once the node belongs to a cluster, until the process is asked to stop.
 async fn serve(
-    config: &Config,
-    (tls, places): (&Tls, Option<Places>),
-    (file, audit): (String, Audit),
+    context: &StartContext<'_>,
     node: &Node,
-    clients: Option<addresses::ForClients>,
-    telemetry: &Telemetry,
-    (stop, mut ordered): (CancellationToken, watch::Receiver<Option<StopOrder>>),
-) -> Result<End, Failure> {
+    places: Option<NodeRegions>,
+    clients: Option<addresses::ClientAddresses>,
+    mut ordered: watch::Receiver<Option<StopOrder>>,
+) -> Result<ServerExit, Failure> {
+    let StartContext { config, telemetry, stop, .. } = context;
     let member = tokio::select! {
         member = node.member() => member,
-        () = stop.cancelled() => return Ok(End::Stop),
+        () = stop.cancelled() => return Ok(ServerExit::Stop),
     };
     telemetry.node.get_or_init(|| member.id);
     if let Some(places) = places {
@@ -183,12 +191,12 @@ async fn serve(
             // Somebody who may not log in any more must not do so with an old map.
             tokio::select! {
                 () = member.fresh_map() => {}
-                () = stop.cancelled() => return Ok(End::Stop),
+                () = stop.cancelled() => return Ok(ServerExit::Stop),
             }
             check_password(config, &member.map().borrow());
             let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
             let local = Some((member.id, shards));
-            let options = proxy_options(config, tls, (file, audit), clients.listen, member.map(), local);
+            let options = proxy_options(context, clients.listen, member.map(), local);
             let proxy = Proxy::start(options).await?;
             telemetry.watch_proxy(&proxy.db);
             member.announce_listeners(clients.advertised);
@@ -197,10 +205,10 @@ async fn serve(
         None => None,
     };
     let result = tokio::select! {
-        () = stop.cancelled() => Ok(End::Stop),
-        () = member.to_restart() => Ok(End::Restart),
+        () = stop.cancelled() => Ok(ServerExit::Stop),
+        () = member.to_restart() => Ok(ServerExit::Restart),
         Ok(order) = ordered.wait_for(Option::is_some) => {
-            Ok(End::Pause(order.map(|order| order.pause).unwrap_or_default()))
+            Ok(ServerExit::Pause(order.map(|order| order.pause).unwrap_or_default()))
         }
         task = member.failed() => {
             Err(Failure::running(format!("the internal task {task} has failed. This is a bug, the log says more")))
@@ -218,44 +226,37 @@ async fn serve(
     result
 }
 
-async fn run_proxy(
-    config: &Config,
-    tls: &Tls,
-    file: String,
-    telemetry: &Telemetry,
-    stop: CancellationToken,
-) -> Result<End, Failure> {
+async fn run_proxy(context: &StartContext<'_>) -> Result<ServerExit, Failure> {
+    let StartContext { config, tls, telemetry, audit, stop, .. } = context;
     let listen = addresses::listen(config).await?;
     let dialer = tls.dialer.clone();
     let follower = MapWatcher::start(Arc::new(RealDisk), &config.data, config.join.clone(), dialer);
     let follower = follower.await.map_err(Failure::usage)?;
-    let audit = audit::of(config);
-    audit::open(&audit, config, Some(listen.first().port())).await?;
+    audit::open(audit, config, Some(listen.first().port())).await?;
     tracing::info!(join = ?config.join, "waiting for the cluster map from a node");
     tokio::select! {
         () = follower.ready() => {}
-        () = stop.cancelled() => return Ok(End::Stop),
+        () = stop.cancelled() => return Ok(ServerExit::Stop),
     }
     check_password(config, &follower.map().borrow());
     follower.serves_at(listen.first());
-    let options = proxy_options(config, tls, (file, audit.clone()), listen, follower.map(), None);
+    let options = proxy_options(context, listen, follower.map(), None);
     let proxy = Proxy::start(options).await?;
     telemetry.watch_proxy(&proxy.db);
     stop.cancelled().await;
     proxy.drain().await;
     follower.leave().await;
     audit.flush().await;
-    Ok(End::Stop)
+    Ok(ServerExit::Stop)
 }
 
 fn proxy_options(
-    config: &Config,
-    tls: &Tls,
-    (config_file, audit): (String, Audit),
-    listen: Listen,
+    context: &StartContext<'_>,
+    listen: ListenAddresses,
     map: watch::Receiver<Arc<ClusterMap>>,
     local: Option<(meridian_topology::NodeId, Arc<dyn Replicas>)>,
 ) -> ProxyOptions {
+    let StartContext { config, config_file, tls, audit, .. } = context;
     let seconds = |duration: Duration| duration.as_millis().div_ceil(1000).try_into().unwrap_or(u64::MAX);
     ProxyOptions {
         listen,
@@ -284,8 +285,8 @@ fn proxy_options(
         local,
         dialer: tls.dialer.clone(),
         command_timeout: config.command_timeout.0,
-        config_file,
-        audit,
+        config_file: config_file.clone(),
+        audit: audit.clone(),
     }
 }
 

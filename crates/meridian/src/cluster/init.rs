@@ -12,7 +12,13 @@ use meridian_topology::{ClusterId, ClusterMap};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::{config::Span, failure::Failure, output, process, target, tls::Access, wait::until_converged};
+use crate::{
+    cluster::{target, wait::until_converged},
+    config::Span,
+    failure::Failure,
+    output, process,
+    security::tls::AdminAccess,
+};
 
 /// How long the node may take to answer.
 const INIT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -22,12 +28,12 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct InitArguments {
     /// Address (`listen`) of any node of the new cluster
     #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
     address: String,
     #[command(flatten)]
-    access: Access,
+    access: AdminAccess,
     /// Number of shards at first; `meridian db alter default --spread` changes it. With more than one, commands with keys of
     /// different shards are refused
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
@@ -48,7 +54,7 @@ fn replication(text: &str) -> Result<u32, String> {
 }
 
 /// Asks the node, as soon as it runs, prints the id of the cluster, and waits until it is usable.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
     process::run_client(async {
         let seed = target::connect(&arguments.address, &arguments.access)?;
         let answer = send_init(&seed, arguments).await?;
@@ -58,7 +64,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Sends the request, and retries it for up to `--wait` while the node or its peers are unavailable.
-async fn send_init(seed: &NodeClient, arguments: &Arguments) -> Result<InitResponse, Error> {
+async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<InitResponse, Error> {
     let deadline = Instant::now() + arguments.wait.0;
     let (mut backoff, mut reported) = (RETRY_BACKOFF, None);
     loop {
@@ -81,7 +87,11 @@ async fn send_init(seed: &NodeClient, arguments: &Arguments) -> Result<InitRespo
 }
 
 /// Waits until the nodes that were up have joined, and all of them know that every shard has its voters and a leader.
-async fn wait_until_usable(seed: &NodeClient, arguments: &Arguments, nodes_up: u32) -> Result<(), Failure> {
+async fn wait_until_usable(
+    seed: &NodeClient,
+    arguments: &InitArguments,
+    nodes_up: u32,
+) -> Result<(), Failure> {
     const UNFINISHED: &str = "the cluster is created, but";
     let (mut formed, joins_until) = (ClusterMap::default(), Instant::now() + JOIN_TIMEOUT);
     let usable =

@@ -14,12 +14,12 @@ use crate::{
     config::{CLUSTER, Config, ListenerKind, complete},
     failure::Failure,
     process,
-    serve::{Listen, Named},
+    server::serve::{ListenAddresses, NamedAddresses},
 };
 
 /// Where clients are served, and how they get there.
-pub(crate) struct ForClients {
-    pub(crate) listen: Listen,
+pub(crate) struct ClientAddresses {
+    pub(crate) listen: ListenAddresses,
     pub(crate) advertised: ClientListeners,
 }
 
@@ -48,14 +48,14 @@ pub(super) async fn of_node(config: &Config, listen: SocketAddr) -> Result<Strin
 ///
 /// # Errors
 /// If an address is in use, or if the one for clients cannot be told from the settings.
-pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ForClients, Failure> {
+pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ClientAddresses, Failure> {
     let listen = listen(config).await?;
     let first = listen.first();
     let given = Some(&config.client_advertise).filter(|address| !address.is_empty());
     let given = given.map(|address| complete(address, first.port())).transpose().map_err(Failure::usage)?;
     let usual = advertised("client_advertise", given, first, node)?;
     let mut named = BTreeMap::new();
-    for (listener, Named { addresses, listener: client_listener, .. }) in
+    for (listener, NamedAddresses { addresses, listener: client_listener, .. }) in
         config.named_listeners().iter().zip(&listen.named)
     {
         let setting = match listener.name.as_str() {
@@ -67,7 +67,7 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ForClient
         let given = listener.advertised(addresses[0].port()).map_err(Failure::usage)?;
         named.insert(client_listener.name_in_map(), advertised(&setting, given, addresses[0], node)?);
     }
-    Ok(ForClients { listen, advertised: ClientListeners { usual, named } })
+    Ok(ClientAddresses { listen, advertised: ClientListeners { usual, named } })
 }
 
 /// The address at which clients reach what listens there: the one that is `given` by that setting, otherwise its own, or that of
@@ -99,7 +99,7 @@ fn advertised(
 ///
 /// # Errors
 /// If an address is in use, or not one of this machine.
-pub(super) async fn listen(config: &Config) -> Result<Listen, Failure> {
+pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> {
     let at = async |setting: &str, address: &String| match address.is_empty() {
         true => Ok(Vec::new()),
         false => process::available(&process::resolve(setting, address).await?).await,
@@ -112,13 +112,13 @@ pub(super) async fn listen(config: &Config) -> Result<Listen, Failure> {
             ListenerKind::Replica => meridian_proxy::ListenerKind::Replica,
         };
         let addresses = at(&format!("listener {}", listener.name), &listener.listen).await?;
-        named.push(Named {
+        named.push(NamedAddresses {
             listener: Arc::new(Listener { name: listener.name, kind }),
             addresses,
             tls: listener.tls,
         });
     }
-    Ok(Listen {
+    Ok(ListenAddresses {
         named,
         redis: at("client_listen", &config.client_listen).await?,
         redis_tls: at("client_tls_listen", &config.client_tls_listen).await?,

@@ -9,7 +9,7 @@ use meridian_admin::{
 use meridian_proto::admin::Review;
 use meridian_topology::ClusterMap;
 
-use crate::{failure::Failure, output, target::local_review};
+use crate::{cluster::target::local_review, failure::Failure, output};
 
 /// Runs [`convergence::wait`]. Returns `false` if `timeout` has passed while the cluster was making progress.
 ///

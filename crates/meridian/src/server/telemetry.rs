@@ -1,6 +1,6 @@
-//! What a process tells those who run it: metrics for Prometheus, whether it lives, and whether it can serve clients.
+//! The telemetry of a process: Prometheus metrics, and the liveness and readiness probes.
 //!
-//! Nothing is counted for this. The values are read where they are when somebody asks.
+//! This module keeps no counters of its own. Each scrape reads the values from the components.
 
 mod collect;
 mod metrics;
@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use meridian_http::Operated;
+use meridian_http::MonitoredProcess;
 use meridian_node::Observer;
 use meridian_proxy::DatabaseState;
 use meridian_rt::{
@@ -66,7 +66,7 @@ impl Telemetry {
     pub(crate) fn serve(self: &Arc<Telemetry>, listener: TcpListener) -> Result<SocketAddr, Failure> {
         let address = listener.local_addr().map_err(Failure::running)?;
         tracing::info!(%address, "listening for metrics and health checks");
-        let operated: Arc<dyn Operated> = Arc::<Telemetry>::clone(self);
+        let operated: Arc<dyn MonitoredProcess> = Arc::<Telemetry>::clone(self);
         tokio::spawn(meridian_http::serve_operators(listener, operated));
         Ok(address)
     }
@@ -97,7 +97,7 @@ impl Telemetry {
     }
 }
 
-impl Operated for Telemetry {
+impl MonitoredProcess for Telemetry {
     fn metrics(&self) -> (&'static str, String) {
         let mut samples = Samples::default();
         collect::process(&mut samples, self.started);

@@ -14,7 +14,7 @@ const LINES_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Outcome {
+pub(super) enum CheckOutcome {
     Equal,
     Different,
     NotCompared,
@@ -25,7 +25,7 @@ pub(super) struct ShardReport {
     id: u32,
     /// `meta` for the group that holds the map.
     pub(super) name: String,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: CheckOutcome,
     /// The log entry as of which the replicas were compared.
     index: Option<u64>,
     /// The nodes whose replicas were compared; those in one group have the same data.
@@ -75,9 +75,9 @@ impl ShardReport {
             reasons.push("it has only one replica".to_owned());
         }
         let outcome = match (groups.len(), reasons.is_empty()) {
-            (2.., _) => Outcome::Different,
-            (1, true) => Outcome::Equal,
-            _ => Outcome::NotCompared,
+            (2.., _) => CheckOutcome::Different,
+            (1, true) => CheckOutcome::Equal,
+            _ => CheckOutcome::NotCompared,
         };
         ShardReport {
             id: shard.0,
@@ -99,11 +99,11 @@ impl ShardReport {
     pub(super) fn to_text(&self) -> String {
         let groups: Vec<String> = self.groups.iter().map(|group| nodes(group)).collect();
         let mut text = match self.outcome {
-            Outcome::Equal => format!("shard {}: equal on {}\n", self.name, groups.join("")),
-            Outcome::Different => {
+            CheckOutcome::Equal => format!("shard {}: equal on {}\n", self.name, groups.join("")),
+            CheckOutcome::Different => {
                 format!("shard {}: DIFFERENT between {}\n", self.name, groups.join(" and "))
             }
-            Outcome::NotCompared => format!("shard {}: not compared\n", self.name),
+            CheckOutcome::NotCompared => format!("shard {}: not compared\n", self.name),
         };
         let mut line = |line: &str| text += &format!("  {}\n", printable(line.as_bytes()));
         self.reasons.iter().for_each(|reason| line(reason));

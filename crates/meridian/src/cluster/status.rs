@@ -14,14 +14,12 @@ use meridian_admin::{
 };
 
 use crate::{
+    cluster::target::{self, local_review},
     failure::Failure,
-    output, process, signals,
-    target::{self, local_review},
-    tls::Access,
+    output, process,
+    security::tls::AdminAccess,
+    signals,
 };
-
-// COMPAT
-pub(crate) use crate::compat::status::{Statuses, View, ask_all};
 
 /// How often `--watch` looks.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,12 +31,12 @@ const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct StatusArguments {
     /// Address (`listen`) of any process of the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
     address: String,
     #[command(flatten)]
-    access: Access,
+    access: AdminAccess,
     /// Print JSON: one object, or with `--watch` one every second
     #[arg(long)]
     json: bool,
@@ -51,7 +49,7 @@ pub(crate) struct Arguments {
 }
 
 /// Prints the status once, or until a signal ends it.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
     process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
         let seed = target::connect(&arguments.address, &arguments.access)?;
@@ -102,7 +100,7 @@ fn judge(status: &ClusterStatus) -> Result<(), Failure> {
     }
 }
 
-fn show(arguments: &Arguments, status: &ClusterStatus) -> Result<(), Failure> {
+fn show(arguments: &StatusArguments, status: &ClusterStatus) -> Result<(), Failure> {
     let text = if arguments.json {
         serde_json::to_string(status).map_err(Failure::running)? + "\n"
     } else {

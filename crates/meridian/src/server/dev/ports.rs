@@ -8,39 +8,47 @@ use std::{
 
 use meridian_proxy::{Listener, ListenerKind};
 
-use super::Arguments;
+use super::DevArguments;
 use crate::{
     config::{CLUSTER, CLUSTER_PORT, HTTP_PORT},
     failure::Failure,
     process,
-    serve::{Listen, Named},
+    server::serve::{ListenAddresses, NamedAddresses},
 };
 
 /// Hands out addresses, one region after the other.
-pub(super) struct Ports {
+pub(super) struct PortAllocator {
     /// Those of the first region for Redis clients.
     redis: Vec<SocketAddr>,
     /// The port for HTTP clients, if one was asked for.
     http: Option<u16>,
     /// How many regions have theirs.
     given: u16,
-    /// The port for clients that know the cluster, if one was asked for, and how many machines have theirs.
-    cluster: (Option<u16>, u16),
+    /// The port for clients that know the cluster, if one was asked for.
+    cluster: Option<u16>,
+    /// The number of machines that have a cluster listener.
+    cluster_listeners: u16,
 }
 
-impl Ports {
+impl PortAllocator {
     /// `redis` is where clients of the first region are served, which was found to be free.
-    pub(super) fn new(arguments: &Arguments, redis: Vec<SocketAddr>) -> Ports {
-        Ports { redis, http: arguments.http_port, given: 0, cluster: (arguments.cluster_port, 0) }
+    pub(super) fn new(arguments: &DevArguments, redis: Vec<SocketAddr>) -> PortAllocator {
+        PortAllocator {
+            redis,
+            http: arguments.http_port,
+            given: 0,
+            cluster: arguments.cluster_port,
+            cluster_listeners: 0,
+        }
     }
 
     /// The listener of the next machine for clients that know the cluster.
     ///
     /// # Errors
     /// If a port was asked for and is in use.
-    pub(super) async fn cluster(&mut self) -> Result<Named, Failure> {
-        let (asked, number) = self.cluster;
-        self.cluster.1 += 1;
+    pub(super) async fn cluster(&mut self) -> Result<NamedAddresses, Failure> {
+        let (asked, number) = (self.cluster, self.cluster_listeners);
+        self.cluster_listeners += 1;
         let usual = if self.redis[0].port() == 0 { 0 } else { CLUSTER_PORT };
         let port = following(asked.unwrap_or(usual), number);
         let at =
@@ -53,21 +61,21 @@ impl Ports {
             Err(_) => at(0),
         };
         let listener = Listener { name: CLUSTER.to_owned(), kind: ListenerKind::Cluster };
-        Ok(Named { listener: Arc::new(listener), addresses, tls: false })
+        Ok(NamedAddresses { listener: Arc::new(listener), addresses, tls: false })
     }
 
     /// The replica listener of a machine, on any free port: clients learn it from the cluster.
-    pub(super) fn replica(&self) -> Named {
+    pub(super) fn replica(&self) -> NamedAddresses {
         let listener = Listener { name: CLUSTER.to_owned(), kind: ListenerKind::Replica };
         let addresses = self.redis.iter().map(|address| SocketAddr::new(address.ip(), 0)).collect();
-        Named { listener: Arc::new(listener), addresses, tls: false }
+        NamedAddresses { listener: Arc::new(listener), addresses, tls: false }
     }
 
     /// Those of the next region.
     ///
     /// # Errors
     /// If a port was asked for and is in use.
-    pub(super) async fn next(&mut self) -> Result<Listen, Failure> {
+    pub(super) async fn next(&mut self) -> Result<ListenAddresses, Failure> {
         let ip = self.redis[0].ip();
         let number = self.given;
         self.given += 1;
@@ -80,7 +88,7 @@ impl Ports {
                 Ok(()) => http,
             };
             let http = vec![SocketAddr::new(ip, http)];
-            return Ok(Listen { redis: self.redis.clone(), http, ..Listen::default() });
+            return Ok(ListenAddresses { redis: self.redis.clone(), http, ..ListenAddresses::default() });
         }
         let mut redis = self.redis.clone();
         let port = following(redis[0].port(), number);
@@ -92,7 +100,7 @@ impl Ports {
         if is_free(ip, http).await.is_err() {
             http = 0;
         }
-        Ok(Listen { redis, http: vec![SocketAddr::new(ip, http)], ..Listen::default() })
+        Ok(ListenAddresses { redis, http: vec![SocketAddr::new(ip, http)], ..ListenAddresses::default() })
     }
 }
 

@@ -23,32 +23,34 @@ use meridian_topology::ClusterMap;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    audit,
     config::{self, CLIENT_PORT, log_filter},
     failure::Failure,
-    logging::{self, LogFormat},
     output, process,
-    run::{End, run_server},
-    serve::Listen,
+    security::audit,
+    server::{
+        logging::{self, LogFormat},
+        run::{ServerExit, run_server},
+        serve::ListenAddresses,
+        telemetry::Telemetry,
+        wan::{KNOWN, Wan},
+    },
     signals,
-    telemetry::Telemetry,
-    wan::{KNOWN, Wan},
 };
 
-use machine::{Clients, Machine, Place};
-use ports::Ports;
+use machine::{Machine, MachineClients, MachineSetup};
+use ports::PortAllocator;
 use secret::secret;
 use settle::settle;
 
 /// How long the cluster may take to form.
-const FORMING: Duration = Duration::from_secs(60);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Voters of a shard.
 const REPLICATION: u32 = 3;
 /// A file of the audit log has no more bytes.
 const AUDIT_LOG_BYTES: u64 = 64 << 20;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct DevArguments {
     /// Port for Redis clients of the first region; 0 takes any free one. The other regions have the ports that follow, or any
     /// free ones if those are in use
     #[arg(long, default_value_t = CLIENT_PORT)]
@@ -100,7 +102,7 @@ fn ip(text: &str) -> Result<IpAddr, String> {
 }
 
 /// Runs the cluster until a signal ends it.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &DevArguments) -> Result<(), Failure> {
     logging::begin(arguments.log_format, &arguments.log, "warn")?;
     for variable in config::variables_of_start(&["log", "log_format"]) {
         tracing::warn!(
@@ -114,7 +116,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     run_server(0, async |stop| {
         signals::stop_with_terminal(stop.clone()).map_err(Failure::running)?;
         let begun = Instant::now();
-        let data = Data::open(arguments)?;
+        let data = DataDirectory::open(arguments)?;
         // The port first: with it in use there is no point in starting anything.
         let listen = arguments.bind.iter().map(|ip| SocketAddr::new(*ip, arguments.port));
         let listen = process::available(&listen.collect::<Vec<_>>()).await;
@@ -129,11 +131,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             }
             None => None,
         };
-        let mut cluster = Cluster::start(arguments, &data, wan.as_ref(), &telemetry).await?;
+        let mut cluster = DevCluster::start(arguments, &data, wan.as_ref(), &telemetry).await?;
         let serve = async {
             audit::open_in(&data.audit, &data.path, AUDIT_LOG_BYTES).await?;
             let Some(map) = stop.run_until_cancelled(cluster.open(arguments, listen)).await else {
-                return Ok(End::Stop);
+                return Ok(ServerExit::Stop);
             };
             output::print(&cluster.greeting(&*map?, metrics, &data, begun)?)?;
             cluster.live(&data, &stop).await
@@ -146,7 +148,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Where the data is.
-struct Data {
+struct DataDirectory {
     path: PathBuf,
     /// Removes the directory at the end.
     temporary: Option<tempfile::TempDir>,
@@ -154,13 +156,13 @@ struct Data {
     audit: Audit,
 }
 
-impl Data {
-    fn open(arguments: &Arguments) -> Result<Data, Failure> {
+impl DataDirectory {
+    fn open(arguments: &DevArguments) -> Result<DataDirectory, Failure> {
         let Some(path) = &arguments.data else {
             let temporary =
                 tempfile::Builder::new().prefix("meridian-dev-").tempdir().map_err(Failure::running)?;
             let path = temporary.path().to_owned();
-            return Ok(Data { path, temporary: Some(temporary), audit: Audit::default() });
+            return Ok(DataDirectory { path, temporary: Some(temporary), audit: Audit::default() });
         };
         let name = path.display();
         let held = match std::fs::read_dir(path) {
@@ -179,7 +181,7 @@ impl Data {
                 "--data: {name} holds a cluster of {nodes} nodes, add --nodes {nodes}"
             )));
         }
-        Ok(Data { path: path.clone(), temporary: None, audit: Audit::new(Scope::Administration) })
+        Ok(DataDirectory { path: path.clone(), temporary: None, audit: Audit::new(Scope::Administration) })
     }
 
     fn node(&self, number: u64) -> PathBuf {
@@ -188,19 +190,19 @@ impl Data {
 }
 
 /// The machines of this process.
-struct Cluster {
+struct DevCluster {
     machines: Vec<Machine>,
 }
 
-impl Cluster {
+impl DevCluster {
     /// Starts the nodes one after the other: the first founds the cluster, the others join it, unless they belong to it
     /// already.
     async fn start(
-        arguments: &Arguments,
-        data: &Data,
+        arguments: &DevArguments,
+        data: &DataDirectory,
         wan: Option<&Wan>,
         telemetry: &Arc<Telemetry>,
-    ) -> Result<Cluster, Failure> {
+    ) -> Result<DevCluster, Failure> {
         let mut listeners = Vec::new();
         for index in 0..arguments.nodes {
             listeners.push(listen(index == 0).await?);
@@ -212,11 +214,11 @@ impl Cluster {
             addresses.iter().enumerate().map(|(index, address)| (address.clone(), region(index).to_owned()));
         let placed: BTreeMap<String, String> = placed.collect();
         let timing = wan.map_or_else(Timing::default, |wan| Timing::for_round_trip(wan.longest()));
-        let mut cluster = Cluster { machines: Vec::new() };
+        let mut cluster = DevCluster { machines: Vec::new() };
         for (index, listener) in listeners.into_iter().enumerate() {
             let own = addresses[index].clone();
             let others = addresses.iter().filter(|other| index > 0 && **other != own).cloned().collect();
-            let machine = Machine::new(Place {
+            let machine = Machine::new(MachineSetup {
                 data: data.node(index as u64 + 1),
                 address: own,
                 region: region(index).to_owned(),
@@ -247,7 +249,7 @@ impl Cluster {
                 Err(error) => return Err(Failure::running(error)),
             }
         }
-        let joined = tokio::time::timeout(FORMING, node.member()).await;
+        let joined = tokio::time::timeout(BOOTSTRAP_TIMEOUT, node.member()).await;
         let member = joined.map_err(|_| {
             Failure::running("a node could not join the cluster; run it with --log info to see why")
         })?;
@@ -263,11 +265,11 @@ impl Cluster {
     /// others at the first of each region.
     async fn open(
         &mut self,
-        arguments: &Arguments,
+        arguments: &DevArguments,
         listen: Vec<SocketAddr>,
     ) -> Result<Arc<ClusterMap>, Failure> {
         let members = join_all(self.machines.iter().map(|machine| machine.node().member())).await;
-        let formed = tokio::time::timeout(FORMING, settle(&members)).await;
+        let formed = tokio::time::timeout(BOOTSTRAP_TIMEOUT, settle(&members)).await;
         formed.map_err(|_| {
             Failure::running("the cluster was not ready in time; run it with --log info to see why")
         })?;
@@ -280,13 +282,13 @@ impl Cluster {
             );
         }
         let secret: Arc<str> = secret(arguments.data.as_deref()).into();
-        let mut ports = Ports::new(arguments, listen);
+        let mut ports = PortAllocator::new(arguments, listen);
         let mut regions = BTreeSet::new();
         for machine in &mut self.machines {
             let is_first = regions.insert(machine.place.region.clone());
-            let mut listen = if is_first { ports.next().await? } else { Listen::default() };
+            let mut listen = if is_first { ports.next().await? } else { ListenAddresses::default() };
             listen.named.extend([ports.cluster().await?, ports.replica()]);
-            machine.clients = Some(Clients {
+            machine.clients = Some(MachineClients {
                 is_observed: is_first && regions.len() == 1,
                 listen,
                 secret: Arc::clone(&secret),
@@ -298,7 +300,7 @@ impl Cluster {
     }
 
     /// Runs until it is told to stop.
-    async fn live(&mut self, data: &Data, stop: &CancellationToken) -> Result<End, Failure> {
+    async fn live(&mut self, data: &DataDirectory, stop: &CancellationToken) -> Result<ServerExit, Failure> {
         let ending = stop.child_token();
         let lives = self.machines.iter_mut().map(|machine| async {
             let end = machine.live(&ending).await;
@@ -308,9 +310,9 @@ impl Cluster {
         });
         let ends = join_all(lives).await;
         join_all(self.machines.iter_mut().map(Machine::drain)).await;
-        let ends = ends.into_iter().collect::<Result<Vec<End>, Failure>>()?;
-        match ends.into_iter().find(|end| *end != End::Stop) {
-            None => Ok(End::Stop),
+        let ends = ends.into_iter().collect::<Result<Vec<ServerExit>, Failure>>()?;
+        match ends.into_iter().find(|end| *end != ServerExit::Stop) {
+            None => Ok(ServerExit::Stop),
             Some(end) if data.temporary.is_none() => Ok(end),
             Some(_) => {
                 let path = data.path.display();
@@ -323,7 +325,7 @@ impl Cluster {
         &self,
         map: &ClusterMap,
         metrics: Option<SocketAddr>,
-        data: &Data,
+        data: &DataDirectory,
         begun: Instant,
     ) -> Result<String, Failure> {
         let shards = map.shards.len() - 1;

@@ -21,9 +21,9 @@ use rcgen::{
 use x509_parser::{extensions::GeneralName, pem::Pem, time::ASN1Time};
 
 use crate::{
+    cluster::target::{ClusterTarget, report_revocation},
     failure::Failure,
     output, process,
-    target::{ClusterTarget, report_revocation},
 };
 
 const NEW_AUTHORITY: &str = "make a new authority with `meridian cert ca --dir DIR`";
@@ -32,17 +32,17 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct CertArguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CertVerb,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum CertVerb {
     /// Create the authority (CA) of a cluster, once. Whoever has its key can give anybody access: keep it off the nodes
     Ca {
         #[command(flatten)]
-        place: Place,
+        place: CertDirectory,
         /// Number of days for which it is valid
         #[arg(long, default_value_t = 3650, value_parser = days())]
         days: u32,
@@ -53,7 +53,7 @@ enum Verb {
         #[arg(required = true, value_name = "HOST", value_parser = host)]
         names: Vec<String>,
         #[command(flatten)]
-        place: Place,
+        place: CertDirectory,
         /// Number of days for which it is valid
         #[arg(long, default_value_t = 365, value_parser = days())]
         days: u32,
@@ -63,7 +63,7 @@ enum Verb {
         #[arg(default_value = "admin", value_parser = host)]
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: CertDirectory,
         /// Number of days for which it is valid
         #[arg(long, default_value_t = 365, value_parser = days())]
         days: u32,
@@ -93,7 +93,7 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-struct Place {
+struct CertDirectory {
     /// Directory of the authority and of all that it makes
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
@@ -118,26 +118,26 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &CertArguments) -> Result<(), Failure> {
     match &arguments.verb {
-        Verb::Ca { place, days } => make_authority(place, *days),
-        Verb::Node { names, place, days } => {
+        CertVerb::Ca { place, days } => make_authority(place, *days),
+        CertVerb::Node { names, place, days } => {
             let all = names.iter().map(String::as_str).chain(LOCAL);
             let mut params = params(&names[0], all.map(str::to_owned).collect(), *days)?;
             params.extended_key_usages =
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             make(params, place, &names[0], "node")
         }
-        Verb::Admin { name, place, days } => {
+        CertVerb::Admin { name, place, days } => {
             let mut params = params(name, Vec::new(), *days)?;
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             make(params, place, name, "admin")
         }
-        Verb::Renew { files, dir, days } => {
-            let authority = Authority::read(dir)?;
+        CertVerb::Renew { files, dir, days } => {
+            let authority = CertAuthority::read(dir)?;
             files.iter().try_for_each(|file| authority.renew(file, *days))
         }
-        Verb::Revoke { file, undo, target } => process::run_client(revoke(file, *undo, target)),
+        CertVerb::Revoke { file, undo, target } => process::run_client(revoke(file, *undo, target)),
     }
 }
 
@@ -182,7 +182,7 @@ fn new_key() -> Result<KeyPair, Failure> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Failure::running)
 }
 
-fn make_authority(place: &Place, days: u32) -> Result<(), Failure> {
+fn make_authority(place: &CertDirectory, days: u32) -> Result<(), Failure> {
     let (certificate, private) = (place.dir.join("ca.crt"), place.dir.join("ca.key"));
     place.check(&[&certificate, &private]).map_err(|failure| {
         failure.with_advice("and with another authority, all certificates have to be made anew")
@@ -206,8 +206,8 @@ fn make_authority(place: &Place, days: u32) -> Result<(), Failure> {
 }
 
 /// Makes a key, its certificate, and the directory with both.
-fn make(mut params: CertificateParams, place: &Place, name: &str, kind: &str) -> Result<(), Failure> {
-    let authority = Authority::read(&place.dir)?;
+fn make(mut params: CertificateParams, place: &CertDirectory, name: &str, kind: &str) -> Result<(), Failure> {
+    let authority = CertAuthority::read(&place.dir)?;
     let directory = place.dir.join(name);
     let file = |name: String| directory.join(name);
     let (certificate, private) = (file(format!("{kind}.crt")), file(format!("{kind}.key")));
@@ -225,7 +225,7 @@ fn make(mut params: CertificateParams, place: &Place, name: &str, kind: &str) ->
     ))
 }
 
-impl Place {
+impl CertDirectory {
     /// Makes sure that nothing is lost that nobody wants to lose.
     fn check(&self, files: &[&Path]) -> Result<(), Failure> {
         match files.iter().find(|file| file.exists()) {
@@ -238,7 +238,7 @@ impl Place {
 }
 
 /// Who signs certificates.
-struct Authority {
+struct CertAuthority {
     issuer: Issuer<'static, KeyPair>,
     /// Its certificate, in PEM format.
     text: String,
@@ -247,8 +247,8 @@ struct Authority {
     expires: ASN1Time,
 }
 
-impl Authority {
-    fn read(directory: &Path) -> Result<Authority, Failure> {
+impl CertAuthority {
+    fn read(directory: &Path) -> Result<CertAuthority, Failure> {
         let (file, private) = (directory.join("ca.crt"), directory.join("ca.key"));
         let read = |path: &Path| {
             fs::read(path).map(|text| without_byte_order_marks(&text)).map_err(|error| {
@@ -278,7 +278,7 @@ impl Authority {
             return Err(wrong(&file, &why));
         }
         let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|_| unreadable())?;
-        Ok(Authority { issuer, text, file, expires })
+        Ok(CertAuthority { issuer, text, file, expires })
     }
 
     /// Signs a certificate. Its validity is cut to that of the authority, beyond which nobody would accept it.
@@ -382,7 +382,7 @@ mod tests {
     #[derive(Parser)]
     struct Cli {
         #[command(flatten)]
-        arguments: Arguments,
+        arguments: CertArguments,
     }
 
     /// Types `meridian cert` with these words.

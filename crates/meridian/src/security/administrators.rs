@@ -7,27 +7,27 @@ use serde_json::json;
 use tabled::builder::Builder;
 
 use crate::{
+    cluster::target::{ClusterTarget, RPC_TIMEOUT, report_revocation},
     config::Span,
     failure::Failure,
     output, process,
-    target::{ClusterTarget, RPC_TIMEOUT, report_revocation},
 };
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct AdminArguments {
     #[command(subcommand)]
-    subject: Subject,
+    subject: AdminSubject,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Subject {
+enum AdminSubject {
     /// Create, list and revoke tokens of administrators
     #[command(subcommand)]
-    Token(Verb),
+    Token(AdminVerb),
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum AdminVerb {
     /// Create a token and print it, which is shown only now. Commands take it from MERIDIAN_ADMIN_TOKEN
     Create {
         /// Name of its holder, as the audit log shows it
@@ -58,10 +58,12 @@ enum Verb {
     },
 }
 
-pub(crate) fn run(Arguments { subject: Subject::Token(verb) }: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(
+    AdminArguments { subject: AdminSubject::Token(verb) }: &AdminArguments,
+) -> Result<(), Failure> {
     process::run_client(async {
         match verb {
-            Verb::Create { name, role, expires, target } => {
+            AdminVerb::Create { name, role, expires, target } => {
                 let token = token_details("", expires.map(|span| span.0)).map_err(Failure::usage)?;
                 let secret = generate_password();
                 let made = Administrator { role: *role, hash: sha256(secret.as_bytes()), token };
@@ -69,8 +71,8 @@ pub(crate) fn run(Arguments { subject: Subject::Token(verb) }: &Arguments) -> Re
                 target.change(DatabaseChange::Administrators(change)).await?;
                 output::print(&format!("{name}.{secret}\n"))
             }
-            Verb::List { json, target } => list(target, *json).await,
-            Verb::Revoke { name, target } => {
+            AdminVerb::List { json, target } => list(target, *json).await,
+            AdminVerb::Revoke { name, target } => {
                 let change = AdministratorChange::Revoke(name.clone());
                 report_revocation(&target.change(DatabaseChange::Administrators(change)).await?).await
             }

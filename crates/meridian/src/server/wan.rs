@@ -17,14 +17,14 @@ use crate::{config::Span, failure::Failure};
 #[derive(Clone, Debug)]
 pub(crate) struct Wan {
     /// Those that are not the well-known ones.
-    given: Arc<Table>,
+    given: Arc<RoundTripTable>,
     longest: Duration,
 }
 
 /// The table that stands for the well-known regions alone.
 pub(crate) const KNOWN: &str = "known";
 /// To a node whose region is not known yet.
-const UNKNOWN: Duration = Duration::from_nanos(1);
+const UNKNOWN_REGION_DELAY: Duration = Duration::from_nanos(1);
 
 /// Regions that everybody knows, by the names under which providers sell them.
 const REGIONS: [(&str, &[&str]); 8] = [
@@ -106,8 +106,8 @@ impl Wan {
     }
 
     /// The same for a process that learns from the cluster map where the others are.
-    pub(crate) fn stretch(self, dialer: Dialer, region: &str) -> (Dialer, Places) {
-        let places = Places { wan: self, region: region.to_owned(), map: Arc::default() };
+    pub(crate) fn stretch(self, dialer: Dialer, region: &str) -> (Dialer, NodeRegions) {
+        let places = NodeRegions { wan: self, region: region.to_owned(), map: Arc::default() };
         let known = places.clone();
         (dialer.emulating(Arc::new(move |address: &str| known.round_trip(address))), places)
     }
@@ -123,14 +123,14 @@ fn unknown(one: &str, other: &str) -> String {
 
 /// Where the nodes of the cluster are.
 #[derive(Clone, Debug)]
-pub(crate) struct Places {
+pub(crate) struct NodeRegions {
     wan: Wan,
     /// That of this process.
     region: String,
     map: Arc<OnceLock<watch::Receiver<Arc<ClusterMap>>>>,
 }
 
-impl Places {
+impl NodeRegions {
     /// From now on distances are those of the map.
     pub(crate) fn follow(&self, map: watch::Receiver<Arc<ClusterMap>>) {
         let regions: BTreeSet<_> = map.borrow().nodes.values().map(|node| node.region.clone()).collect();
@@ -141,18 +141,18 @@ impl Places {
     }
 
     fn round_trip(&self, address: &str) -> Duration {
-        let Some(map) = self.map.get() else { return UNKNOWN };
+        let Some(map) = self.map.get() else { return UNKNOWN_REGION_DELAY };
         let map = map.borrow();
         match map.nodes.values().find(|node| node.address == address) {
             Some(node) => self.wan.round_trip(&self.region, &node.region.0).unwrap_or_default(),
-            None => UNKNOWN,
+            None => UNKNOWN_REGION_DELAY,
         }
     }
 }
 
-type Table = BTreeMap<(String, String), Duration>;
+type RoundTripTable = BTreeMap<(String, String), Duration>;
 
-fn parse_inline(text: &str) -> Result<Table, Failure> {
+fn parse_inline(text: &str) -> Result<RoundTripTable, Failure> {
     let wrong = |entry: &str| {
         Failure::usage(format!("--wan: {entry:?} is no round trip, write it like us-east:eu-west=80ms"))
     };
@@ -169,7 +169,7 @@ fn entry(regions: &str, span: &str) -> Result<((String, String), Duration), Fail
     Ok(((one.trim().to_owned(), other.trim().to_owned()), span.0))
 }
 
-fn read(path: &Path) -> Result<Table, Failure> {
+fn read(path: &Path) -> Result<RoundTripTable, Failure> {
     let name = path.display();
     let text =
         std::fs::read_to_string(path).map_err(|error| Failure::usage(format!("--wan: {name}: {error}")))?;
@@ -239,9 +239,12 @@ mod tests {
         let map = watch::Sender::new(Arc::new(ClusterMap { nodes, ..ClusterMap::default() }));
         let wan = Wan::parse(KNOWN, &regions(&["fra"])).unwrap();
         let (_, places) = wan.stretch(Dialer::direct(), "fra");
-        assert_eq!(places.round_trip("b:1"), UNKNOWN);
+        assert_eq!(places.round_trip("b:1"), UNKNOWN_REGION_DELAY);
         places.follow(map.subscribe());
         let round_trips = ["a:1", "b:1", "c:1", "d:1"].map(|address| places.round_trip(address));
-        assert_eq!(round_trips, [Duration::ZERO, Duration::from_millis(90), Duration::ZERO, UNKNOWN]);
+        assert_eq!(
+            round_trips,
+            [Duration::ZERO, Duration::from_millis(90), Duration::ZERO, UNKNOWN_REGION_DELAY]
+        );
     }
 }

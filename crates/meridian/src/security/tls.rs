@@ -1,4 +1,4 @@
-//! Which certificates a process uses, and how it takes over changed ones.
+//! Loads the certificates of a process or an administrator, and reloads them when their files change.
 
 use std::{
     collections::BTreeMap,
@@ -28,9 +28,9 @@ use crate::{
 };
 
 /// How often the files are looked at.
-const LOOK: Duration = Duration::from_secs(15);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the log warns of each certificate that expires soon.
-const REMIND: Duration = Duration::from_secs(24 * 3600);
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The certificates of a process of a cluster.
 #[derive(Debug)]
@@ -91,8 +91,8 @@ impl Tls {
     /// Takes over changed files from now on: at once when SIGHUP comes, otherwise within half a minute. Must be called in a
     /// runtime.
     pub(crate) fn follow(&self, hangups: Signal) {
-        let clients = self.clients.iter().map(|credentials| Watched::new(credentials, "clients"));
-        let nodes = self.dialer.tls().map(|tls| Watched::new(tls.credentials(), "nodes"));
+        let clients = self.clients.iter().map(|credentials| WatchedCredentials::new(credentials, "clients"));
+        let nodes = self.dialer.tls().map(|tls| WatchedCredentials::new(tls.credentials(), "nodes"));
         tokio::spawn(follow(clients.chain(nodes).collect(), hangups));
     }
 }
@@ -168,7 +168,7 @@ fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Fai
 
 /// How the commands for administrators reach the processes of a cluster.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Access {
+pub(crate) struct AdminAccess {
     /// Certificate of the authority (CA) of the cluster, if its nodes speak TLS
     #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CA", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
     node_ca: PathBuf,
@@ -223,7 +223,7 @@ pub(crate) struct Access {
     cluster_secret_file: String,
 }
 
-impl Access {
+impl AdminAccess {
     /// The way to the processes of the cluster.
     ///
     /// # Errors
@@ -247,7 +247,7 @@ impl Access {
     }
 }
 
-impl fmt::Display for Access {
+impl fmt::Display for AdminAccess {
     /// As flags behind others.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let files = [("ca", &self.node_ca), ("cert", &self.node_cert), ("key", &self.node_key)];
@@ -263,7 +263,7 @@ impl fmt::Display for Access {
 }
 
 /// Credentials, and what was said of them.
-struct Watched {
+struct WatchedCredentials {
     credentials: Arc<Credentials>,
     /// Who sees the certificate.
     seen_by: &'static str,
@@ -271,9 +271,9 @@ struct Watched {
     failure: Option<(String, bool)>,
 }
 
-impl Watched {
-    fn new(credentials: &Arc<Credentials>, seen_by: &'static str) -> Watched {
-        Watched { credentials: Arc::clone(credentials), seen_by, failure: None }
+impl WatchedCredentials {
+    fn new(credentials: &Arc<Credentials>, seen_by: &'static str) -> WatchedCredentials {
+        WatchedCredentials { credentials: Arc::clone(credentials), seen_by, failure: None }
     }
 
     /// Takes over what has changed. Files that do not fit together may be on their way: unless `asked` to look, it complains
@@ -308,8 +308,8 @@ impl Watched {
 }
 
 /// Warns of each certificate that expires soon, unless it was `reminded` of lately.
-fn remind(watched: &[Watched], reminded: &mut BTreeMap<Expiry, Instant>) {
-    reminded.retain(|_, last| last.elapsed() < REMIND);
+fn remind(watched: &[WatchedCredentials], reminded: &mut BTreeMap<Expiry, Instant>) {
+    reminded.retain(|_, last| last.elapsed() < EXPIRY_WARNING_INTERVAL);
     for expiry in tls::expiries(watched.iter().map(|one| &one.credentials)) {
         if !expiry.is_near() || reminded.contains_key(&expiry) {
             continue;
@@ -323,8 +323,8 @@ fn remind(watched: &[Watched], reminded: &mut BTreeMap<Expiry, Instant>) {
     }
 }
 
-async fn follow(mut watched: Vec<Watched>, mut hangups: Signal) {
-    let (mut looks, mut reminded) = (interval(LOOK), BTreeMap::new());
+async fn follow(mut watched: Vec<WatchedCredentials>, mut hangups: Signal) {
+    let (mut looks, mut reminded) = (interval(RELOAD_INTERVAL), BTreeMap::new());
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let asked = tokio::select! {

@@ -29,18 +29,20 @@ use tokio_util::sync::CancellationToken;
 use super::rest;
 use crate::{
     failure::Failure,
-    run::End,
-    serve::{Listen, Proxy, ProxyOptions},
-    telemetry::Telemetry,
+    server::{
+        run::ServerExit,
+        serve::{ListenAddresses, Proxy, ProxyOptions},
+        telemetry::Telemetry,
+    },
 };
 
 /// How long a command may wait for its shard.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a machine that starts again looks whether its port is free.
-const LOOK: Duration = Duration::from_millis(20);
+const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What does not change from one start of a machine to the next.
-pub(super) struct Place {
+pub(super) struct MachineSetup {
     /// Its node's directory.
     pub(super) data: PathBuf,
     /// `host:port` of its node.
@@ -57,9 +59,9 @@ pub(super) struct Place {
 }
 
 /// How a machine serves clients.
-pub(super) struct Clients {
+pub(super) struct MachineClients {
     /// Once it does: the addresses that it has got, and has again after a restart.
-    pub(super) listen: Listen,
+    pub(super) listen: ListenAddresses,
     /// What passwords for HTTP are made of.
     pub(super) secret: Arc<str>,
     /// Its proxy is the one that metrics and health checks are about.
@@ -70,8 +72,8 @@ pub(super) struct Clients {
 
 /// See the module.
 pub(super) struct Machine {
-    pub(super) place: Place,
-    pub(super) clients: Option<Clients>,
+    pub(super) place: MachineSetup,
+    pub(super) clients: Option<MachineClients>,
     node: Option<Node>,
     proxy: Option<Proxy>,
     /// The way to the others, which drills may cut. Another one after every start.
@@ -82,7 +84,7 @@ pub(super) struct Machine {
 
 impl Machine {
     /// One that does not run yet.
-    pub(super) fn new(place: Place) -> Machine {
+    pub(super) fn new(place: MachineSetup) -> Machine {
         let dialer = place.dialer.clone();
         Machine { place, clients: None, node: None, proxy: None, dialer, ordered: watch::Sender::new(None) }
     }
@@ -169,23 +171,23 @@ impl Machine {
     }
 
     /// Runs until `stop`, or until its disk needs it to begin anew. Whatever a drill ends in between starts again.
-    pub(super) async fn live(&mut self, stop: &CancellationToken) -> Result<End, Failure> {
+    pub(super) async fn live(&mut self, stop: &CancellationToken) -> Result<ServerExit, Failure> {
         let mut ordered = self.ordered.subscribe();
         loop {
             let member = self.node().member().await;
             let order = tokio::select! {
-                () = stop.cancelled() => return Ok(End::Stop),
-                () = member.to_restart() => return Ok(End::Restart),
+                () = stop.cancelled() => return Ok(ServerExit::Stop),
+                () = member.to_restart() => return Ok(ServerExit::Restart),
                 order = next(&mut ordered) => order,
             };
             let begun = Instant::now();
             self.end(member, order.graceful).await;
             let pause = tokio::time::sleep(order.pause.saturating_sub(begun.elapsed()));
             if stop.run_until_cancelled(pause).await.is_none() {
-                return Ok(End::Stop);
+                return Ok(ServerExit::Stop);
             }
             let Some(listener) = stop.run_until_cancelled(listen_again(&self.place.address)).await else {
-                return Ok(End::Stop);
+                return Ok(ServerExit::Stop);
             };
             self.start(listener).await?;
             self.node().member().await.fresh_map().await;
@@ -256,6 +258,6 @@ async fn listen_again(address: &str) -> TcpListener {
             }
             Err(_) => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(PORT_RETRY_INTERVAL).await;
     }
 }

@@ -1,0 +1,9 @@
+//! The commands that create, inspect and repair a cluster. They hold flags and output; the logic is in `meridian_admin`.
+
+pub(crate) mod check;
+pub(crate) mod init;
+pub(crate) mod node;
+pub(crate) mod recover;
+pub(crate) mod status;
+pub(crate) mod target;
+pub(crate) mod wait;
