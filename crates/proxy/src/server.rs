@@ -113,12 +113,6 @@ impl Server {
         &self.db
     }
 
-    // COMPAT
-    /// See [`Server::default_database`].
-    pub fn db(&self) -> &Arc<DatabaseState> {
-        &self.db
-    }
-
     /// Serves until `drain` is cancelled, and briefly longer after [`ProcessState::begin_redirecting_clients`]. Then it stops
     /// accepting connections, finishes and answers in-flight commands, and closes the connections that remain after
     /// `shutdown-timeout`.

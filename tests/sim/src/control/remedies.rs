@@ -127,8 +127,11 @@ async fn remove_destroyed(operator: &Operator, survey: &Survey) {
 
 async fn accept_losses(operator: &Operator, Survey { map, .. }: &Survey) {
     for database in map.databases.values().filter(|one| one.uses().any(|shard| map.is_abandoned(shard))) {
-        let outcome =
-            operator.router.change_database(DatabaseChange::AcceptLoss { name: database.name.clone() }).await;
+        let outcome = operator
+            .router
+            .admin()
+            .change_database(DatabaseChange::AcceptLoss { name: database.name.clone() })
+            .await;
         operator.world.note(format!("{} accepts its loss: {outcome:?}", database.name));
     }
 }

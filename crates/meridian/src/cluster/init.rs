@@ -1,0 +1,151 @@
+//! `meridian init`: creates the cluster, once, through any of its nodes.
+
+use std::time::Duration;
+
+use meridian_admin::{Client, Error, NodeClient, convergence::ChangeScope};
+use meridian_proto::{
+    admin::{InitRequest, InitResponse},
+    convert::u128_of_bytes,
+};
+use meridian_rt::Backoff;
+use meridian_topology::{ClusterId, ClusterMap};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::{
+    cluster::{target, wait::until_converged},
+    config::Span,
+    failure::Failure,
+    output, process,
+    security::tls::AdminAccess,
+};
+
+/// How long the node may take to answer.
+const INIT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The delays between attempts while the nodes are starting.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
+/// How long the nodes that are up may take to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InitArguments {
+    /// Address (`listen`) of any node of the new cluster
+    #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
+    address: String,
+    #[command(flatten)]
+    access: AdminAccess,
+    /// Number of shards at first; `meridian db alter default --spread` changes it. With more than one, commands with keys of
+    /// different shards are refused
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    shards: u32,
+    /// Number of copies of the data: 1, 3, 5 or 7. With fewer nodes there are fewer copies until more nodes join
+    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = replication)]
+    replication: u32,
+    /// How long to wait for nodes that are still starting
+    #[arg(long, value_name = "DURATION", default_value = "1m")]
+    wait: Span,
+}
+
+fn replication(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(count @ (1 | 3 | 5 | 7)) => Ok(count),
+        _ => Err("it must be 1, 3, 5 or 7, as an even number survives no more failures".to_owned()),
+    }
+}
+
+/// Asks the node, as soon as it runs, prints the id of the cluster, and waits until it is usable.
+pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
+    process::run_client(async {
+        let seed = target::connect(&arguments.address, &arguments.access)?;
+        let answer = send_init(&seed, arguments).await?;
+        output::print(&report(&answer))?;
+        if answer.existed { Ok(()) } else { wait_until_usable(&seed, arguments, answer.nodes_up).await }
+    })
+}
+
+/// Sends the request, and retries it for up to `--wait` while the node or its peers are unavailable.
+async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<InitResponse, Error> {
+    let deadline = Instant::now() + arguments.wait.0;
+    let (mut backoff, mut reported) = (RETRY_BACKOFF, None);
+    loop {
+        let request = InitRequest { shards: arguments.shards, replication: arguments.replication };
+        let answer = tokio::time::timeout(INIT_TIMEOUT, seed.stub().init(request)).await;
+        let status = match answer.unwrap_or_else(|_| Err(Status::unavailable(""))) {
+            Ok(answer) => return Ok(answer.into_inner()),
+            Err(status) => status,
+        };
+        let error = Error::from_node(seed.address(), &status);
+        if status.code() != Code::Unavailable || Instant::now() >= deadline {
+            return Err(error);
+        }
+        if reported.as_ref() != Some(&error) {
+            output::note(&format!("waiting up to {}: {error}", arguments.wait));
+            reported = Some(error);
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Waits until the nodes that were up have joined, and all of them know that every shard has its voters and a leader.
+async fn wait_until_usable(
+    seed: &NodeClient,
+    arguments: &InitArguments,
+    nodes_up: u32,
+) -> Result<(), Failure> {
+    const UNFINISHED: &str = "the cluster is created, but";
+    let (mut formed, joins_until) = (ClusterMap::default(), Instant::now() + JOIN_TIMEOUT);
+    let usable =
+        until_converged(seed, UNFINISHED, Some(arguments.wait.0.max(2 * JOIN_TIMEOUT)), |map, review| {
+            let scope = ChangeScope { shards: map.shards.keys().copied().collect(), database: None };
+            let have_joined = map.nodes.len() >= nodes_up as usize || Instant::now() >= joins_until;
+            let is_done = have_joined && scope.is_settled(review);
+            formed = map.clone();
+            Ok((scope, is_done))
+        });
+    if !usable.await? {
+        return Err(Failure::blocked(format!(
+            "{UNFINISHED} its shards are not ready after {}: see `meridian status`",
+            arguments.wait
+        )));
+    }
+    if formed.nodes.len() < nodes_up as usize {
+        let joined = formed.nodes.len();
+        return Err(Failure::blocked(format!(
+            "{UNFINISHED} only {joined} of the {nodes_up} nodes that are up have joined. Their logs say why; each needs `join`"
+        )));
+    }
+    for process in Client::from(seed.clone()).unconfirmed(&formed, formed.epoch.0, INIT_TIMEOUT).await {
+        output::note(&format!("warning: {process} does not answer"));
+    }
+    Ok(())
+}
+
+/// `cluster ID:` begins the line whatever has happened: scripts take the id from there.
+fn report(answer: &InitResponse) -> String {
+    let cluster = u128_of_bytes(&answer.cluster).map(ClusterId).unwrap_or_default();
+    match (answer.existed, answer.shards) {
+        (false, _) => format!("cluster {cluster}: created; the other nodes join it by themselves\n"),
+        (true, 0) => format!("cluster {cluster}: exists already, nothing was changed\n"),
+        (true, shards) => format!(
+            "cluster {cluster}: exists already, with --shards {shards} --replication {}; nothing was changed\n",
+            answer.replication
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_proto::convert::bytes_of_u128;
+
+    use super::*;
+
+    #[test]
+    fn the_id_is_always_at_the_same_place() {
+        for (existed, shards) in [(false, 1), (true, 0), (true, 1)] {
+            let cluster = bytes_of_u128(7);
+            let line = report(&InitResponse { cluster, existed, shards, ..InitResponse::default() });
+            let id = line.strip_prefix("cluster ").and_then(|rest| rest.split_once(": ")).map(|(id, _)| id);
+            assert_eq!(id.map(str::len), Some(32), "{line}");
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! `meridian node`: lists nodes, drains them and removes them from the cluster.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal},
+};
+
+use meridian_admin::{NodeClient, NodeLiveness, Survey, convergence::ChangeScope, recovery::group_name};
+use meridian_meta::plan;
+use meridian_proto::{admin::SetNodeStateRequest, meta};
+use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId, Survive};
+use serde::Serialize;
+use tabled::builder::Builder;
+
+use crate::{
+    cluster::{
+        target::{ClusterTarget, RPC_TIMEOUT},
+        wait::until_converged,
+    },
+    failure::Failure,
+    output, process,
+};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeArguments {
+    #[command(subcommand)]
+    verb: NodeVerb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum NodeVerb {
+    /// List all nodes with their state
+    List(ListArguments),
+    /// Move all data away from nodes, which stay in the cluster
+    Drain(NodesArguments),
+    /// Remove nodes from the cluster for good, running or dead. Their data is copied to other nodes first
+    Remove(NodesArguments),
+}
+
+#[derive(Debug, clap::Args)]
+struct ListArguments {
+    #[command(flatten)]
+    target: ClusterTarget,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+struct NodesArguments {
+    /// Numbers of the nodes, as `meridian node list` shows them
+    #[arg(required = true, value_name = "NODE")]
+    nodes: Vec<u64>,
+    #[command(flatten)]
+    target: ClusterTarget,
+    /// Cancel the command: the nodes get data again
+    #[arg(long)]
+    undo: bool,
+    /// Return at once instead of waiting for the end
+    #[arg(long)]
+    no_wait: bool,
+    /// Do not ask on a terminal, even if shards are left with fewer copies or survive less
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(crate) fn run(arguments: &NodeArguments) -> Result<(), Failure> {
+    process::run_client(async {
+        match &arguments.verb {
+            NodeVerb::List(arguments) => arguments.target.run(async |seed| list(seed, arguments).await).await,
+            NodeVerb::Drain(arguments) => {
+                arguments.target.run(async |seed| change(seed, arguments, NodeState::Drained).await).await
+            }
+            NodeVerb::Remove(arguments) => {
+                arguments.target.run(async |seed| change(seed, arguments, NodeState::Leaving).await).await
+            }
+        }
+    })
+}
+
+/// A node as `list` shows it.
+#[derive(Debug, Serialize)]
+struct NodeRow {
+    id: u64,
+    region: String,
+    zone: String,
+    address: String,
+    version: String,
+    state: String,
+    /// Replicas that it has, meta included.
+    replicas: usize,
+}
+
+async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
+    let Survey { map, seen, .. } = seed.survey(RPC_TIMEOUT).await?;
+    let rows = map.nodes.values().map(|node| NodeRow {
+        id: node.id.0,
+        region: node.region.to_string(),
+        zone: node.zone.to_string(),
+        address: node.address.clone(),
+        version: node.version.clone(),
+        state: state(node.state, seen.iter().find(|seen| seen.node == node.id), held(&map, node.id)),
+        replicas: held(&map, node.id),
+    });
+    let rows: Vec<NodeRow> = rows.collect();
+    if arguments.json {
+        return output::print(&(serde_json::to_string(&rows).map_err(Failure::running)? + "\n"));
+    }
+    let mut table = Builder::default();
+    table.push_record(["NODE", "REGION", "ZONE", "ADDRESS", "VERSION", "REPLICAS", "STATE"]);
+    for row in rows {
+        let (id, replicas) = (row.id.to_string(), row.replicas.to_string());
+        table.push_record([id, row.region, row.zone, row.address, row.version, replicas, row.state]);
+    }
+    output::print(&output::columns(table))
+}
+
+/// How many replicas a node has.
+fn held(map: &ClusterMap, node: NodeId) -> usize {
+    map.shards.values().filter(|shard| shard.replicas.contains_key(&node)).count()
+}
+
+fn state(wanted: NodeState, seen: Option<&NodeLiveness>, replicas: usize) -> String {
+    let is = match seen {
+        Some(seen) if seen.unreached => "unreachable at its address".to_owned(),
+        Some(seen) if seen.silent_for.is_zero() => "up".to_owned(),
+        Some(seen) => {
+            let silent = format!("silent for {} s", seen.silent_for.as_secs());
+            match (seen.lost, replicas) {
+                (true, 0) => silent + ", replaced",
+                (true, _) => silent + ", to be replaced as soon as there is a node for its data",
+                (false, _) => silent,
+            }
+        }
+        None => "unknown".to_owned(),
+    };
+    match wanted {
+        NodeState::Active => is,
+        NodeState::Drained => format!("drained, {is}"),
+        NodeState::Leaving => format!("being removed, {is}"),
+        NodeState::Lost => "declared lost".to_owned(),
+    }
+}
+
+async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState) -> Result<(), Failure> {
+    let state = if arguments.undo { NodeState::Active } else { wanted };
+    if !arguments.undo {
+        confirm(arguments, wanted, &seed.survey(RPC_TIMEOUT).await?.map)?;
+    }
+    let request = SetNodeStateRequest {
+        nodes: arguments.nodes.clone(),
+        state: meta::NodeState::from(state).into(),
+        ..SetNodeStateRequest::default()
+    };
+    seed.call(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request).await }).await?;
+    if arguments.undo || arguments.no_wait {
+        return Ok(());
+    }
+    let mut reported = None;
+    let done = until_converged(seed, "the nodes are marked, but", None, |map, _| {
+        let Some(shards) = left(map, &arguments.nodes, wanted) else {
+            return Ok((ChangeScope::default(), true));
+        };
+        if reported.as_ref() != Some(&shards) {
+            output::print(&progress(&shards))?;
+        }
+        Ok((ChangeScope { shards: reported.insert(shards).iter().copied().collect(), database: None }, false))
+    });
+    done.await?;
+    output::print(if wanted == NodeState::Leaving { "removed\n" } else { "drained\n" })
+}
+
+/// Names the nodes, and what the cluster loses with them. On a terminal, asks whether that is meant.
+fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> Result<(), Failure> {
+    let verb = if wanted == NodeState::Leaving { "removing" } else { "draining" };
+    let mut after = map.clone();
+    for node in after.nodes.values_mut().filter(|node| arguments.nodes.contains(&node.id.0)) {
+        output::note(&format!("{verb} node {} at {}", node.id, node.address));
+        node.state = wanted;
+    }
+    // The cluster refuses to be left without nodes.
+    let Some(loss) = loss(map, &after).filter(|_| !after.regions().is_empty()) else { return Ok(()) };
+    output::note(&format!("warning: {loss}"));
+    if arguments.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    output::note("go on? [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(Failure::running)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::running("nothing was changed")),
+    }
+}
+
+/// The first shard that would survive less in the map `after` than in `before`, with all active nodes up.
+fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
+    let planned = |map: &ClusterMap| {
+        let active: BTreeSet<NodeId> =
+            map.nodes.keys().copied().filter(|node| map.is_active(*node)).collect();
+        plan::with_view(map, &active, plan::wanted)
+    };
+    let (old, new) = (planned(before), planned(after));
+    // Data shards first: they mean more to the reader than the meta group.
+    let mut losses = new.iter().rev().filter_map(|(shard, new)| {
+        let (old, placement) = (&old.get(shard)?.voters, &before.shards.get(shard)?.placement);
+        let critical = after.critical_region(new.voters.iter().copied());
+        let was_safe =
+            placement.survive == Survive::Region && before.critical_region(old.iter().copied()).is_none();
+        let is_at_home =
+            |node: &NodeId| before.nodes.get(node).map(|node| &node.region) == placement.home.as_ref();
+        let loss = match (critical, &placement.home) {
+            (Some((region, _)), _) if was_safe => {
+                format!("will not survive the loss of region {region} any more")
+            }
+            _ if new.voters.len() < old.len() => {
+                format!("will have {} of its {} copies", new.voters.len(), old.len())
+            }
+            (_, Some(home)) if old.iter().any(is_at_home) && !new.voters.iter().any(is_at_home) => {
+                format!("will have no copy in its home region {home}")
+            }
+            _ => return None,
+        };
+        Some(format!("{} {loss}", group_name(*shard)))
+    });
+    let first = losses.next()?;
+    Some(match losses.count() {
+        0 => first,
+        1 => format!("{first}; one more shard is affected"),
+        more => format!("{first}; {more} more shards are affected"),
+    })
+}
+
+/// The shards that still have replicas on these nodes; `None` if nothing is left to do.
+fn left(map: &ClusterMap, nodes: &[u64], wanted: NodeState) -> Option<Vec<ShardId>> {
+    let there = |node: &u64| map.nodes.contains_key(&NodeId(*node));
+    let shards =
+        map.shards.iter().filter(|(_, info)| info.replicas.keys().any(|node| nodes.contains(&node.0)));
+    let shards: Vec<ShardId> = shards.map(|(shard, _)| *shard).collect();
+    (!shards.is_empty() || wanted == NodeState::Leaving && nodes.iter().any(there)).then_some(shards)
+}
+
+fn progress(shards: &[ShardId]) -> String {
+    match shards {
+        [] => "no data is left there\n".to_owned(),
+        shards => {
+            let names = shards.iter().copied().map(group_name);
+            format!("still to move: {}\n", names.collect::<Vec<_>>().join(", "))
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! `meridian recover`: restores service after the majority of the nodes was lost for good.
+//!
+//! Without `--confirm` it only reports what is left, and prints the command that carries the recovery out. That command
+//! needs the id of the cluster, so that it is not run by accident.
+
+use meridian_admin::recovery::{
+    LeaderlessGroup, RecoveryError, RecoveryEvent, Survivors, group_name, node_list,
+};
+use meridian_meta::plan::data_loss_remedy;
+use meridian_topology::{ClusterId, NodeId};
+
+use crate::{cluster::target, failure::Failure, output, process, security::tls::AdminAccess};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverArguments {
+    /// Address (`listen`) of a surviving node
+    #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
+    address: String,
+    #[command(flatten)]
+    access: AdminAccess,
+    /// Numbers of the lost nodes, as `meridian node list` shows them. They can never come back with their data
+    #[arg(long, value_name = "NODE", value_delimiter = ',', required = true)]
+    lost: Vec<u64>,
+    /// Carry out the recovery. Without it, the command only reports what would happen. The value is the id of the cluster,
+    /// which the report names
+    #[arg(long, value_name = "CLUSTER", value_parser = cluster)]
+    confirm: Option<ClusterId>,
+}
+
+fn cluster(text: &str) -> Result<ClusterId, String> {
+    text.parse().map_err(|error: meridian_topology::ParseClusterIdError| error.to_string())
+}
+
+pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
+    process::run_client(async {
+        let seed = target::connect(&arguments.address, &arguments.access)?;
+        let survivors = Survivors::find(&seed, arguments.lost.iter().copied().map(NodeId).collect()).await?;
+        let cluster = survivors.map.cluster;
+        if arguments.confirm.is_some_and(|confirmed| confirmed != cluster) {
+            return Err(Failure::usage(format!("--confirm: the id of this cluster is {cluster}")));
+        }
+        let groups = survivors.assess().await?;
+        output::print(&report(&survivors, &groups))?;
+        if arguments.confirm.is_some() {
+            survivors.recover(&groups, print_event).await?;
+            return output::print(
+                "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
+            );
+        }
+        output::print(&format!(
+            "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover --address {}{} --lost {} --confirm {cluster}\n",
+            process::program(),
+            arguments.address,
+            arguments.access,
+            node_list(&survivors.lost),
+        ))
+    })
+}
+
+fn report(survivors: &Survivors, groups: &[LeaderlessGroup]) -> String {
+    let mut text = format!(
+        "cluster {}: lost nodes {}, surviving nodes {}\n",
+        survivors.map.cluster,
+        node_list(&survivors.lost),
+        node_list(survivors.nodes())
+    );
+    if groups.is_empty() {
+        text += "Every shard still has a majority. Nothing is lost.\n";
+    }
+    groups.iter().for_each(|group| text += &format!("{group}.\n"));
+    text
+}
+
+fn print_event(event: RecoveryEvent) -> Result<(), Failure> {
+    output::print(&match event {
+        RecoveryEvent::Recovered { shard, node } => {
+            format!("{}: recovered on node {node}\n", group_name(shard))
+        }
+        RecoveryEvent::Reactivated(nodes) => {
+            format!(
+                "nodes {}: active again, because no other node is left to hold the data\n",
+                node_list(&nodes)
+            )
+        }
+        RecoveryEvent::KeysLost(name) => {
+            format!("database {name}: its lost keys get errors. {}\n", data_loss_remedy(&name))
+        }
+        RecoveryEvent::MigrationCancelled(name) => {
+            format!("database {name}: its move is cancelled; writes that only the target had are lost\n")
+        }
+    })
+}
+
+impl From<RecoveryError> for Failure {
+    fn from(error: RecoveryError) -> Failure {
+        match error {
+            RecoveryError::InvalidLostNodes(_) => Failure::usage(format!("--lost: {error}")),
+            RecoveryError::Incomplete(_) => Failure::blocked(error),
+            RecoveryError::Failed(_) | RecoveryError::Call(_) => Failure::running(error),
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! The warnings of `meridian status` about certificates that expire.
+
+use meridian_admin::status::CertificateExpiry;
+use meridian_rt::net::tls::WARNING_DAYS;
+
+/// The suffix of a node's state. One of an earlier version reports only `own_days`, of its `node_cert`.
+pub(super) fn warning(expiring: &[CertificateExpiry], own_days: Option<i64>) -> Option<String> {
+    let days = expiring.first().map(|first| first.days).or(own_days.filter(|days| *days < WARNING_DAYS))?;
+    let when = match days {
+        ..0 => "expired".to_owned(),
+        0 => "expires today".to_owned(),
+        _ => format!("expires in {days}d"),
+    };
+    let which = expiring.first().map(|CertificateExpiry { role, file, subject, .. }| {
+        let name = if file.is_empty() { format!("{role} {subject}") } else { file.clone() };
+        match expiring.len() - 1 {
+            0 => format!(" ({name})"),
+            more => format!(" ({name} and {more} more)"),
+        }
+    });
+    Some(format!(", certificate {when}{}", which.unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_shown_with_its_days() {
+        assert_eq!(
+            [-1, 0, 13, 14].map(|days| warning(&[], Some(days)).unwrap_or_default()),
+            [", certificate expired", ", certificate expires today", ", certificate expires in 13d", ""]
+        );
+        let client =
+            CertificateExpiry { role: "client".into(), file: String::new(), subject: "app".into(), days: 2 };
+        assert_eq!(warning(&[client], Some(300)).unwrap(), ", certificate expires in 2d (client app)");
+    }
+}

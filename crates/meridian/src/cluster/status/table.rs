@@ -1,0 +1,299 @@
+//! The status as tables.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use meridian_admin::status::{
+    ClusterStatus, NodeSummary, ReplicaHealth, ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,
+};
+use meridian_command::quotes::printable;
+use meridian_topology::ShardId;
+use tabled::builder::Builder;
+
+use super::certificates;
+use crate::output::{columns, some_of};
+
+/// What is not known.
+const UNKNOWN: &str = "-";
+/// A clock that differs from most others by more is shown to be off, in milliseconds.
+const CLOCK_OFF_MS: u64 = 1000;
+/// Blockers that are shown for one remedy.
+const BLOCKERS_SHOWN: usize = 4;
+
+pub(super) fn render(view: &ClusterStatus) -> String {
+    let mut text = format!("cluster {}  epoch {}  format {}", view.cluster, view.epoch, view.format);
+    let older = view.held_back_by();
+    if !older.is_empty() {
+        let older: Vec<String> = older.iter().map(u64::to_string).collect();
+        text += &format!(", until these nodes are upgraded: {}", older.join(" "));
+    }
+    text += "\n\n";
+    let nodes = view.nodes.iter().map(node);
+    text += &table(["NODE", "REGION", "ZONE", "ADDRESS", "CLIENTS", "STATE", "LEADS", "REPLICAS"], nodes);
+    text.push('\n');
+    let shards = view.shards.iter().map(shard);
+    text +=
+        &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
+    text += &databases(view);
+    text += &blockers(view);
+    text += &consistency(view);
+    if !view.crossslot.is_empty() {
+        let refused = view.crossslot.iter().map(|refused| format!("{} {}", refused.command, refused.count));
+        let refused = refused.collect::<Vec<_>>().join(", ");
+        text += &format!(
+            "\nrefused with CROSSSLOT, because one command's keys live on several shards: {refused}\n"
+        );
+    }
+    if view.open_processes > 0 {
+        text += "\nclients of other machines need no password: set one with CONFIG SET requirepass, or the setting \
+                 protected_mode if this is how it should be\n";
+    }
+    let unprotected = view.nodes.iter().filter(|node| node.unprotected).map(|node| node.id.to_string());
+    let unprotected = unprotected.collect::<Vec<_>>().join(" ");
+    if !unprotected.is_empty() {
+        text += &format!(
+            "\nwarning: anybody who reaches these nodes can administer the cluster and read all data: {unprotected}. \
+             Give all nodes the same cluster_secret, or use TLS\n"
+        );
+    }
+    if !view.breakable.is_empty() {
+        let nodes: Vec<String> = view.breakable.iter().map(u64::to_string).collect();
+        text += &format!(
+            "\nthe setting drills lets anybody who reaches these nodes stop them: {}\n",
+            nodes.join(" ")
+        );
+    }
+    text
+}
+
+/// Which databases are on which shard, unless the cluster has only one.
+fn databases(view: &ClusterStatus) -> String {
+    let all: BTreeSet<&String> = view.shards.iter().flat_map(|shard| &shard.databases).collect();
+    if all.len() < 2 {
+        return String::new();
+    }
+    let used = view.shards.iter().filter(|shard| !shard.databases.is_empty());
+    let lines =
+        used.map(|shard| format!("databases on shard {}: {}\n", shard.name, some_of(&shard.databases)));
+    format!("\n{}", lines.collect::<String>())
+}
+
+/// The blockers. Of those with the same remedy only the first few are shown: one node affects many shards.
+fn blockers(view: &ClusterStatus) -> String {
+    let Some(blockers) = &view.blockers else {
+        return match view.leader(ShardId::META) {
+            Some(_) => String::new(),
+            None => "\nthe meta group has no leader, so nothing is repaired and no blockers are known. Bring its nodes back; if \
+                     most are lost for good, see `meridian recover`\n".to_owned(),
+        };
+    };
+    let mut by_remedy: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    blockers.iter().for_each(|blocker| by_remedy.entry(&blocker.remedy).or_default().push(&blocker.text));
+    let mut text = String::new();
+    for (remedy, all) in by_remedy {
+        text.push('\n');
+        all.iter().take(BLOCKERS_SHOWN).for_each(|one| text += &format!("{}\n", printable(one.as_bytes())));
+        if all.len() > BLOCKERS_SHOWN {
+            text += &format!("and {} more\n", all.len() - BLOCKERS_SHOWN);
+        }
+        text += &format!("  {}\n", printable(remedy.as_bytes()));
+    }
+    text
+}
+
+/// The lines about replicas that differ or were not compared, and about saved keys.
+fn consistency(view: &ClusterStatus) -> String {
+    let mut text = String::new();
+    for shard in view.shards.iter().filter(|shard| shard.consistency == ShardConsistency::Diverged) {
+        let (name, nodes) =
+            (&shard.name, shard.diverged.iter().map(u64::to_string).collect::<Vec<_>>().join(" "));
+        let remedy = match shard.repairing {
+            true => "They are being rebuilt".to_owned(),
+            false => {
+                format!("See `meridian check --shard {name} --keys`, and choose with `--repair --from NODE`")
+            }
+        };
+        text += &format!(
+            "\nshard {name}: the replicas on these nodes differ from the others: {nodes}. {remedy}\n"
+        );
+    }
+    // A shard that is down or has one replica says so already.
+    let is_open = |shard: &&ShardSummary| {
+        shard.consistency == ShardConsistency::NotCompared
+            && shard.leader.is_some()
+            && shard.replicas.len() > 1
+    };
+    let open: Vec<&str> = view.shards.iter().filter(is_open).map(|shard| shard.name.as_str()).collect();
+    if !open.is_empty() {
+        text += &format!("\nreplicas not compared yet, in these shards: {}\n", open.join(" "));
+    }
+    for node in view.nodes.iter().filter(|node| !node.salvage.is_empty()) {
+        let files = printable(node.salvage.join(" ").as_bytes());
+        text += &format!(
+            "\nnode {} has saved stray or differing keys; delete the files once they are looked at: {files}\n",
+            node.id
+        );
+    }
+    text
+}
+
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let mut builder = Builder::default();
+    builder.push_record(header);
+    for row in rows {
+        builder.push_record(row);
+    }
+    columns(builder)
+}
+
+fn node(node: &NodeSummary) -> [String; 8] {
+    let state = match (node.up, node.draining, node.uptime_ms) {
+        (true, _, _) if node.disk_full => "disk full".to_owned(),
+        (true, true, _) => "draining".to_owned(),
+        (true, false, _) if node.drained => "drained".to_owned(),
+        (true, false, Some(uptime)) => format!("up {}", age(Duration::from_millis(uptime))),
+        _ => "no answer".to_owned(),
+    };
+    let clock = node.clock_offset_ms.filter(|offset| offset.unsigned_abs() > CLOCK_OFF_MS).map(clock);
+    let certificate = certificates::warning(&node.expiring_certificates, node.certificate_days);
+    [
+        node.id.to_string(),
+        node.region.clone(),
+        node.zone.clone(),
+        node.address.clone(),
+        if node.client_address.is_empty() { UNKNOWN.to_owned() } else { node.client_address.clone() },
+        state + &clock.unwrap_or_default() + &certificate.unwrap_or_default(),
+        node.leads.to_string(),
+        node.replicas.to_string(),
+    ]
+}
+
+/// How far a clock is off.
+fn clock(offset_ms: i64) -> String {
+    let side = if offset_ms > 0 { "ahead" } else { "behind" };
+    format!(", clock {} {side}", age(Duration::from_millis(offset_ms.unsigned_abs())))
+}
+
+fn shard(shard: &ShardSummary) -> [String; 8] {
+    // Databases that share the shard have the same runs.
+    let runs: BTreeSet<_> = shard.slots.iter().collect();
+    let slots: Vec<String> = runs.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+    let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
+    let number = |number: Option<u64>| number.map_or(UNKNOWN.to_owned(), |number| number.to_string());
+    [
+        shard.name.clone(),
+        if slots.is_empty() { UNKNOWN.to_owned() } else { slots.join(" ") },
+        shard.leader.map_or("none".to_owned(), |leader| leader.to_string()),
+        number(shard.term),
+        number(shard.committed_index),
+        number(shard.keys),
+        replicas.join(" "),
+        match shard.state {
+            ShardHealth::Ok => "ok".to_owned(),
+            ShardHealth::FewCopies => format!("{} of {} copies", shard.copies, shard.copies_wanted),
+            ShardHealth::FewRegions => "too few regions".to_owned(),
+            ShardHealth::Down => "DOWN".to_owned(),
+            ShardHealth::Diverged => "DIVERGED".to_owned(),
+        },
+    ]
+}
+
+fn replica(replica: &ReplicaSummary) -> String {
+    let lag = match (replica.state, replica.lag) {
+        (ReplicaHealth::Stopped, _) => "stopped".to_owned(),
+        (ReplicaHealth::Closed, _) => "closed".to_owned(),
+        (_, Some(lag)) => lag.to_string(),
+        (_, None) => "?".to_owned(),
+    };
+    let learner = if replica.voter { "" } else { "learner " };
+    if replica.leader { replica.node.to_string() } else { format!("{}({learner}{lag})", replica.node) }
+}
+
+/// The two largest units.
+fn age(age: Duration) -> String {
+    let seconds = age.as_secs();
+    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds}s"),
+        (0, 0, _) => format!("{minutes}m{}s", seconds % 60),
+        (0, _, _) => format!("{hours}h{minutes}m"),
+        _ => format!("{days}d{hours}h"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_admin::status::CrossSlotCount;
+
+    use super::*;
+
+    #[test]
+    fn ages_have_two_units() {
+        assert_eq!(age(Duration::from_secs(59)), "59s");
+        assert_eq!(age(Duration::from_secs(61)), "1m1s");
+        assert_eq!(age(Duration::from_secs(2 * 3600 + 300)), "2h5m");
+        assert_eq!(age(Duration::from_secs(3 * 86_400)), "3d0h");
+    }
+
+    #[test]
+    fn a_clock_that_is_off_is_shown_with_its_side() {
+        assert_eq!(clock(3_600_000), ", clock 1h0m ahead");
+        assert_eq!(clock(-2900), ", clock 2s behind");
+    }
+
+    #[test]
+    fn what_is_not_known_is_shown_as_such() {
+        let replica = |leader, lag| ReplicaSummary {
+            node: 2,
+            state: ReplicaHealth::Unknown,
+            voter: true,
+            leader,
+            stopped: false,
+            applied_index: None,
+            lag,
+        };
+        let shard = ShardSummary {
+            consistency: ShardConsistency::Equal,
+            diverged: Vec::new(),
+            repairing: false,
+            id: 1,
+            name: "1".into(),
+            slots: vec![(0, 8191)],
+            databases: vec!["default".into(), "shop".into()],
+            state: ShardHealth::Down,
+            copies: 0,
+            copies_wanted: 2,
+            copies_possible: 2,
+            leader: None,
+            term: None,
+            committed_index: None,
+            keys: None,
+            replicas: vec![replica(false, None), replica(false, Some(4))],
+        };
+        let crossslot = vec![CrossSlotCount { command: "SUNION".into(), count: 7 }];
+        let nodes = Vec::new();
+        let (cluster, shards) = ("c".into(), vec![shard]);
+        let breakable = Vec::new();
+        let mut view = ClusterStatus {
+            cluster,
+            epoch: 3,
+            format: 1,
+            nodes,
+            shards,
+            blockers: None,
+            crossslot,
+            open_processes: 0,
+            breakable,
+        };
+        let text = render(&view);
+        assert!(text.ends_with("several shards: SUNION 7\n"), "{text}");
+        assert!(text.contains("\ndatabases on shard 1: default, shop\n"), "{text}");
+        view.open_processes = 1;
+        assert!(render(&view).contains("need no password"));
+        view.breakable = vec![2, 3];
+        assert!(render(&view).ends_with("stop them: 2 3\n"));
+        assert!(["0-8191", "none", "2(?) 2(4)", "DOWN"].iter().all(|known| text.contains(known)), "{text}");
+    }
+}

@@ -1,0 +1,343 @@
+//! Loads the certificates of a process or an administrator, and reloads them when their files change.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+    sync::{Arc, Once},
+    time::Duration,
+};
+
+use meridian_rt::{
+    blocking,
+    clock::Instant,
+    net::{
+        Bearer, Dialer,
+        tls::{self, Credentials, Expiry, Files, PeerTls},
+    },
+};
+use tokio::{
+    signal::unix::Signal,
+    time::{MissedTickBehavior, interval},
+};
+
+use crate::{
+    config::{Config, NodeTls, Role, cluster_secrets, path, read_cluster_secret},
+    failure::Failure,
+    output,
+};
+
+/// How often the files are looked at.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(15);
+/// How often the log warns of each certificate that expires soon.
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// The certificates of a process of a cluster.
+#[derive(Debug)]
+pub(crate) struct Tls {
+    /// For clients, if any are served with TLS.
+    pub(crate) clients: Option<Arc<Credentials>>,
+    /// How the other processes of the cluster are reached, and reach this one.
+    pub(crate) dialer: Dialer,
+}
+
+impl Tls {
+    /// Reads the certificates that the settings name.
+    ///
+    /// # Errors
+    /// If one is missing or cannot be used.
+    pub(crate) fn load(config: &Config) -> Result<Tls, Failure> {
+        let Config { node_ca, node_cert, node_key, .. } = config;
+        let serves = !config.client_tls_listen.is_empty()
+            || !config.https_listen.is_empty()
+            || config.listener.iter().any(|listener| listener.tls);
+        let clients = for_clients(config)?;
+        if !serves && clients.is_some() && !config.tls_cert.as_os_str().is_empty() {
+            tracing::warn!("the setting tls_cert has no effect without client_tls_listen or https_listen");
+        }
+        let dialer = dialer([node_ca, node_cert, node_key], config.node_tls, "")?;
+        if config.has_role(Role::Node) && dialer.tls().is_some_and(|tls| !tls.credentials().is_for_servers())
+        {
+            return Err(Failure::usage(format!(
+                "node_cert: {} is not for servers, so no other node would connect to this one. It may be an administrator's, \
+                 from MERIDIAN_NODE_CERT; `meridian cert node` makes that of a node",
+                node_cert.display()
+            )));
+        }
+        let text = |path: &Path| std::fs::read(path).ok();
+        if text(&config.tls_client_ca).is_some_and(|clients| Some(clients) == text(node_ca)) {
+            tracing::warn!(
+                "tls_client_ca is the same as node_ca: every client with a certificate can administer the cluster"
+            );
+        }
+        let bearer = cluster_secrets(&config.cluster_secret).first().map(|secret| Bearer::secret(secret));
+        Ok(Tls { clients: clients.filter(|_| serves), dialer: dialer.bearing(bearer.unwrap_or_default()) })
+    }
+
+    /// All credentials that are in use.
+    pub(crate) fn credentials(&self) -> Vec<Arc<Credentials>> {
+        self.clients.iter().chain(self.dialer.tls().map(PeerTls::credentials)).cloned().collect()
+    }
+
+    /// Checks the certificates as a start does, and names those that expire soon on standard error.
+    ///
+    /// # Errors
+    /// As [`Tls::load`].
+    pub(crate) fn check(config: &Config) -> Result<(), Failure> {
+        note_expiries(&Tls::load(config)?.credentials());
+        Ok(())
+    }
+
+    /// Takes over changed files from now on: at once when SIGHUP comes, otherwise within half a minute. Must be called in a
+    /// runtime.
+    pub(crate) fn follow(&self, hangups: Signal) {
+        let clients = self.clients.iter().map(|credentials| WatchedCredentials::new(credentials, "clients"));
+        let nodes = self.dialer.tls().map(|tls| WatchedCredentials::new(tls.credentials(), "nodes"));
+        tokio::spawn(follow(clients.chain(nodes).collect(), hangups));
+    }
+}
+
+/// Tells the user of a command which certificates expire soon.
+fn note_expiries<'c>(credentials: impl IntoIterator<Item = &'c Arc<Credentials>>) {
+    for expiry in tls::expiries(credentials).iter().filter(|expiry| expiry.is_near()) {
+        let when = match expiry.days_left() {
+            ..0 => "has expired".to_owned(),
+            days => format!("expires in {days}d"),
+        };
+        output::note(&format!("{}: the certificate \"{}\" {when}", expiry.file, expiry.subject));
+    }
+}
+
+/// What clients with TLS are shown, if the settings say.
+fn for_clients(config: &Config) -> Result<Option<Arc<Credentials>>, Failure> {
+    let is_set = |path: &Path| !path.as_os_str().is_empty();
+    let (certificate, key) = match (is_set(&config.tls_cert), is_set(&config.tls_key)) {
+        (true, true) => (&config.tls_cert, &config.tls_key),
+        (false, false) => (&config.node_cert, &config.node_key),
+        (true, false) => return Err(Failure::usage("tls_cert needs tls_key, the file with its private key")),
+        (false, true) => return Err(Failure::usage("tls_key needs tls_cert, the file with the certificate")),
+    };
+    let named = config.listener.iter().find(|listener| listener.tls).map(|listener| &listener.listen);
+    let nothing = String::new();
+    let listeners = [
+        ("client_tls_listen", &config.client_tls_listen),
+        ("https_listen", &config.https_listen),
+        ("a listener with tls", named.unwrap_or(&nothing)),
+    ];
+    if !is_set(certificate) {
+        return match listeners.iter().find(|(_, address)| !address.is_empty()) {
+            Some((name, _)) => {
+                Err(Failure::usage(format!("{name} needs a certificate: set tls_cert and tls_key")))
+            }
+            None => Ok(None),
+        };
+    }
+    let authority = Some(config.tls_client_ca.clone()).filter(|path| is_set(path));
+    let files = Files { certificate: certificate.clone(), key: key.clone(), authority };
+    Ok(Some(Credentials::load(files).map_err(Failure::usage)?))
+}
+
+/// The way to the processes of a cluster: with TLS if there is a certificate. `flag` is what stands before the names of the
+/// settings where they were given.
+///
+/// # Errors
+/// If one of the files is missing or cannot be used.
+fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Failure> {
+    let is_set = files.map(|path| !path.as_os_str().is_empty());
+    let [authority, certificate, key] = files.map(Clone::clone);
+    match is_set {
+        [true, true, true] => {}
+        [false, false, false] => return Ok(Dialer::direct()),
+        _ => {
+            let names = ["node_ca", "node_cert", "node_key"].map(|name| match flag {
+                "" => name.to_owned(),
+                flag => format!("{flag}{}", name.replace('_', "-")),
+            });
+            let missing = names.iter().zip(is_set).find(|(_, is_set)| !is_set).map(|(name, _)| name.as_str());
+            let missing = missing.unwrap_or_default();
+            return Err(Failure::usage(format!(
+                "{missing} is missing: {} belong together",
+                names.join(", ")
+            )));
+        }
+    }
+    let files = Files { certificate, key, authority: Some(authority) };
+    let credentials = Credentials::load_for_peers(files).map_err(Failure::usage)?;
+    Ok(Dialer::encrypting(PeerTls::new(credentials, when == NodeTls::Require)))
+}
+
+/// How the commands for administrators reach the processes of a cluster.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct AdminAccess {
+    /// Certificate of the authority (CA) of the cluster, if its nodes speak TLS
+    #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CA", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
+    node_ca: PathBuf,
+    /// Certificate of this administrator; `meridian cert admin` makes one
+    #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CERT", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
+    node_cert: PathBuf,
+    /// Private key of that certificate
+    #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_KEY", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
+    node_key: PathBuf,
+    /// Whether connections to nodes must use TLS
+    #[arg(long, value_name = "WHEN", env = "MERIDIAN_NODE_TLS", hide_env = true, default_value = "require")]
+    node_tls: NodeTls,
+    /// Token of this administrator, from `meridian admin token create`. Better set MERIDIAN_ADMIN_TOKEN: others can see flags
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "MERIDIAN_ADMIN_TOKEN",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    admin_token: String,
+    /// File that holds that token
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "MERIDIAN_ADMIN_TOKEN_FILE",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    admin_token_file: String,
+    /// The secret of the cluster, if there is no token. Better set MERIDIAN_CLUSTER_SECRET
+    #[arg(
+        long,
+        value_name = "TEXT",
+        env = "MERIDIAN_CLUSTER_SECRET",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    cluster_secret: String,
+    /// File that holds that secret
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "MERIDIAN_CLUSTER_SECRET_FILE",
+        hide_env = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    cluster_secret_file: String,
+}
+
+impl AdminAccess {
+    /// The way to the processes of the cluster.
+    ///
+    /// # Errors
+    /// If a file is missing or cannot be used.
+    pub(crate) fn dialer(&self) -> Result<Dialer, Failure> {
+        let dialer = dialer([&self.node_ca, &self.node_cert, &self.node_key], self.node_tls, "--")?;
+        // A command may ask for its dialer several times.
+        static NOTED: Once = Once::new();
+        NOTED.call_once(|| note_expiries(dialer.tls().map(PeerTls::credentials)));
+        let no_token = || Failure::usage("--admin-token: that is no token of `meridian admin token create`");
+        let token = read_cluster_secret("--admin-token", &self.admin_token, &self.admin_token_file);
+        let token = if self.admin_token_file.is_empty() { token.map_err(|_| no_token()) } else { token }?;
+        if let Some(token) = cluster_secrets(&token).first() {
+            return Ok(dialer.bearing(Bearer::token(token).map_err(|_| no_token())?));
+        }
+        let secret =
+            read_cluster_secret("--cluster-secret", &self.cluster_secret, &self.cluster_secret_file)?;
+        Ok(dialer.bearing(
+            cluster_secrets(&secret).first().map(|secret| Bearer::secret(secret)).unwrap_or_default(),
+        ))
+    }
+}
+
+impl fmt::Display for AdminAccess {
+    /// As flags behind others.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let files = [("ca", &self.node_ca), ("cert", &self.node_cert), ("key", &self.node_key)];
+        for (name, path) in files.iter().filter(|(_, path)| !path.as_os_str().is_empty()) {
+            write!(f, " --node-{name} {}", path.display())?;
+        }
+        let files = [("admin-token", &self.admin_token_file), ("cluster-secret", &self.cluster_secret_file)];
+        for (name, path) in files.iter().filter(|(_, path)| !path.is_empty()) {
+            write!(f, " --{name}-file {path}")?;
+        }
+        if self.node_tls == NodeTls::Prefer { f.write_str(" --node-tls prefer") } else { Ok(()) }
+    }
+}
+
+/// Credentials, and what was said of them.
+struct WatchedCredentials {
+    credentials: Arc<Credentials>,
+    /// Who sees the certificate.
+    seen_by: &'static str,
+    /// Why the files could not be taken over when they were last looked at, and whether that was said.
+    failure: Option<(String, bool)>,
+}
+
+impl WatchedCredentials {
+    fn new(credentials: &Arc<Credentials>, seen_by: &'static str) -> WatchedCredentials {
+        WatchedCredentials { credentials: Arc::clone(credentials), seen_by, failure: None }
+    }
+
+    /// Takes over what has changed. Files that do not fit together may be on their way: unless `asked` to look, it complains
+    /// of them only the second time.
+    async fn look(&mut self, asked: bool) {
+        let (credentials, seen_by) = (Arc::clone(&self.credentials), self.seen_by);
+        match blocking::offload(move || credentials.reload()).await {
+            Ok(false) => self.failure = None,
+            Ok(true) => {
+                self.failure = None;
+                tracing::info!(file = %self.file(), seen_by, "the certificate has changed: new connections use it");
+            }
+            Err(error) => {
+                let why = error.to_string();
+                let is_said = self.failure.as_ref().is_some_and(|(known, said)| *said && *known == why);
+                let says = asked || self.failure.is_some() && !is_said;
+                if says {
+                    tracing::error!(
+                        why,
+                        seen_by,
+                        "a changed certificate is not used, the earlier one remains in force"
+                    );
+                }
+                self.failure = Some((why, is_said || says));
+            }
+        }
+    }
+
+    fn file(&self) -> impl fmt::Display {
+        self.credentials.certificate().display()
+    }
+}
+
+/// Warns of each certificate that expires soon, unless it was `reminded` of lately.
+fn remind(watched: &[WatchedCredentials], reminded: &mut BTreeMap<Expiry, Instant>) {
+    reminded.retain(|_, last| last.elapsed() < EXPIRY_WARNING_INTERVAL);
+    for expiry in tls::expiries(watched.iter().map(|one| &one.credentials)) {
+        if !expiry.is_near() || reminded.contains_key(&expiry) {
+            continue;
+        }
+        let (Expiry { file, subject, .. }, role) = (&expiry, expiry.role.as_str());
+        match expiry.days_left() {
+            ..0 => tracing::warn!(%file, role, subject, "the certificate has expired: others refuse it"),
+            days => tracing::warn!(%file, role, subject, days, "the certificate expires soon"),
+        }
+        reminded.insert(expiry, Instant::now());
+    }
+}
+
+async fn follow(mut watched: Vec<WatchedCredentials>, mut hangups: Signal) {
+    let (mut looks, mut reminded) = (interval(RELOAD_INTERVAL), BTreeMap::new());
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let asked = tokio::select! {
+            biased;
+            Some(()) = hangups.recv() => true,
+            _ = looks.tick() => false,
+        };
+        if asked {
+            tracing::info!("SIGHUP: reads the certificates again, and no other settings");
+        }
+        for one in &mut watched {
+            one.look(asked).await;
+        }
+        remind(&watched, &mut reminded);
+    }
+}

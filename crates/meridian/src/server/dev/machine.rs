@@ -1,0 +1,264 @@
+//! A machine of the cluster: a node and a proxy, which serves clients that know the cluster and, at the first machine of each
+//! region, all others. A drill can end it and have it start again, as if
+//! it were a process of its own.
+
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use meridian_audit::Audit;
+use meridian_node::{
+    ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER,
+    Secrets, StopOrder,
+};
+use meridian_proxy::Settings as ClientSettings;
+use meridian_raft::Timing;
+use meridian_router::local::Replicas;
+use meridian_rt::{
+    disk::{RealDisk, SlowDisk},
+    net::{Dialer, Partitions, TcpListener},
+};
+use meridian_topology::{Region, Zone};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::rest;
+use crate::{
+    failure::Failure,
+    server::{
+        run::ServerExit,
+        serve::{ListenAddresses, Proxy, ProxyOptions},
+        telemetry::Telemetry,
+    },
+};
+
+/// How long a command may wait for its shard.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a machine that starts again looks whether its port is free.
+const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What does not change from one start of a machine to the next.
+pub(super) struct MachineSetup {
+    /// Its node's directory.
+    pub(super) data: PathBuf,
+    /// `host:port` of its node.
+    pub(super) address: String,
+    pub(super) region: String,
+    pub(super) zone: String,
+    /// The other nodes; empty for the one that makes the cluster.
+    pub(super) join: Vec<String>,
+    pub(super) timing: Timing,
+    /// The way to the others, with its length.
+    pub(super) dialer: Dialer,
+    pub(super) audit: Audit,
+    pub(super) telemetry: Arc<Telemetry>,
+}
+
+/// How a machine serves clients.
+pub(super) struct MachineClients {
+    /// Once it does: the addresses that it has got, and has again after a restart.
+    pub(super) listen: ListenAddresses,
+    /// What passwords for HTTP are made of.
+    pub(super) secret: Arc<str>,
+    /// Its proxy is the one that metrics and health checks are about.
+    pub(super) is_observed: bool,
+    /// For HTTP, as [`rest::let_in`] answers them.
+    pub(super) tokens: [Option<String>; 2],
+}
+
+/// See the module.
+pub(super) struct Machine {
+    pub(super) place: MachineSetup,
+    pub(super) clients: Option<MachineClients>,
+    node: Option<Node>,
+    proxy: Option<Proxy>,
+    /// The way to the others, which drills may cut. Another one after every start.
+    dialer: Dialer,
+    /// What a drill wants.
+    ordered: watch::Sender<Option<StopOrder>>,
+}
+
+impl Machine {
+    /// One that does not run yet.
+    pub(super) fn new(place: MachineSetup) -> Machine {
+        let dialer = place.dialer.clone();
+        Machine { place, clients: None, node: None, proxy: None, dialer, ordered: watch::Sender::new(None) }
+    }
+
+    /// Starts the node.
+    pub(super) async fn start(&mut self, listener: TcpListener) -> Result<(), Failure> {
+        self.ordered.send_replace(None);
+        let cuts = Partitions::default();
+        self.dialer = self.place.dialer.clone().with_cuts(cuts.clone());
+        let disk = Arc::new(SlowDisk::new(Arc::new(RealDisk)));
+        let (ordered, severed) = (self.ordered.clone(), cuts.clone());
+        let stop = move |order: StopOrder| {
+            if !order.graceful {
+                severed.sever();
+            }
+            ordered.send_replace(Some(order));
+        };
+        let options = NodeOptions {
+            data: self.place.data.clone(),
+            disk: Arc::clone(&disk) as _,
+            address: self.place.address.clone(),
+            client_address: String::new(),
+            region: Region(self.place.region.as_str().into()),
+            zone: Zone(self.place.zone.as_str().into()),
+            join: self.place.join.clone(),
+            timing: self.place.timing,
+            dialer: self.dialer.clone(),
+            client_tls: None,
+            secrets: Secrets::default(),
+            limits: LogLimits::default(),
+            skipped: BTreeSet::new(),
+            surplus_delay: Duration::ZERO,
+            replace_after: Some(REPLACE_AFTER),
+            rebalance_after: Some(REBALANCE_AFTER),
+            audit: self.place.audit.clone(),
+            drills: Some(FaultHooks { cuts, disk, stop: Arc::new(stop), by_setting: false }),
+        };
+        let node = Node::start(options, listener).await.map_err(Failure::usage)?;
+        self.place.telemetry.watch_node(node.observer());
+        self.node = Some(node);
+        Ok(())
+    }
+
+    /// The node, which runs except while a drill has ended it.
+    pub(super) fn node(&self) -> &Node {
+        self.node.as_ref().expect("only `live` ends the node, and starts it again")
+    }
+
+    /// Starts the proxy, if there is to be one.
+    pub(super) async fn serve(&mut self) -> Result<(), Failure> {
+        let member = self.node().member().await;
+        let Some(clients) = &mut self.clients else { return Ok(()) };
+        let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
+        let proxy = Proxy::start(ProxyOptions {
+            listen: clients.listen.clone(),
+            tls: None,
+            // Whoever says --bind wants to be reached.
+            settings: ClientSettings { protected_mode: Some(false), ..ClientSettings::default() },
+            map: member.map(),
+            local: Some((member.id, shards)),
+            dialer: self.dialer.clone(),
+            command_timeout: COMMAND_TIMEOUT,
+            config_file: String::new(),
+            audit: self.place.audit.clone(),
+        });
+        let proxy = proxy.await?;
+        clients.listen.redis.clone_from(&proxy.addresses);
+        clients.listen.http = proxy.http_address.into_iter().collect();
+        let mut advertised = ClientListeners {
+            usual: proxy.addresses.first().map(ToString::to_string).unwrap_or_default(),
+            ..ClientListeners::default()
+        };
+        for (named, addresses) in clients.listen.named.iter_mut().zip(&proxy.named) {
+            named.addresses.clone_from(addresses);
+            advertised.named.insert(named.listener.name_in_map(), addresses[0].to_string());
+        }
+        member.announce_listeners(advertised);
+        clients.tokens = rest::let_in(&proxy.db, &clients.secret)?;
+        if clients.is_observed {
+            self.place.telemetry.watch_proxy(&proxy.db);
+        }
+        self.proxy = Some(proxy);
+        Ok(())
+    }
+
+    /// Runs until `stop`, or until its disk needs it to begin anew. Whatever a drill ends in between starts again.
+    pub(super) async fn live(&mut self, stop: &CancellationToken) -> Result<ServerExit, Failure> {
+        let mut ordered = self.ordered.subscribe();
+        loop {
+            let member = self.node().member().await;
+            let order = tokio::select! {
+                () = stop.cancelled() => return Ok(ServerExit::Stop),
+                () = member.to_restart() => return Ok(ServerExit::Restart),
+                order = next(&mut ordered) => order,
+            };
+            let begun = Instant::now();
+            self.end(member, order.graceful).await;
+            let pause = tokio::time::sleep(order.pause.saturating_sub(begun.elapsed()));
+            if stop.run_until_cancelled(pause).await.is_none() {
+                return Ok(ServerExit::Stop);
+            }
+            let Some(listener) = stop.run_until_cancelled(listen_again(&self.place.address)).await else {
+                return Ok(ServerExit::Stop);
+            };
+            self.start(listener).await?;
+            self.node().member().await.fresh_map().await;
+            self.serve().await?;
+        }
+    }
+
+    /// Ends what a process of its own would take along.
+    async fn end(&mut self, member: Arc<Member>, graceful: bool) {
+        if graceful {
+            self.proxy.iter().for_each(Proxy::begin_departure);
+            member.hand_over().await;
+        }
+        // Nothing of the node stays in memory.
+        drop(member);
+        match self.proxy.take() {
+            Some(proxy) if graceful => proxy.leave().await,
+            Some(proxy) => proxy.kill().await,
+            None => {}
+        }
+        self.halt().await;
+        // The end of a process closes its connections. Others would go on to send to the node that was.
+        if let Some(cuts) = self.dialer.cuts() {
+            cuts.sever();
+        }
+    }
+
+    /// Lets clients finish.
+    pub(super) async fn drain(&mut self) {
+        if let Some(proxy) = self.proxy.take() {
+            proxy.drain().await;
+        }
+    }
+
+    /// Stops the node without handing anything over.
+    pub(super) async fn halt(&mut self) {
+        if let Some(node) = self.node.take() {
+            node.halt().await;
+        }
+    }
+
+    /// Where clients are served that know the cluster.
+    pub(super) fn cluster_address(&self) -> Option<SocketAddr> {
+        self.clients.as_ref()?.listen.named.first()?.addresses.first().copied()
+    }
+
+    /// Where Redis clients are served, and HTTP clients.
+    pub(super) fn client_addresses(&self) -> Option<(&[SocketAddr], SocketAddr)> {
+        let listen = &self.clients.as_ref()?.listen;
+        Some((&listen.redis, *listen.http.first().or(listen.redis.first())?))
+    }
+}
+
+/// Waits for what a drill wants.
+async fn next(ordered: &mut watch::Receiver<Option<StopOrder>>) -> StopOrder {
+    let order = ordered.wait_for(Option::is_some).await.map(|order| *order);
+    order.ok().flatten().expect("the sender lives as long as the machine")
+}
+
+/// Listens where the machine has listened before, once nobody else does: for a moment that may be a connection of this process.
+async fn listen_again(address: &str) -> TcpListener {
+    let mut is_told = false;
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => return listener,
+            Err(error) if !is_told => {
+                tracing::info!(address, %error, "a node cannot start again yet");
+                is_told = true;
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(PORT_RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,302 @@
+//! `meridian start`: one process of a cluster.
+
+mod addresses;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use meridian_audit::Audit;
+use meridian_node::{FaultHooks, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
+use meridian_proxy::{AdvertisedTopology, Settings as ClientSettings};
+use meridian_raft::Timing;
+use meridian_router::local::Replicas;
+use meridian_rt::{
+    disk::{RealDisk, SlowDisk},
+    net::Partitions,
+};
+use meridian_topology::{ClusterMap, Database, Region, ShardId, Zone};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    config::{ClientTopology, Config, ProtectedMode, Role, cluster_secrets},
+    failure::Failure,
+    process,
+    security::{audit, tls::Tls},
+    server::{
+        logging,
+        run::{ServerExit, run_server, start_anew},
+        serve::{ListenAddresses, Proxy, ProxyOptions},
+        telemetry::{Telemetry, traces},
+        wan::{NodeRegions, Wan},
+    },
+    signals,
+};
+
+/// The settings and services that a node and a proxy both run with.
+struct StartContext<'a> {
+    config: &'a Config,
+    /// The path of the file with the settings; empty if there is none.
+    config_file: String,
+    tls: &'a Tls,
+    telemetry: &'a Telemetry,
+    /// Not opened yet.
+    audit: Audit,
+    /// Cancelled by a signal.
+    stop: CancellationToken,
+}
+
+/// Runs the process until a signal ends it.
+pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
+    logging::begin(config.log_format, &config.log, "info")?;
+    for (setting, role) in config.without_effect() {
+        let role = format!("{role:?}").to_lowercase();
+        tracing::warn!("the setting {setting} has no effect: this process does not have the role {role}");
+    }
+    let file = file.map(|path| path.display().to_string()).unwrap_or_default();
+    run_server(config.threads, async |stop| {
+        let hangups = signals::hangups().map_err(Failure::running)?;
+        let mut tls = Tls::load(config)?;
+        if config.drills {
+            tls.dialer = tls.dialer.with_cuts(Partitions::default());
+        }
+        let places = stretch(config, &mut tls)?;
+        tls.follow(hangups);
+        let telemetry = Telemetry::new(config.has_role(Role::Proxy), stop.clone());
+        telemetry.watch_certificates(tls.credentials());
+        if !config.metrics_listen.is_empty() {
+            let address = process::resolve("metrics_listen", &config.metrics_listen).await?[0];
+            telemetry.serve(process::listen(address).await?)?;
+        }
+        let traces = traces::export(config, &telemetry)?;
+        let audit = audit::of(config);
+        let context =
+            StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, audit, stop };
+        let end = match config.has_role(Role::Node) {
+            true => run_node(&context, places).await,
+            false => run_proxy(&context).await,
+        };
+        if let Some(traces) = traces {
+            traces.flush().await;
+        }
+        end
+    })
+}
+
+/// Makes other regions as far away as the settings say.
+fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<NodeRegions>, Failure> {
+    if config.wan.is_empty() || !config.has_role(Role::Node) {
+        return Ok(None);
+    }
+    if tls.dialer.tls().is_some() {
+        return Err(Failure::usage("wan cannot be used together with node_cert"));
+    }
+    let wan = Wan::parse(&config.wan, std::slice::from_ref(&config.region))?;
+    tracing::warn!("distances between regions are emulated, because of the setting wan");
+    let (dialer, places) = wan.stretch(tls.dialer.clone(), &config.region);
+    tls.dialer = dialer;
+    Ok(Some(places))
+}
+
+async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Result<ServerExit, Failure> {
+    let StartContext { config, tls, telemetry, audit, .. } = context;
+    let listener = process::listen(process::resolve("listen", &config.listen).await?[0]).await?;
+    let address = addresses::of_node(config, listener.local_addr().map_err(Failure::running)?).await?;
+    let clients = match config.has_role(Role::Proxy) {
+        true => Some(addresses::for_clients(config, &address).await?),
+        false => None,
+    };
+    let ordered = watch::Sender::new(None);
+    let drills = breakable(tls, &ordered);
+    let options = NodeOptions {
+        data: config.data.clone(),
+        disk: drills.as_ref().map_or_else(|| Arc::new(RealDisk) as _, |drills| Arc::clone(&drills.disk) as _),
+        address: address.clone(),
+        client_address: clients.as_ref().map(|clients| clients.advertised.usual.clone()).unwrap_or_default(),
+        region: Region(config.region.as_str().into()),
+        zone: Zone(config.zone.as_str().into()),
+        // The list may be the same on every node, and name this one.
+        join: config
+            .join
+            .iter()
+            .filter(|peer| **peer != address && **peer != config.listen)
+            .cloned()
+            .collect(),
+        timing: Timing::for_round_trip(config.round_trip.0),
+        dialer: tls.dialer.clone(),
+        client_tls: tls.clients.clone(),
+        secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
+        limits: LogLimits::default(),
+        skipped: config.skip_entries.iter().map(|entry| (ShardId(entry.shard), entry.index)).collect(),
+        surplus_delay: config.surplus_delay.0,
+        replace_after: Some(config.replace_after.0).filter(|after| !after.is_zero()),
+        rebalance_after: Some(config.rebalance_after.0).filter(|after| !after.is_zero()),
+        audit: audit.clone(),
+        drills,
+    };
+    if config.join.is_empty() {
+        tracing::info!(%address, "listening for other nodes");
+    } else {
+        tracing::info!(%address, join = ?config.join, "listening for other nodes");
+    }
+    let node = Node::start(options, listener).await.map_err(Failure::usage)?;
+    telemetry.watch_node(node.observer());
+    let result = match audit::open(audit, config, None).await {
+        Ok(()) => serve(context, &node, places, clients, ordered.subscribe()).await,
+        Err(failure) => Err(failure),
+    };
+    node.shutdown().await;
+    audit.flush().await;
+    result
+}
+
+/// How drills can break this process, if they may.
+fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<FaultHooks> {
+    let ordered = ordered.clone();
+    let stop = move |order: StopOrder| {
+        if order.graceful {
+            ordered.send_replace(Some(order));
+            return;
+        }
+        // It comes back only if that has failed.
+        let failure = start_anew(order.pause);
+        tracing::error!(%failure, "a drill cannot end this process");
+    };
+    Some(FaultHooks {
+        cuts: tls.dialer.cuts()?.clone(),
+        disk: Arc::new(SlowDisk::new(Arc::new(RealDisk))),
+        stop: Arc::new(stop),
+        by_setting: true,
+    })
+}
+
+/// Serves clients once the node belongs to a cluster, until the process is asked to stop.
+async fn serve(
+    context: &StartContext<'_>,
+    node: &Node,
+    places: Option<NodeRegions>,
+    clients: Option<addresses::ClientAddresses>,
+    mut ordered: watch::Receiver<Option<StopOrder>>,
+) -> Result<ServerExit, Failure> {
+    let StartContext { config, telemetry, stop, .. } = context;
+    let member = tokio::select! {
+        member = node.member() => member,
+        () = stop.cancelled() => return Ok(ServerExit::Stop),
+    };
+    telemetry.node.get_or_init(|| member.id);
+    if let Some(places) = places {
+        places.follow(member.map());
+    }
+    let proxy = match clients {
+        Some(clients) => {
+            // Somebody who may not log in any more must not do so with an old map.
+            tokio::select! {
+                () = member.fresh_map() => {}
+                () = stop.cancelled() => return Ok(ServerExit::Stop),
+            }
+            check_password(config, &member.map().borrow());
+            let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
+            let local = Some((member.id, shards));
+            let options = proxy_options(context, clients.listen, member.map(), local);
+            let proxy = Proxy::start(options).await?;
+            telemetry.watch_proxy(&proxy.db);
+            member.announce_listeners(clients.advertised);
+            Some(proxy)
+        }
+        None => None,
+    };
+    let result = tokio::select! {
+        () = stop.cancelled() => Ok(ServerExit::Stop),
+        () = member.to_restart() => Ok(ServerExit::Restart),
+        Ok(order) = ordered.wait_for(Option::is_some) => {
+            Ok(ServerExit::Pause(order.map(|order| order.pause).unwrap_or_default()))
+        }
+        task = member.failed() => {
+            Err(Failure::running(format!("the internal task {task} has failed. This is a bug, the log says more")))
+        }
+        stranger = member.incompatibility() => {
+            let data = config.data.display();
+            Err(Failure::usage(format!("{data} belongs to the cluster {}, but {stranger}", member.cluster)))
+        }
+    };
+    proxy.iter().for_each(Proxy::begin_departure);
+    // Leaders first: clients that are still here follow them to where they go.
+    member.hand_over().await;
+    if let Some(proxy) = proxy {
+        proxy.leave().await;
+    }
+    result
+}
+
+async fn run_proxy(context: &StartContext<'_>) -> Result<ServerExit, Failure> {
+    let StartContext { config, tls, telemetry, audit, stop, .. } = context;
+    let listen = addresses::listen(config).await?;
+    let dialer = tls.dialer.clone();
+    let follower = MapWatcher::start(Arc::new(RealDisk), &config.data, config.join.clone(), dialer);
+    let follower = follower.await.map_err(Failure::usage)?;
+    audit::open(audit, config, Some(listen.first().port())).await?;
+    tracing::info!(join = ?config.join, "waiting for the cluster map from a node");
+    tokio::select! {
+        () = follower.ready() => {}
+        () = stop.cancelled() => return Ok(ServerExit::Stop),
+    }
+    check_password(config, &follower.map().borrow());
+    follower.serves_at(listen.first());
+    let options = proxy_options(context, listen, follower.map(), None);
+    let proxy = Proxy::start(options).await?;
+    telemetry.watch_proxy(&proxy.db);
+    stop.cancelled().await;
+    proxy.drain().await;
+    follower.leave().await;
+    audit.flush().await;
+    Ok(ServerExit::Stop)
+}
+
+fn proxy_options(
+    context: &StartContext<'_>,
+    listen: ListenAddresses,
+    map: watch::Receiver<Arc<ClusterMap>>,
+    local: Option<(meridian_topology::NodeId, Arc<dyn Replicas>)>,
+) -> ProxyOptions {
+    let StartContext { config, config_file, tls, audit, .. } = context;
+    let seconds = |duration: Duration| duration.as_millis().div_ceil(1000).try_into().unwrap_or(u64::MAX);
+    ProxyOptions {
+        listen,
+        tls: tls.clients.clone(),
+        settings: ClientSettings {
+            max_clients: config.max_clients,
+            timeout_seconds: seconds(config.idle_timeout.0),
+            idempotency_seconds: seconds(config.idempotency_window.0),
+            max_bulk: config.max_value.0,
+            password: config.password.clone(),
+            protected_mode: match config.protected_mode {
+                ProtectedMode::Yes => Some(true),
+                ProtectedMode::No => Some(false),
+                ProtectedMode::Auto => None,
+            },
+            shutdown_timeout_seconds: seconds(config.drain_timeout.0),
+            advertised_topology: match config.client_topology {
+                ClientTopology::Single => AdvertisedTopology::Single,
+                ClientTopology::Leaders => AdvertisedTopology::Leaders,
+                ClientTopology::None => AdvertisedTopology::None,
+            },
+            directory: config.data.clone(),
+            ..ClientSettings::default()
+        },
+        map,
+        local,
+        dialer: tls.dialer.clone(),
+        command_timeout: config.command_timeout.0,
+        config_file: config_file.clone(),
+        audit: audit.clone(),
+    }
+}
+
+/// Says so if the password of the settings is not the one that counts.
+fn check_password(config: &Config, map: &ClusterMap) {
+    let is_kept = |database: &Database| database.users.contains_key(b"default".as_slice());
+    if !config.password.is_empty() && map.databases.values().any(|database| is_kept(database)) {
+        tracing::warn!(
+            "the setting password has no effect: the user `default` was changed, and the cluster keeps its password"
+        );
+    }
+}

@@ -1,0 +1,153 @@
+//! The telemetry of a process: Prometheus metrics, and the liveness and readiness probes.
+//!
+//! This module keeps no counters of its own. Each scrape reads the values from the components.
+
+mod collect;
+mod metrics;
+#[cfg(test)]
+mod page;
+pub(crate) mod span_layer;
+pub(crate) mod traces;
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, OnceLock, Weak},
+};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use meridian_http::MonitoredProcess;
+use meridian_node::Observer;
+use meridian_proxy::DatabaseState;
+use meridian_rt::{
+    clock::wall_ms,
+    net::{
+        TcpListener,
+        tls::{self, Credentials},
+    },
+};
+use meridian_topology::NodeId;
+use parking_lot::RwLock;
+use tokio_util::sync::CancellationToken;
+
+use crate::failure::Failure;
+use metrics::Samples;
+
+/// See the module. Its parts are added as the process starts them.
+pub(crate) struct Telemetry {
+    /// In seconds since 1970.
+    started: f64,
+    /// Cancelled when the process is asked to stop.
+    stop: CancellationToken,
+    /// Whether the process is to serve clients.
+    is_proxy: bool,
+    nodes: RwLock<Vec<Observer>>,
+    proxy: RwLock<Weak<DatabaseState>>,
+    credentials: RwLock<Vec<Arc<Credentials>>>,
+    /// The node of the process, for traces. Set once it belongs to a cluster.
+    pub(crate) node: OnceLock<NodeId>,
+}
+
+impl Telemetry {
+    /// Of a process that has nothing yet.
+    pub(crate) fn new(is_proxy: bool, stop: CancellationToken) -> Arc<Telemetry> {
+        let started = wall_ms() as f64 / 1e3;
+        Arc::new(Telemetry {
+            started,
+            stop,
+            is_proxy,
+            nodes: RwLock::default(),
+            proxy: RwLock::default(),
+            credentials: RwLock::default(),
+            node: OnceLock::new(),
+        })
+    }
+
+    /// Answers at this listener for as long as the process runs. Returns its address.
+    pub(crate) fn serve(self: &Arc<Telemetry>, listener: TcpListener) -> Result<SocketAddr, Failure> {
+        let address = listener.local_addr().map_err(Failure::running)?;
+        tracing::info!(%address, "listening for metrics and health checks");
+        let operated: Arc<dyn MonitoredProcess> = Arc::<Telemetry>::clone(self);
+        tokio::spawn(meridian_http::serve_operators(listener, operated));
+        Ok(address)
+    }
+
+    /// Adds a node of the process. Those that have ended are forgotten.
+    pub(crate) fn watch_node(&self, node: Observer) {
+        let mut nodes = self.nodes.write();
+        nodes.retain(|node| !node.has_ended());
+        nodes.push(node);
+    }
+
+    /// Takes the proxy of the process, in the place of an earlier one.
+    pub(crate) fn watch_proxy(&self, db: &Arc<DatabaseState>) {
+        *self.proxy.write() = Arc::downgrade(db);
+    }
+
+    /// Takes the certificates of the process.
+    pub(crate) fn watch_certificates(&self, credentials: Vec<Arc<Credentials>>) {
+        *self.credentials.write() = credentials;
+    }
+
+    fn proxy(&self) -> Option<Arc<DatabaseState>> {
+        self.proxy.read().upgrade()
+    }
+
+    fn nodes(&self) -> Vec<Observer> {
+        self.nodes.read().clone()
+    }
+}
+
+impl MonitoredProcess for Telemetry {
+    fn metrics(&self) -> (&'static str, String) {
+        let mut samples = Samples::default();
+        collect::process(&mut samples, self.started);
+        collect::certificates(&mut samples, &tls::expiries(self.credentials.read().iter()));
+        let of_nodes = self.nodes().into_iter().filter_map(|node| Some(collect::map(&*node.member()?)));
+        if let Some(map) =
+            of_nodes.chain(self.proxy().map(|db| db.process().map())).max_by_key(|map| map.epoch)
+        {
+            collect::cluster(&mut samples, &map);
+        }
+        if let Some(db) = self.proxy() {
+            collect::clients(&mut samples, &db);
+        }
+        self.nodes().iter().for_each(|node| collect::node(&mut samples, node));
+        samples.text()
+    }
+
+    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
+        async move {
+            if self.stop.is_cancelled() {
+                return Err("the process is stopping".to_owned());
+            }
+            match self.proxy() {
+                Some(db) => db.process().ready().await,
+                None if self.is_proxy || self.nodes().is_empty() => {
+                    Err("the process belongs to no cluster yet".to_owned())
+                }
+                None => self.nodes().iter().try_for_each(serves_others),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// Whether a node does its part for the proxies of other processes: its replicas are open and know a leader.
+fn serves_others(node: &Observer) -> Result<(), String> {
+    let (Some(member), Some(status)) = (node.member(), node.status()) else {
+        return Err("the process belongs to no cluster yet".to_owned());
+    };
+    let map = member.map();
+    let map = map.borrow();
+    for shard in map.shards.iter().filter(|(_, info)| info.replicas.contains_key(&member.id)).map(|one| one.0)
+    {
+        let reason = match status.replicas.iter().find(|replica| replica.shard == shard.0) {
+            None => "is not open yet",
+            Some(replica) if !replica.failure.is_empty() => "has stopped",
+            Some(replica) if replica.leader == 0 || replica.serves == Some(false) => "has no leader",
+            Some(_) => continue,
+        };
+        return Err(format!("the replica of shard {shard} {reason}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,250 @@
+//! Reads the values of all metrics where they are counted: those of clients as `INFO` shows them, those of nodes and replicas as
+//! `meridian status` does.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use meridian_node::{Latency, Member, Observer};
+use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
+use meridian_proxy::{DatabaseMetrics, DatabaseState, LATENCY_LIMITS, ProcessMetrics, REPLICA_TIMEOUT};
+use meridian_router::{
+    ShardStatistics,
+    local::{Replica, Replicas},
+};
+use meridian_rt::net::tls::Expiry;
+use meridian_topology::{ClusterMap, DatabaseId, ShardId, slot_count};
+
+use super::metrics::{Metric, Samples, Value};
+
+/// The process itself, which has started then, in seconds since 1970.
+pub(super) fn process(samples: &mut Samples, started: f64) {
+    let process = ProcessMetrics::read();
+    samples.add(Metric::Build, &[&env!("CARGO_PKG_VERSION")], 1);
+    samples.add(Metric::Started, &[], started);
+    samples.add(Metric::Cpu, &[], process.cpu_seconds);
+    samples.add(Metric::Resident, &[], process.resident_bytes);
+}
+
+/// The certificates that the connections of the process depend on.
+pub(super) fn certificates(samples: &mut Samples, expiries: &[Expiry]) {
+    for Expiry { role, file, subject, at } in expiries {
+        samples.add(Metric::Certificate, &[&role.as_str(), file, subject], *at as f64);
+    }
+}
+
+/// Metrics from the cluster map, which every process knows.
+pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
+    let others = map.shards.keys().filter(|shard| **shard != ShardId::META);
+    for shard in others.chain([&ShardId::META]) {
+        samples.add(Metric::Shard, &[&shard_label(shard.0)], 1);
+    }
+    for database in map.databases.values().filter(|one| !one.dropped && one.limits.memory_bytes > 0) {
+        let limits = &database.limits;
+        let eviction = if limits.eviction.is_empty() { "noeviction" } else { &limits.eviction };
+        samples.add(Metric::MemoryLimit, &[&database.name, &eviction], limits.memory_bytes);
+    }
+}
+
+/// What clients have done here.
+pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
+    samples.add(Metric::ClientsLimit, &[], db.process().settings().max_clients);
+    let databases = db.process().metrics();
+    for database in &databases {
+        let name = &database.name;
+        samples.add(Metric::Clients, &[name], database.clients);
+        samples.add(Metric::BlockedClients, &[name], database.blocked_clients);
+        samples.add(Metric::Connections, &[name], database.connections);
+        samples.add(Metric::RejectedConnections, &[name], database.rejected_connections);
+        samples.add(Metric::Input, &[name], database.input_bytes);
+        samples.add(Metric::Output, &[name], database.output_bytes);
+        for command in &database.commands {
+            let labels: [&dyn std::fmt::Display; 2] = [name, &command.name];
+            samples.add(Metric::Commands, &labels, command.calls);
+            samples.add(Metric::FailedCommands, &labels, command.failed);
+            samples.add(Metric::RejectedCommands, &labels, command.rejected);
+        }
+        for reads in &database.follower_reads {
+            for (answered_by, count) in [("near", reads.near), ("leader", reads.forwarded)] {
+                if count > 0 {
+                    samples.add(Metric::NearReads, &[name, &reads.level, &answered_by], count);
+                }
+            }
+        }
+        for (code, count) in &database.errors {
+            samples.add(Metric::Errors, &[name, code], *count);
+        }
+    }
+    for (database, code) in db.process().unseen_errors(&databases) {
+        samples.add(Metric::Errors, &[&database, &code], 0);
+    }
+    latency(samples, &databases);
+    follower_read_staleness(samples, &databases);
+}
+
+fn follower_read_staleness(samples: &mut Samples, databases: &[DatabaseMetrics]) {
+    let mut all = (0, vec![0; LATENCY_LIMITS.len() + 1]);
+    for (micros, counts) in databases.iter().map(|database| &database.follower_read_staleness) {
+        all.0 += micros;
+        all.1.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+    }
+    if all.1.iter().any(|count| *count > 0) {
+        samples.add(Metric::NearAge, &[], histogram(all.0, all.1));
+    }
+}
+
+/// Of times in microseconds: their sum, and how many there were between each of [`LATENCY_LIMITS`].
+fn histogram(micros: u64, counts: Vec<u64>) -> Value {
+    let limits = LATENCY_LIMITS.iter().map(|limit| seconds(*limit)).chain([f64::INFINITY]);
+    Value::Histogram { sum: seconds(micros), buckets: limits.zip(counts).collect() }
+}
+
+/// By command alone: with the databases there would be very many series.
+fn latency(samples: &mut Samples, databases: &[DatabaseMetrics]) {
+    let mut commands: BTreeMap<&str, (u64, Vec<u64>)> = BTreeMap::new();
+    let all = databases.iter().flat_map(|database| &database.commands);
+    for command in all.filter(|command| !command.latency.is_empty()) {
+        let (micros, counts) = commands.entry(&command.name).or_default();
+        *micros += command.micros;
+        counts.resize(command.latency.len(), 0);
+        counts.iter_mut().zip(&command.latency).for_each(|(sum, count)| *sum += count);
+    }
+    for (command, (micros, counts)) in commands {
+        samples.add(Metric::Latency, &[&command], histogram(micros, counts));
+    }
+}
+
+fn seconds(micros: u64) -> f64 {
+    micros as f64 / 1e6
+}
+
+/// A node and its replicas. Nothing while it belongs to no cluster.
+pub(super) fn node(samples: &mut Samples, observer: &Observer) {
+    let (Some(member), Some(status)) = (observer.member(), observer.status()) else { return };
+    let node = status.node;
+    samples.add(Metric::Data, &[&node], member.shards.data_bytes());
+    let limit = member.shards.all().first().map(|shard| shard.stats().maxmemory);
+    if let Some(limit) = limit.filter(|limit| *limit > 0) {
+        samples.add(Metric::DataLimit, &[&node], limit);
+    }
+    if let Some(offset) = status.clock_offset_ms {
+        samples.add(Metric::ClockOffset, &[&node], offset as f64 / 1e3);
+    }
+    for (part, all, took) in member.write_parts() {
+        let limits = (0..Latency::BUCKETS - 1).map(|power| seconds(1 << power)).chain([f64::INFINITY]);
+        let buckets = limits.zip(all.0).collect();
+        let value = Value::Histogram { sum: took.as_secs_f64(), buckets };
+        samples.add(Metric::WriteParts, &[&node, &part], value);
+    }
+    samples.add(Metric::DiskFull, &[&node], status.disk_full);
+    status.review.iter().flat_map(|review| &review.blockers).for_each(|one| blocker(samples, one));
+    samples.add(Metric::Draining, &[&node], status.draining);
+    if let Some(expires) = status.certificate_expires_s {
+        samples.add(Metric::CertificateExpiry, &[&node], expires as f64);
+    }
+    status.replicas.iter().for_each(|one| replica(samples, &status, one));
+    let is_open = |shard: &ShardId| status.replicas.iter().any(|one| one.shard == shard.0);
+    for shard in member.unopened().iter().filter(|shard| !is_open(shard)) {
+        samples.add(Metric::Stopped, &[&node, &shard_label(shard.0)], true);
+    }
+    for shard in member.shards.all() {
+        let labels: [&dyn std::fmt::Display; 2] = [&node, &shard.id()];
+        samples.add(Metric::SnapshotBytes, &labels, shard.snapshot_bytes());
+        if let Some(age) = shard.age_of_reads() {
+            samples.add(Metric::Age, &labels, age.as_secs_f64());
+        }
+    }
+    let map = map(&member);
+    let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
+    member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
+    for (database, in_flight) in map.databases.values().filter_map(|one| Some((one, one.moving.as_ref()?))) {
+        // One node tells it.
+        if member.shards.get(in_flight.to).is_some_and(|shard| shard.leads().is_ok()) {
+            let slots = slot_count(&in_flight.runs) as u64;
+            samples.add(Metric::Moving, &[&database.name, &in_flight.to], slots);
+        }
+    }
+    for held in member.shards.held(&map) {
+        let name = name(&map, held.database);
+        let labels: [&dyn std::fmt::Display; 2] = [&name, &held.shard];
+        samples.add(Metric::Memory, &labels, held.memory_bytes);
+        samples.add(Metric::Storage, &labels, held.storage_bytes);
+    }
+}
+
+fn blocker(samples: &mut Samples, blocker: &Blocker) {
+    let (shard, database) = match &blocker.subject {
+        Some(Subject::Shard(shard)) => (shard_label(*shard), ""),
+        Some(Subject::Database(name)) => (String::new(), name.as_str()),
+        None => return,
+    };
+    samples.add(Metric::Blocked, &[&shard, &database, &blocker.why], true);
+}
+
+fn shard_label(shard: u32) -> String {
+    if ShardId(shard) == ShardId::META { "meta".to_owned() } else { shard.to_string() }
+}
+
+fn name(map: &ClusterMap, database: u32) -> String {
+    map.databases.get(&DatabaseId(database)).map_or_else(|| database.to_string(), |known| known.name.clone())
+}
+
+pub(super) fn map(member: &Member) -> Arc<ClusterMap> {
+    Arc::clone(&member.map().borrow())
+}
+
+fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStatus) {
+    let shard = shard_label(replica.shard);
+    let labels: [&dyn std::fmt::Display; 2] = [&status.node, &shard];
+    samples.add(Metric::Leads, &labels, replica.serves == Some(true));
+    samples.add(Metric::KnowsLeader, &labels, replica.leader != 0);
+    samples.add(Metric::Stopped, &labels, !replica.failure.is_empty());
+    samples.add(Metric::Term, &labels, replica.term);
+    samples.add(Metric::LastIndex, &labels, replica.last_index);
+    samples.add(Metric::AppliedIndex, &labels, replica.applied_index);
+    if let Some(checked) = replica.consistency.as_ref().filter(|_| replica.serves == Some(true)) {
+        samples.add(Metric::Diverged, &[&shard], checked.diverged.len() as u64);
+        samples.add(Metric::Mismatches, &[&shard], checked.mismatches);
+        samples.add(Metric::ComparedIndex, &[&shard], checked.compared_index);
+        if replica.voters.len() + replica.learners.len() > 1 {
+            samples.add(
+                Metric::CheckAge,
+                &[&shard],
+                checked.passed_age_ms.map_or(f64::INFINITY, |age| age as f64 / 1e3),
+            );
+        }
+    }
+    for follower in replica.progress.iter().filter(|follower| follower.node != status.node) {
+        let lag = replica.last_index.saturating_sub(follower.matched_index);
+        samples.add(Metric::Lag, &[&follower.node, &shard], lag);
+    }
+}
+
+/// A shard that the node leads.
+fn shard(samples: &mut Samples, map: &ClusterMap, led: &ShardStatistics) {
+    let shard = led.shard;
+    let is_up =
+        |silent_ms: Option<u64>| silent_ms.is_some_and(|ms| Duration::from_millis(ms) < REPLICA_TIMEOUT);
+    let up = led.followers.iter().filter(|follower| is_up(follower.silent_ms)).count();
+    samples.add(Metric::Replicas, &[&shard], led.followers.len() as u64 + 1);
+    samples.add(Metric::ReplicasUp, &[&shard], up as u64 + 1);
+    samples.add(Metric::LogBytes, &[&shard], led.log_bytes);
+    let first = (DatabaseId::DEFAULT.0, [led.hits, led.misses, led.expired_keys, led.evicted_keys]);
+    let others = led.databases.iter().map(|one| {
+        let counted = [one.hits, one.misses, one.expired_keys, one.evicted_keys];
+        (one.database, counted)
+    });
+    for (database, [hits, misses, expired, evicted]) in [first].into_iter().chain(others) {
+        let name = name(map, database);
+        let keyspaces = || led.keyspaces.iter().filter(move |keyspace| keyspace.database == database);
+        let labels: [&dyn std::fmt::Display; 2] = [&name, &shard];
+        samples.add(Metric::Keys, &labels, keyspaces().map(|keyspace| keyspace.keys).sum::<u64>());
+        samples.add(
+            Metric::ExpiringKeys,
+            &labels,
+            keyspaces().map(|keyspace| keyspace.expiring).sum::<u64>(),
+        );
+        samples.add(Metric::Hits, &labels, hits);
+        samples.add(Metric::Misses, &labels, misses);
+        samples.add(Metric::ExpiredKeys, &labels, expired);
+        samples.add(Metric::EvictedKeys, &labels, evicted);
+    }
+}
