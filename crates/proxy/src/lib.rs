@@ -37,7 +37,6 @@ pub use follower_read::counters::FollowerReadStats;
 pub use follower_read::session_token::{SessionToken, TOKEN_BYTES};
 pub use listener::{AdvertisedTopology, Listener, ListenerKind};
 pub use meridian_router::ManageError;
-pub use saving::Snapshot;
 pub use server::{BindError, Server, ServerOptions, accept_any, listen, prepare};
 pub use state::buffer_pool::BufferLease;
 pub use state::database::DatabaseState;

@@ -1,11 +1,8 @@
-//! Produces RDB snapshots: SAVE and BGSAVE write them to a file, and SYNC streams them to a client.
+//! Writes the RDB file of SAVE and BGSAVE, and keeps the status that INFO reports.
 
 use std::{io, path::Path, sync::Arc};
 
-use bytes::Bytes;
-use meridian_command::REDIS_VERSION;
-use meridian_command::rdb::RdbWriter;
-use meridian_router::{DatabaseExport, DatabaseExportError, DatabasePart, Router};
+use meridian_router::{RdbStream, Router};
 use meridian_rt::{
     blocking::offload,
     clock::{Instant, wall_micros},
@@ -90,63 +87,6 @@ impl Drop for SaveInProgress {
     }
 }
 
-/// A snapshot of a database in Redis's RDB format, produced chunk by chunk.
-pub struct Snapshot {
-    copy: DatabaseExport,
-    /// `None` once the last chunk was returned.
-    writer: Option<RdbWriter>,
-    begun: bool,
-    without_keys: bool,
-    /// The number of keys returned so far.
-    pub keys: u64,
-}
-
-impl Snapshot {
-    /// Starts a copy of the database's current state on all its shards.
-    ///
-    /// # Errors
-    /// Fails if a shard has no leader for several seconds.
-    pub async fn begin(router: &Router, database: DatabaseId) -> Result<Snapshot, DatabaseExportError> {
-        Snapshot::of_shards(router, database, None).await
-    }
-
-    /// Like `begin`, but restricted to the shards in `only`, if given.
-    pub(crate) async fn of_shards(
-        router: &Router,
-        database: DatabaseId,
-        only: Option<&DatabasePart>,
-    ) -> Result<Snapshot, DatabaseExportError> {
-        let copy = router.export_database(database, only).await?;
-        let writer = Some(RdbWriter::new(copy.rdb_version));
-        Ok(Snapshot { copy, writer, begun: false, without_keys: false, keys: 0 })
-    }
-
-    /// Omits the keys, so that the snapshot contains only function libraries.
-    pub(crate) fn omit_keys(&mut self) {
-        self.without_keys = true;
-    }
-
-    /// Returns the next chunk of the file, at most about a megabyte, or `None` at the end.
-    ///
-    /// # Errors
-    /// Fails if a shard loses its leader. The chunks returned so far are then useless.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, DatabaseExportError> {
-        let Some(writer) = &mut self.writer else { return Ok(None) };
-        if !self.begun {
-            self.begun = true;
-            return Ok(Some(writer.begin(now_s(), REDIS_VERSION, &self.copy.libraries).into()));
-        }
-        if !self.without_keys
-            && let Some((items, keys)) = self.copy.next().await?
-        {
-            writer.add(&items);
-            self.keys += keys;
-            return Ok(Some(items));
-        }
-        Ok(self.writer.take().map(|writer| writer.end().into()))
-    }
-}
-
 /// Writes the default database to a file and returns the number of keys. The file is replaced atomically: readers see
 /// the old one or the complete new one.
 async fn write_file(router: &Router, path: &Path) -> Result<u64, String> {
@@ -162,7 +102,7 @@ async fn write_file(router: &Router, path: &Path) -> Result<u64, String> {
 async fn write_partial(router: &Router, partial: &Path, path: &Path) -> Result<u64, String> {
     let on_disk = |error: io::Error| format!("{}: {error}", path.display());
     let mut snapshot =
-        Snapshot::begin(router, DatabaseId::DEFAULT).await.map_err(|error| error.to_string())?;
+        RdbStream::begin(router, DatabaseId::DEFAULT).await.map_err(|error| error.to_string())?;
     let (partial, target) = (partial.to_owned(), path.to_owned());
     let created = partial.clone();
     let create = move || RealDisk.open(&created, true).and_then(|file| file.set_len(0).map(|()| file));

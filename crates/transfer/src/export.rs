@@ -1,7 +1,6 @@
 //! Writes one database, as of one moment, into a file for another server or program.
 
 mod fetch;
-pub(crate) mod stream;
 
 use std::{
     fs::File,

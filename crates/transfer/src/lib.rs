@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 pub use bare_engine::{BareCall, BareEngine, BareError};
 pub use error::TransferError;
-pub use export::{ExportFormat, ExportOutput, ExportReport, RdbConsumer, stream::RdbStream};
+pub use export::{ExportFormat, ExportOutput, ExportReport, RdbConsumer};
 pub use file::{
     DumpedKey,
     aof::parse_aof_manifest,

@@ -1,6 +1,6 @@
 //! `meridian backup create`.
 
-use meridian_proxy::Snapshot;
+use meridian_router::RdbStream;
 use meridian_topology::{AdminRole, ListedDatabase};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -128,7 +128,7 @@ impl Copying<'_> {
         let (router, pace, mut progress) = (&self.cluster.router, &mut self.pace, Progress::new());
         let again = |error: meridian_router::DatabaseExportError| Trouble::Again(error.to_string());
         let copied = self.stop.run_until_cancelled(async {
-            let mut snapshot = Snapshot::begin(router, listed.id).await.map_err(again)?;
+            let mut snapshot = RdbStream::begin(router, listed.id).await.map_err(again)?;
             let taken = now();
             while let Some(piece) = snapshot.next().await.map_err(again)? {
                 pace.wait(piece.len()).await;

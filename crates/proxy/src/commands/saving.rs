@@ -3,15 +3,11 @@
 use std::sync::Arc;
 
 use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter};
-use meridian_router::DatabasePart;
+use meridian_router::{DatabasePart, RdbStream};
 use meridian_rt::random;
 
 use super::{HandlerContext, HandlerOutcome, ImmediateHandler, administration};
-use crate::{
-    DatabaseState,
-    connection::Output,
-    saving::{FILE, Snapshot},
-};
+use crate::{DatabaseState, connection::Output, saving::FILE};
 
 /// Backpressure threshold: bytes of a snapshot that may be buffered for the client.
 const WAITING_BYTES: usize = 4 << 20;
@@ -131,7 +127,7 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
     // The snapshot data must not overtake the reply.
     output.hold();
     Ok(HandlerOutcome::Push(Box::pin(async move {
-        match Snapshot::of_shards(&db.process.router, db.id, wish.part.as_deref()).await {
+        match RdbStream::of_shards(&db.process.router, db.id, wish.part.as_deref()).await {
             Err(error) => format!("-ERR {error}\r\n").into_bytes(),
             Ok(snapshot) => {
                 let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);
@@ -150,7 +146,7 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
 }
 
 async fn send(
-    mut snapshot: Snapshot,
+    mut snapshot: RdbStream,
     wish: SyncOptions,
     mark: &str,
     output: &Output,

@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
-use meridian_router::Router;
+use meridian_router::{RdbStream, Router};
 use meridian_topology::ListedDatabase;
 
 use crate::{
-    RdbStream, TransferError, TransferEvent, TransferReporter, VerifiedSnapshot,
+    TransferError, TransferEvent, TransferReporter, VerifiedSnapshot,
     file::snapshot::{InputFile, no_room, temporary},
 };
 

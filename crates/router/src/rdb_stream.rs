@@ -1,0 +1,68 @@
+//! An export of a database as the bytes of an RDB file, for SAVE, SYNC, backups and `meridian export`.
+
+use bytes::Bytes;
+use meridian_command::{REDIS_VERSION, rdb::RdbWriter};
+use meridian_rt::clock::wall_ms;
+use meridian_topology::DatabaseId;
+
+use crate::{DatabaseExport, DatabaseExportError, DatabasePart, Router};
+
+/// A snapshot of a database in Redis's RDB format, produced chunk by chunk.
+pub struct RdbStream {
+    copy: DatabaseExport,
+    /// `None` once the last chunk was returned.
+    writer: Option<RdbWriter>,
+    begun: bool,
+    without_keys: bool,
+    /// The number of keys returned so far.
+    pub keys: u64,
+}
+
+impl RdbStream {
+    /// Starts a copy of the database's current state on all its shards.
+    ///
+    /// # Errors
+    /// Fails if a shard has no leader for several seconds.
+    pub async fn begin(router: &Router, database: DatabaseId) -> Result<RdbStream, DatabaseExportError> {
+        RdbStream::of_shards(router, database, None).await
+    }
+
+    /// Like `begin`, but restricted to the shards in `only`, if given.
+    ///
+    /// # Errors
+    /// As [`Router::export_database`].
+    pub async fn of_shards(
+        router: &Router,
+        database: DatabaseId,
+        only: Option<&DatabasePart>,
+    ) -> Result<RdbStream, DatabaseExportError> {
+        let copy = router.export_database(database, only).await?;
+        let writer = Some(RdbWriter::new(copy.rdb_version));
+        Ok(RdbStream { copy, writer, begun: false, without_keys: false, keys: 0 })
+    }
+
+    /// Omits the keys, so that the snapshot contains only function libraries.
+    pub fn omit_keys(&mut self) {
+        self.without_keys = true;
+    }
+
+    /// Returns the next chunk of the file, at most about a megabyte, or `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if a shard loses its leader. The chunks returned so far are then useless.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, DatabaseExportError> {
+        let Some(writer) = &mut self.writer else { return Ok(None) };
+        if !self.begun {
+            self.begun = true;
+            return Ok(Some(writer.begin(wall_ms() / 1000, REDIS_VERSION, &self.copy.libraries).into()));
+        }
+        if !self.without_keys
+            && let Some((items, keys)) = self.copy.next().await?
+        {
+            writer.add(&items);
+            self.keys += keys;
+            return Ok(Some(items));
+        }
+        Ok(self.writer.take().map(|writer| writer.end().into()))
+    }
+}
