@@ -7,6 +7,7 @@ mod compare;
 mod connection;
 mod guard;
 mod pieces;
+mod read_back;
 mod request;
 mod scan;
 mod server;

@@ -1,12 +1,16 @@
 //! Compares keys of the source with the keys of the target.
 
 use meridian_engine::{Plain, PlainStream};
-use meridian_resp::Value;
 
-use super::{pieces, request::RoutedRequest, scan, server::ServerClient};
+use super::{
+    pieces::{self, words},
+    read_back::{KeyReader, ReadBackError},
+    scan,
+    server::ServerClient,
+};
 use crate::{DumpedKey, TransferError};
 
-/// Expiry times count as equal within so many milliseconds: a server tells them as durations. Keys and fields that expire as
+/// Expiry times count as equal within this many milliseconds, because a server may report them as durations. Keys and fields that expire as
 /// soon as this may be missing.
 const EXPIRY_TOLERANCE_MS: u64 = 5000;
 /// The version and checksum behind a payload.
@@ -27,7 +31,7 @@ pub(super) enum KeyDifference {
 pub(super) struct TargetClock(pub(super) i64);
 
 impl TargetClock {
-    /// That of this machine, if the server does not tell its time.
+    /// That of this machine, if the server does not report its time.
     pub(super) fn of(server: &ServerClient) -> TargetClock {
         let micros = server.field("server_time_usec").and_then(|micros| micros.parse::<i64>().ok());
         TargetClock(micros.map_or(0, |micros| micros / 1000 - server.info_at_ms.cast_signed()))
@@ -54,7 +58,15 @@ pub(super) fn compare(
         _ if key.expires_at.is_some_and(|at| at <= soon) && arrived == Ok(None) => Ok(None),
         Ok(arrived) => Ok(difference(key, arrived.as_ref(), soon)),
         Err(refusal) => match Plain::of_payload(&key.payload) {
-            Some(value) => compare_in_pieces(target, db, key, &normalized(value, soon), clock, piece),
+            Some(value) => {
+                let mut reader = KeyReader { target: &mut *target, db, key: &key.name, piece };
+                match compare_in_pieces(&mut reader, key, value, clock) {
+                    Ok(difference) => Ok(difference),
+                    Err(ReadBackError::Mismatch) => Ok(Some(KeyDifference::Value)),
+                    Err(ReadBackError::Refused(refusal)) => Ok(Some(KeyDifference::Unknown(refusal))),
+                    Err(ReadBackError::Server(error)) => Err(error),
+                }
+            }
             None => Ok(Some(KeyDifference::Unknown(refusal))),
         },
     });
@@ -78,30 +90,53 @@ fn expiry_difference(one: Option<u64>, other: Option<u64>) -> Option<KeyDifferen
     (!is_same).then_some(KeyDifference::Expiry)
 }
 
+/// Compares a key that the target does not DUMP. It finds the same differences as [`difference`].
 fn compare_in_pieces(
-    target: &mut ServerClient,
-    db: u64,
+    reader: &mut KeyReader<'_>,
     key: &DumpedKey,
-    value: &Plain,
+    value: Plain,
     clock: TargetClock,
-    piece: usize,
-) -> Result<Option<KeyDifference>, TransferError> {
-    let expires_at = match target.call(db, RoutedRequest::keyed(&[b"PTTL", &key.name]))? {
-        Value::Error(refusal) => return Ok(Some(KeyDifference::Unknown(refusal))),
-        Value::Integer(-2) => return Ok(Some(KeyDifference::Missing)),
-        left => left.as_integer().and_then(|left| u64::try_from(left).ok()).map(|left| clock.now_ms() + left),
+) -> Result<Option<KeyDifference>, ReadBackError> {
+    let is_equal = match has_value(reader, value, clock) {
+        Err(ReadBackError::Mismatch) => false,
+        is_equal => is_equal?,
     };
-    for check in pieces::checks(&key.name, value, piece) {
-        let words: Vec<&[u8]> = check.command.iter().map(Vec::as_slice).collect();
-        match target.call(db, RoutedRequest::keyed(&words))? {
-            Value::Error(refusal) if !refusal.starts_with("WRONGTYPE") => {
-                return Ok(Some(KeyDifference::Unknown(refusal)));
-            }
-            reply if !check.holds(&reply) => return Ok(Some(KeyDifference::Value)),
-            _ => {}
+    // The expiry is read last, because the key may expire while its value is read.
+    let left_ms = reader.call(&words!["PTTL", key.name])?.as_integer();
+    if left_ms == Some(-2) {
+        let soon = clock.now_ms() + EXPIRY_TOLERANCE_MS;
+        let has_expired = key.expires_at.is_some_and(|at| at <= soon);
+        return Ok(if has_expired { None } else { difference(key, None, soon) });
+    }
+    let expires_at = left_ms.and_then(|left| u64::try_from(left).ok()).map(|left| clock.now_ms() + left);
+    Ok(if is_equal { expiry_difference(key.expires_at, expires_at) } else { Some(KeyDifference::Value) })
+}
+
+/// Whether the key of the target has exactly this value, apart from the parts that [`normalized`] removes.
+fn has_value(reader: &mut KeyReader<'_>, value: Plain, clock: TargetClock) -> Result<bool, ReadBackError> {
+    for check in pieces::checks(reader.key, &value, reader.piece) {
+        if !check.holds(&reader.call(&check.command)?) {
+            return Ok(false);
         }
     }
-    Ok(expiry_difference(key.expires_at, expires_at))
+    match value {
+        Plain::Hash(ref fields) => {
+            let bytes: usize = fields.iter().map(|(name, value, _)| name.len() + value.len()).sum();
+            let arrived = Plain::Hash(reader.hash_fields(bytes / fields.len().max(1))?);
+            let soon = clock.now_ms() + EXPIRY_TOLERANCE_MS;
+            Ok(normalized(arrived, soon) == normalized(value, soon))
+        }
+        Plain::Stream(mut stream) => {
+            // The checks have compared the entries.
+            stream.entries.clear();
+            let (last_id, groups) = (reader.last_id()?, reader.groups()?);
+            let mut arrived = PlainStream { last_id, groups, ..PlainStream::default() };
+            normalize_stream(&mut stream);
+            normalize_stream(&mut arrived);
+            Ok(arrived == stream)
+        }
+        _ => Ok(true),
+    }
 }
 
 /// A value without the parts in which equal values may differ: the order of members, fields that expire by `soon`, and the
@@ -136,6 +171,7 @@ fn normalize_stream(stream: &mut PlainStream) {
                 group.consumers.partition_point(|consumer| consumer.name < names[pending.consumer]);
             pending.delivered_ms = 0;
         }
+        group.pending.sort_unstable_by_key(|pending| pending.id);
         group.released.sort_unstable();
     }
 }

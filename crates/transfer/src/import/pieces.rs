@@ -14,7 +14,11 @@ macro_rules! words {
 pub(super) use words;
 
 /// Splits elements into runs of about `piece` bytes, with at least one element each.
-fn runs<T>(mut elements: &[T], piece: usize, size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
+pub(super) fn runs<T>(
+    mut elements: &[T],
+    piece: usize,
+    size: impl Fn(&T) -> usize,
+) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let fitting = elements.iter().take(ELEMENTS_MAX).take_while(|element| {
@@ -45,9 +49,9 @@ pub(super) fn next_transaction(commands: &[Words], piece: usize, count_max: usiz
 }
 
 /// The id of a stream entry: milliseconds and a sequence number.
-type EntryId = (u64, u64);
+pub(super) type EntryId = (u64, u64);
 
-fn id(entry: EntryId) -> String {
+pub(super) fn id(entry: EntryId) -> String {
     format!("{}-{}", entry.0, entry.1)
 }
 
@@ -241,7 +245,8 @@ pub(super) fn length_check(key: &[u8], value: &Plain) -> Option<ReadCheck> {
     Some(ReadCheck { command: words![command, key], wanted: words![length.to_string()] })
 }
 
-/// Checks that together read all elements of a value, about `piece` bytes each.
+/// Checks that together read all elements of a value, about `piece` bytes each, and its length. There are none for a hash:
+/// its fields may expire during the checks, so it is read back and compared as a whole.
 pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<ReadCheck> {
     let lookups = |command: &str, pairs: Vec<(Vec<u8>, Vec<u8>)>| -> Vec<ReadCheck> {
         let check = |run: &[(Vec<u8>, Vec<u8>)]| {
@@ -275,9 +280,7 @@ pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<ReadCheck> 
                 .map(|(member, score)| (member.clone(), format!("{score:e}").into_bytes()))
                 .collect(),
         ),
-        Plain::Hash(fields) => {
-            lookups("HMGET", fields.iter().map(|(name, value, _)| (name.clone(), value.clone())).collect())
-        }
+        Plain::Hash(_) => return Vec::new(),
         Plain::Array(array) => lookups(
             "ARMGET",
             array
@@ -300,5 +303,11 @@ pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<ReadCheck> 
         }
     };
     checks.extend(length_check(key, value));
+    // A larger index is no RESP integer.
+    if let Plain::Array(array) = value
+        && i64::try_from(array.next).is_ok()
+    {
+        checks.push(ReadCheck { command: words!["ARNEXT", key], wanted: words![array.next.to_string()] });
+    }
     checks
 }

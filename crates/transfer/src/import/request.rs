@@ -28,7 +28,12 @@ pub(super) struct RoutedRequest {
 impl RoutedRequest {
     /// An idempotent command whose second word is its key.
     pub(super) fn keyed(words: &[&[u8]]) -> RoutedRequest {
-        RoutedRequest::new(RequestRoute::Slot(slot_of(words[1])), words)
+        RoutedRequest::for_key(words[1], words)
+    }
+
+    /// An idempotent command on `key`, wherever that is among its words.
+    pub(super) fn for_key(key: &[u8], words: &[&[u8]]) -> RoutedRequest {
+        RoutedRequest::new(RequestRoute::Slot(slot_of(key)), words)
     }
 
     /// An idempotent command for one node.

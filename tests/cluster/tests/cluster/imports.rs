@@ -183,6 +183,63 @@ fn a_value_that_is_not_known_keeps_no_other_from_coming() -> Result<()> {
     Ok(())
 }
 
+/// Keys with state besides their elements. The group has more pending entries than one XPENDING of the import returns.
+const WITH_STATE: &str = r"
+for i = 1, 1200 do redis.call('XADD', 'stream', i .. '-1', 'f', i) end
+redis.call('XGROUP', 'CREATE', 'stream', 'group', '0')
+redis.call('XREADGROUP', 'GROUP', 'group', 'me', 'COUNT', 1100, 'STREAMS', 'stream', '>')
+redis.call('XNACK', 'stream', 'group', 'FAIL', 'IDS', 1, '2-1')
+redis.call('HSET', 'expiring', 'a', 1, 'b', 2)
+redis.call('HEXPIRE', 'expiring', 5000, 'FIELDS', 1, 'a')
+redis.call('HSET', 'due', 'a', 1, 'b', 2)
+redis.call('RPUSH', 'list', 'a')
+redis.call('SADD', 'set', 'a')
+redis.call('ARSET', 'array', 3, 'a')
+";
+
+#[test]
+fn a_target_without_dump_is_compared_as_thoroughly() -> Result<()> {
+    let (source, target) = (Dev::start(&["--nodes", "1"])?, Dev::start(&["--nodes", "1"])?);
+    let (mut at_source, mut at_target) = (source.client()?, target.client()?);
+    let change = |client: &mut Client, line: &str| {
+        let reply = client.call(&line.split(' ').collect::<Vec<_>>())?;
+        ensure!(!matches!(reply, Value::Error(_)), "{line}: {reply:?}");
+        Ok(())
+    };
+    ensure!(at_source.call(&["EVAL", WITH_STATE, "0"])? == Value::Null);
+    change(&mut at_target, "ACL SETUSER app on >p ~* +@all -dump")?;
+    let from = format!("redis://{}", source.said("clients")?);
+    let to = format!("redis://app:p@{}", target.said("clients")?);
+    let replace =
+        || expect(&["import", &from, "--to", &to, "--replace"], 0, "6 keys of the source are equal");
+    // A field that is about to expire is no difference, whether the target still has it or not.
+    change(&mut at_source, "HPEXPIRE due 4000 FIELDS 1 a")?;
+    replace()?;
+    for (key, line) in [
+        ("stream", "XGROUP DESTROY stream group"),
+        ("stream", "XGROUP CREATE stream surplus 0"),
+        ("stream", "XGROUP SETID stream group 5-1"),
+        ("stream", "XGROUP CREATECONSUMER stream group surplus"),
+        ("stream", "XACK stream group 1100-1"),
+        ("stream", "XACK stream group 2-1"),
+        ("stream", "XCLAIM stream group me 0 1-1 RETRYCOUNT 9"),
+        ("stream", "XSETID stream 9999-0"),
+        ("expiring", "HPERSIST expiring FIELDS 1 a"),
+        ("expiring", "HEXPIRE expiring 5000 FIELDS 1 b"),
+        ("expiring", "HSET expiring surplus 3"),
+        ("list", "RPUSH list surplus"),
+        ("set", "SADD set surplus"),
+        ("array", "ARSEEK array 9"),
+    ] {
+        change(&mut at_target, line)?;
+        let named = format!("1 keys are not taken. The first is \"{key}\": the target has another value");
+        expect(&["import", &from, "--to", &to], 1, &named).context(line)?;
+        replace()?;
+    }
+    change(&mut at_target, "ACL SETUSER app -xpending")?;
+    expect(&["import", &from, "--to", &to], 1, "\"stream\": it cannot be compared")
+}
+
 /// A Redis that has begun with a snapshot file.
 fn redis_with(file: &Path) -> Result<Option<RedisServer>> {
     let folder = file.parent().and_then(Path::to_str).context("a folder")?;

@@ -1,0 +1,191 @@
+//! Reads a key of the target with ordinary commands, for the comparison of keys that the target does not DUMP.
+
+use std::collections::BTreeMap;
+
+use meridian_engine::{PlainConsumer, PlainField, PlainGroup, PlainPending};
+use meridian_resp::Value;
+
+use super::{
+    pieces::{EntryId, id, words},
+    request::{RoutedRequest, Words},
+    server::{ServerClient, bytes_of, field_of},
+};
+use crate::TransferError;
+
+/// Fields or pending entries in one reply.
+const PAGE_ELEMENTS_MAX: usize = 1000;
+
+/// Why a key was not read.
+#[derive(Debug)]
+pub(super) enum ReadBackError {
+    /// The key has another type, or was changed or deleted during the read.
+    Mismatch,
+    /// The target refuses a command, or its reply is not understood.
+    Refused(String),
+    /// The import cannot continue.
+    Server(TransferError),
+}
+
+/// Reads one key.
+pub(super) struct KeyReader<'r> {
+    pub(super) target: &'r mut ServerClient,
+    pub(super) db: u64,
+    pub(super) key: &'r [u8],
+    /// The size that requests and replies should keep to, in bytes.
+    pub(super) piece: usize,
+}
+
+impl KeyReader<'_> {
+    /// The reply to a read-only command on the key.
+    pub(super) fn call(&mut self, command: &Words) -> Result<Value, ReadBackError> {
+        let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+        let request = RoutedRequest::for_key(self.key, &words);
+        match self.target.call(self.db, request).map_err(ReadBackError::Server)? {
+            Value::Error(error) => {
+                let is_mismatch =
+                    ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|code| error.starts_with(code));
+                Err(if is_mismatch { ReadBackError::Mismatch } else { ReadBackError::Refused(error) })
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    fn parsed<T>(
+        &mut self,
+        command: &Words,
+        parse: impl FnOnce(&Value) -> Option<T>,
+    ) -> Result<T, ReadBackError> {
+        parse(&self.call(command)?).ok_or_else(|| not_understood(command))
+    }
+
+    /// All fields of a hash, with their expiry times. `field_bytes` is the expected size of a field with its value.
+    pub(super) fn hash_fields(&mut self, field_bytes: usize) -> Result<Vec<PlainField>, ReadBackError> {
+        let count = (self.piece / field_bytes.max(1)).clamp(1, PAGE_ELEMENTS_MAX);
+        // A scan may return a field twice.
+        let (mut values, mut cursor) = (BTreeMap::new(), b"0".to_vec());
+        loop {
+            cursor = self.parsed(&words!["HSCAN", self.key, cursor, "COUNT", count.to_string()], |page| {
+                let [next, pairs] = page.as_array()? else { return None };
+                for pair in pairs.as_array()?.chunks(2) {
+                    values.insert(bytes_of(&pair[0])?.to_vec(), bytes_of(pair.get(1)?)?.to_vec());
+                }
+                bytes_of(next).map(<[u8]>::to_vec)
+            })?;
+            if cursor == b"0" {
+                break;
+            }
+        }
+        let names: Words = values.keys().cloned().collect();
+        let times = self.field_expiries(&names)?;
+        // -2: the field has expired since the scan. -1: it has no expiry.
+        let fields = values.into_iter().zip(times).filter(|(_, time)| *time != -2);
+        Ok(fields.map(|((name, value), time)| (name, value, u64::try_from(time).ok())).collect())
+    }
+
+    /// The reply of HPEXPIRETIME for each field.
+    fn field_expiries(&mut self, names: &[Vec<u8>]) -> Result<Vec<i64>, ReadBackError> {
+        let mut times = Vec::new();
+        for run in super::pieces::runs(names, self.piece, Vec::len) {
+            let command =
+                [words!["HPEXPIRETIME", self.key, "FIELDS", run.len().to_string()], run.to_vec()].concat();
+            let parse =
+                |reply: &Value| each(reply, Value::as_integer).filter(|times| times.len() == run.len());
+            match self.parsed(&command, parse) {
+                Ok(page) => times.extend(page),
+                // Fields cannot expire on a server without the command.
+                Err(ReadBackError::Refused(error)) if error.starts_with("ERR unknown command") => {
+                    return Ok(vec![-1; names.len()]);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(times)
+    }
+
+    /// The last id that a stream has generated.
+    pub(super) fn last_id(&mut self) -> Result<EntryId, ReadBackError> {
+        self.parsed(&words!["XINFO", "STREAM", self.key], |info| {
+            entry_id(field_of(info, "last-generated-id")?)
+        })
+    }
+
+    /// The consumer groups of a stream, without their times and `entries_read`.
+    pub(super) fn groups(&mut self) -> Result<Vec<PlainGroup>, ReadBackError> {
+        let mut groups = self.parsed(&words!["XINFO", "GROUPS", self.key], |reply| {
+            each(reply, |group| {
+                let last_id = entry_id(field_of(group, "last-delivered-id")?)?;
+                Some(PlainGroup { name: name_of(group)?, last_id, ..PlainGroup::default() })
+            })
+        })?;
+        for group in &mut groups {
+            group.consumers = self.parsed(&words!["XINFO", "CONSUMERS", self.key, group.name], |reply| {
+                each(reply, |one| Some(PlainConsumer { name: name_of(one)?, ..PlainConsumer::default() }))
+            })?;
+            group.consumers.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+            self.read_pending(group)?;
+        }
+        Ok(groups)
+    }
+
+    /// Adds the pending entries to a group whose consumers are sorted by name.
+    fn read_pending(&mut self, group: &mut PlainGroup) -> Result<(), ReadBackError> {
+        let mut start = Some((0, 0));
+        while let Some(first) = start {
+            let command =
+                words!["XPENDING", self.key, group.name, id(first), "+", PAGE_ELEMENTS_MAX.to_string()];
+            let page = self.parsed(&command, |reply| each(reply, PendingRow::parse))?;
+            start = page.last().and_then(|last| next_id(last.id));
+            for PendingRow { id, consumer, deliveries } in page {
+                let Some(name) = consumer else {
+                    group.released.push((id, deliveries));
+                    continue;
+                };
+                let consumer = group.consumers.binary_search_by(|one| one.name.cmp(&name));
+                let consumer = consumer.map_err(|_| ReadBackError::Mismatch)?;
+                group.pending.push(PlainPending { id, delivered_ms: 0, deliveries, consumer });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// One element of the reply to XPENDING.
+struct PendingRow {
+    id: EntryId,
+    /// `None` for an entry that XNACK has released, whose idle time is -1.
+    consumer: Option<Vec<u8>>,
+    deliveries: u64,
+}
+
+impl PendingRow {
+    fn parse(row: &Value) -> Option<PendingRow> {
+        let [id, consumer, idle_ms, deliveries] = row.as_array()? else { return None };
+        let name = bytes_of(consumer).unwrap_or_default();
+        let is_released = name.is_empty() && idle_ms.as_integer()? == -1;
+        let consumer = (!is_released).then(|| name.to_vec());
+        Some(PendingRow { id: entry_id(id)?, consumer, deliveries: deliveries.as_integer()?.cast_unsigned() })
+    }
+}
+
+fn each<T>(reply: &Value, parse: impl FnMut(&Value) -> Option<T>) -> Option<Vec<T>> {
+    reply.as_array()?.iter().map(parse).collect()
+}
+
+fn name_of(info: &Value) -> Option<Vec<u8>> {
+    bytes_of(field_of(info, "name")?).map(<[u8]>::to_vec)
+}
+
+fn entry_id(text: &Value) -> Option<EntryId> {
+    let (ms, sequence) = text.as_str()?.split_once('-')?;
+    Some((ms.parse().ok()?, sequence.parse().ok()?))
+}
+
+/// The smallest id after `entry`. Exclusive ranges would need Redis 6.2.
+fn next_id(entry: EntryId) -> Option<EntryId> {
+    let (ms, sequence) = entry;
+    sequence.checked_add(1).map(|sequence| (ms, sequence)).or_else(|| Some((ms.checked_add(1)?, 0)))
+}
+
+fn not_understood(command: &Words) -> ReadBackError {
+    ReadBackError::Refused(format!("the reply to {} is not understood", command[0].escape_ascii()))
+}
