@@ -1,36 +1,36 @@
-//! `meridian backup`: copies of all databases, in a folder or in S3.
+//! `meridian backup`: the arguments and output of the crate `backup`.
 //!
-//! A backup has one snapshot file of Redis for each database ([`manifest`]), and is whole once its manifest is there, which is
-//! written last. The command itself is a router of the cluster ([`cluster`]): it needs no Redis client and no password.
+//! The command runs a router of its own ([`cluster`]), so it needs no Redis client and no password.
 
 pub(crate) mod cluster;
 mod create;
 mod list;
-mod manifest;
-mod pace;
-mod read;
 mod restore;
-mod s3;
-mod store;
-mod upload;
 mod verify;
-mod write;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use meridian_backup::{BackupError, BackupEvent, BackupReporter, RETRY_TIMEOUT_MAX, Throttle};
 use rustix::fs::Mode;
 use tokio_util::sync::CancellationToken;
 
-use crate::{config::Span, failure::Failure, process, signals};
+use crate::{
+    config::{Size, Span},
+    failure::Failure,
+    output::size,
+    process,
+    progress::Progress,
+    signals,
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: BackupVerb,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum BackupVerb {
     /// Back up all databases while clients go on
     Create(create::Arguments),
     /// List backups, with those that were never finished
@@ -41,9 +41,9 @@ enum Verb {
     Restore(restore::Arguments),
 }
 
-/// Where backups are.
+/// The destination of backups.
 #[derive(Debug, clap::Args)]
-struct Place {
+struct StoreArguments {
     /// Folder, or s3://BUCKET/PREFIX with the credentials of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the region of
     /// AWS_REGION and, for other services than Amazon's, the URL of AWS_ENDPOINT_URL
     #[arg(value_parser = crate::config::expanded)]
@@ -58,29 +58,66 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn retry_timeout(text: &str) -> Result<Duration, String> {
     match text.parse::<Span>()?.0 {
-        timeout if timeout <= s3::RETRY_TIMEOUT_MAX => Ok(timeout),
-        _ => Err(format!("the maximum is {}, because signatures expire", Span(s3::RETRY_TIMEOUT_MAX))),
+        timeout if timeout <= RETRY_TIMEOUT_MAX => Ok(timeout),
+        _ => Err(format!("the maximum is {}, because signatures expire", Span(RETRY_TIMEOUT_MAX))),
     }
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    // Whoever can read a backup has all of the data.
+    // A backup holds all data, so only its owner may read it.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    process::run_client(async {
+    let progress = Arc::new(Progress::new());
+    let reporter = reporter(Arc::clone(&progress));
+    let outcome = process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
         match &arguments.verb {
-            Verb::Create(arguments) => create::run(arguments, &stop).await,
-            Verb::List(arguments) => unless(&stop, list::run(arguments)).await,
-            Verb::Verify(arguments) => unless(&stop, verify::run(arguments)).await,
-            Verb::Restore(arguments) => restore::run(arguments, &stop).await,
+            BackupVerb::Create(arguments) => create::run(arguments, reporter, &progress, &stop).await,
+            BackupVerb::List(arguments) => interruptible(&stop, list::run(arguments, reporter)).await,
+            BackupVerb::Verify(arguments) => {
+                interruptible(&stop, verify::run(arguments, reporter, &progress)).await
+            }
+            BackupVerb::Restore(arguments) => restore::run(arguments, reporter, &progress, &stop).await,
+        }
+    });
+    progress.clear();
+    outcome
+}
+
+/// Shows the events of a backup on standard error.
+fn reporter(progress: Arc<Progress>) -> BackupReporter {
+    let percent = |keys: u64, total: u64| 100 * keys.min(total) / total.max(1);
+    BackupReporter::new(move |event| match event {
+        BackupEvent::Note(line) => progress.note(line),
+        BackupEvent::Copied { label, keys, total, bytes } => {
+            progress.show(|| format!("{label}: {} %, {}", percent(keys, total), size(bytes)));
+        }
+        BackupEvent::Verified { database, keys, total } => {
+            progress.show(|| format!("checking {database}: {} %", percent(keys, total)));
+        }
+        BackupEvent::Restored { database, keys, total } => {
+            progress.show(|| format!("{database}: {} %, {keys} keys", percent(keys, total)));
         }
     })
 }
 
-/// Does this until a signal comes.
-async fn unless<T>(
+/// The throttle of `--rate`.
+fn throttle(rate: Option<Size>) -> Throttle {
+    Throttle::new(rate.map_or(0, |rate| rate.0))
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Failure {
+        match error {
+            BackupError::Invalid(_) => Failure::usage(error),
+            _ => Failure::running(error),
+        }
+    }
+}
+
+/// Runs `work`, or fails when a signal arrives.
+async fn interruptible<T>(
     stop: &CancellationToken,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    stop.run_until_cancelled(work).await.unwrap_or_else(|| Err(Failure::running("interrupted")))
+    stop.run_until_cancelled(work).await.unwrap_or_else(|| Err(BackupError::Interrupted.into()))
 }

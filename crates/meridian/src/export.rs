@@ -6,14 +6,14 @@ use std::{
     sync::Arc,
 };
 
+use meridian_backup::select_databases;
 use meridian_topology::AdminRole;
 use meridian_transfer::{
     ExportFormat, ExportOutput, ExportReport, RdbConsumer, TransferReporter, VerifiedSnapshot,
 };
 
 use crate::{
-    admin::Target,
-    backup::cluster::{Cluster, chosen},
+    backup::cluster::{ClusterConnection, Target},
     failure::Failure,
     import::reporter,
     output, process,
@@ -111,9 +111,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 async fn fetch(arguments: &Arguments, reporter: &TransferReporter) -> Result<VerifiedSnapshot, Failure> {
-    let cluster = Cluster::reach(&arguments.target, AdminRole::Backup).await?;
+    let connection = ClusterConnection::open(&arguments.target, AdminRole::Backup).await?;
     let names = std::slice::from_ref(&arguments.database);
-    let databases = chosen(cluster.databases().await?, names, |listed| &listed.database.name)?;
-    Box::pin(cluster.wait_serving(&[&arguments.database], false)).await?;
-    Ok(VerifiedSnapshot::from_database(&cluster.router, &databases[0], reporter).await?)
+    let databases = select_databases(connection.databases().await?, names, |listed| &listed.database.name)?;
+    Box::pin(connection.wait_serving(&[arguments.database.as_str()], false)).await?;
+    Ok(VerifiedSnapshot::from_database(&connection.cluster.router, &databases[0], reporter).await?)
 }

@@ -1,4 +1,4 @@
-//! What goes on, on standard error: one line that changes on a terminal, otherwise a line now and then.
+//! Progress on standard error: one line that is redrawn on a terminal, otherwise a new line at intervals.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -10,19 +10,19 @@ use parking_lot::Mutex;
 
 use crate::output;
 
-/// How often the line of a terminal changes.
-pub(crate) const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a line is written elsewhere, as into the log of a nightly job.
+/// How often the line is redrawn on a terminal.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a line is written to a file or pipe, such as the log of a nightly job.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Begins the line of a terminal anew.
-const CLEAR: &str = "\r\x1b[K";
+/// Erases the current line of a terminal.
+const CLEAR_LINE: &str = "\r\x1b[K";
 
-/// See the module. The line of a terminal is gone when this is dropped.
+/// The progress display of one command. Dropping it erases the line on a terminal.
 #[derive(Debug)]
 pub(crate) struct Progress {
     is_terminal: bool,
     is_drawn: AtomicBool,
-    shown: Mutex<Instant>,
+    last_shown: Mutex<Instant>,
 }
 
 impl Progress {
@@ -30,7 +30,7 @@ impl Progress {
         Progress {
             is_terminal: io::stderr().is_terminal(),
             is_drawn: AtomicBool::new(false),
-            shown: Mutex::new(Instant::now()),
+            last_shown: Mutex::new(Instant::now()),
         }
     }
 
@@ -38,17 +38,17 @@ impl Progress {
         self.is_terminal
     }
 
-    /// Says how far it is, unless that was said a moment ago.
+    /// Shows a progress line, unless the last one is too recent.
     pub(crate) fn show(&self, line: impl FnOnce() -> String) {
-        let mut shown = self.shown.lock();
-        if shown.elapsed() < if self.is_terminal { REDRAW_INTERVAL } else { LOG_INTERVAL } {
+        let mut last_shown = self.last_shown.lock();
+        if last_shown.elapsed() < if self.is_terminal { REDRAW_INTERVAL } else { LOG_INTERVAL } {
             return;
         }
-        *shown = Instant::now();
+        *last_shown = Instant::now();
         if self.is_terminal { self.draw(&line()) } else { output::note(&line()) }
     }
 
-    /// Writes a line that stays.
+    /// Writes a permanent line.
     pub(crate) fn note(&self, line: &str) {
         self.clear();
         output::note(line);
@@ -61,12 +61,12 @@ impl Progress {
         }
     }
 
-    /// Puts this in the place of the terminal's line.
+    /// Replaces the line on a terminal.
     pub(crate) fn draw(&self, line: &str) {
         self.is_drawn.store(!line.is_empty(), Relaxed);
         let mut stderr = io::stderr().lock();
-        // There is nobody left to tell if this fails.
-        let _ = write!(stderr, "{CLEAR}{line}").and_then(|()| stderr.flush());
+        // A failure of standard error cannot be reported anywhere.
+        let _ = write!(stderr, "{CLEAR_LINE}{line}").and_then(|()| stderr.flush());
     }
 }
 

@@ -1,71 +1,75 @@
-//! The cluster as this command uses it: with a router of its own, which finds the leaders of all shards.
+//! The connection of `backup` and `export` to a cluster: a router of their own, which finds the leaders of all shards.
 
 use std::{sync::Arc, time::Duration};
 
+use meridian_admin::NodeClient;
+use meridian_backup::BackupCluster;
 use meridian_node::MapWatcher;
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::disk::RealDisk;
+use meridian_rt::{disk::RealDisk, net::Pool};
 use meridian_topology::{AdminRole, ListedDatabase};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
+pub(crate) use crate::admin::Target;
 use crate::{
-    admin::{Admin, Target},
+    admin::Admin,
     converge::{self, Scope},
     failure::Failure,
 };
 
-/// How long the cluster may take to answer.
-const ANSWER: Duration = Duration::from_secs(10);
-/// How long writes may take. They are sent again until then if a shard changes its leader.
-const COMMAND: Duration = Duration::from_secs(60);
+/// The timeout of an administrative call, and of the wait for the first cluster map.
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
+/// The router retries a command through failovers for this long.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// See the module.
-pub(crate) struct Cluster {
-    pub(crate) router: Arc<Router>,
-    /// As `meridian status` shows it.
-    pub(crate) id: String,
+/// The clients of one cluster. The router follows the cluster map until this is dropped.
+pub(crate) struct ClusterConnection {
+    pub(crate) cluster: BackupCluster,
+    /// The node of `--address`.
+    pub(crate) node: NodeClient,
     admin: Admin,
-    /// Follows the map until it is dropped, which it keeps in the folder.
-    _follower: MapWatcher,
+    _watcher: MapWatcher,
+    /// Holds the watcher's copy of the map.
     _folder: TempDir,
 }
 
-impl Cluster {
-    /// Finds the cluster.
+impl ClusterConnection {
+    /// Connects to the cluster of `--address`.
     ///
     /// # Errors
-    /// If nobody answers, there is no cluster yet, or the credential lacks `role`.
-    pub(crate) async fn reach(target: &Target, role: AdminRole) -> Result<Cluster, Failure> {
-        let admin = target.admin()?;
-        // Says why, if there is no answer.
-        let (map, _) = admin.nodes(ANSWER).await?;
-        admin.require(role, ANSWER).await?;
+    /// If the node does not answer, there is no cluster yet, or the credential lacks `role`.
+    pub(crate) async fn open(target: &Target, role: AdminRole) -> Result<ClusterConnection, Failure> {
+        let (admin, dialer) = (target.admin()?, target.access.dialer()?);
+        let node = NodeClient::new(&target.address, &Pool::new(dialer.clone())).map_err(Failure::usage)?;
+        // Unlike the watcher, this call reports why a cluster is unreachable.
+        admin.survey(RPC_TIMEOUT).await?;
+        node.require(role, RPC_TIMEOUT).await.map_err(Failure::running)?;
         let folder =
             tempfile::tempdir().map_err(|error| Failure::running(format!("temporary folder: {error}")))?;
-        let dialer = admin.dialer().clone();
         let seeds = vec![target.address.clone()];
-        let follower = MapWatcher::start(Arc::new(RealDisk), folder.path(), seeds, dialer.clone()).await;
-        let follower = follower.map_err(Failure::running)?;
-        let silent = |_| Failure::running(format!("{} does not tell of the cluster", target.address));
-        timeout(ANSWER, follower.ready()).await.map_err(silent)?;
-        let options = RouterOptions { map: follower.map(), local: None, dialer, deadline: COMMAND };
-        let (router, id) = (Router::new(options), map.cluster.to_string());
-        Ok(Cluster { router, id, admin, _follower: follower, _folder: folder })
+        let watcher = MapWatcher::start(Arc::new(RealDisk), folder.path(), seeds, dialer.clone()).await;
+        let watcher = watcher.map_err(Failure::running)?;
+        let timed_out = |_| Failure::running(format!("{} does not send the cluster map", target.address));
+        timeout(RPC_TIMEOUT, watcher.ready()).await.map_err(timed_out)?;
+        let router =
+            Router::new(RouterOptions { map: watcher.map(), local: None, dialer, deadline: COMMAND_TIMEOUT });
+        let cluster = BackupCluster { admin: router.admin(), router };
+        Ok(ClusterConnection { cluster, node, admin, _watcher: watcher, _folder: folder })
     }
 
-    /// Waits while a shard of these databases is down. Abandoned shards count unless they are to be `restored`.
+    /// Waits while a shard of these databases is down. A restore replaces abandoned shards, so it ignores them.
     ///
     /// # Errors
     /// The blocker of such a shard, if it lasts.
-    pub(crate) async fn wait_serving(&self, names: &[&String], restored: bool) -> Result<(), Failure> {
+    pub(crate) async fn wait_serving(&self, names: &[&str], for_restore: bool) -> Result<(), Failure> {
         let serving = converge::wait(&self.admin, ("nothing was copied:", None), |map, review| {
             let shards = names
                 .iter()
                 .filter_map(|name| map.database_named(name))
                 .flat_map(|(_, one)| one.slots.shards());
             let scope = Scope {
-                shards: shards.filter(|shard| !restored || !map.is_abandoned(*shard)).collect(),
+                shards: shards.filter(|shard| !for_restore || !map.is_abandoned(*shard)).collect(),
                 database: None,
             };
             let is_down = scope.blockers(review).any(|blocker| blocker.shard_is_down);
@@ -74,28 +78,11 @@ impl Cluster {
         serving.await.map(drop)
     }
 
-    /// All databases, with what they use.
+    /// All databases, with their usage.
     ///
     /// # Errors
-    /// If nobody answers.
+    /// If the meta leader is unavailable.
     pub(crate) async fn databases(&self) -> Result<Vec<ListedDatabase>, Failure> {
-        self.router.list_databases(None).await.map_err(Failure::running)
+        self.cluster.admin.list_databases(None).await.map_err(Failure::running)
     }
-}
-
-/// Those that were asked for by their names, or all.
-///
-/// # Errors
-/// If there is none of a name.
-pub(crate) fn chosen<T>(
-    all: Vec<T>,
-    names: &[String],
-    name_of: impl Fn(&T) -> &str,
-) -> Result<Vec<T>, Failure> {
-    if let Some(missing) = names.iter().find(|name| !all.iter().any(|one| name_of(one) == *name)) {
-        let there: Vec<&str> = all.iter().map(&name_of).collect();
-        return Err(Failure::usage(format!("there is no database \"{missing}\", only {}", there.join(", "))));
-    }
-    let is_wanted = |one: &T| names.is_empty() || names.iter().any(|name| name == name_of(one));
-    Ok(all.into_iter().filter(is_wanted).collect())
 }

@@ -2,68 +2,88 @@
 
 use std::time::Duration;
 
+use meridian_backup::{BackupReporter, BackupState, BackupStore, ListedBackup, Manifest, SavedDatabase};
 use serde_json::{Value, json};
 use tabled::builder::Builder;
 
-use super::{
-    Place,
-    store::{Found, State, Store},
-};
+use super::StoreArguments;
 use crate::{
     failure::Failure,
     output::{self, size},
 };
 
-/// The default of `--retry-timeout`: somebody waits for a list, and no work is lost if it fails.
+/// The default of `--retry-timeout`: a user waits for the list, and a failure loses no work.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
-    place: Place,
+    store: StoreArguments,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-pub(super) async fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let Place { destination, retry_timeout } = &arguments.place;
-    let found = Store::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT))?.list().await?;
+pub(super) async fn run(arguments: &Arguments, reporter: BackupReporter) -> Result<(), Failure> {
+    let StoreArguments { destination, retry_timeout } = &arguments.store;
+    let listed =
+        BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?.list().await?;
     if arguments.json {
-        return output::print(&format!("{}\n", found.iter().map(shown).collect::<Value>()));
+        return output::print(&format!("{}\n", listed.iter().map(listed_json).collect::<Value>()));
     }
-    if found.is_empty() {
+    if listed.is_empty() {
         return output::print("no backups\n");
     }
     let mut table = Builder::default();
     table.push_record(["BACKUP", "STATE", "KEYS", "SIZE", "DATABASES"]);
-    for Found { name, state } in found {
+    for ListedBackup { name, state } in listed {
         let unknown = || "-".to_owned();
         let row = match state {
-            State::Complete(manifest) => {
-                let (keys, bytes) = manifest.total();
+            BackupState::Complete(manifest) => {
+                let (keys, bytes) = (manifest.keys(), manifest.bytes());
                 let names: Vec<&str> = manifest.databases.iter().map(|saved| saved.name.as_str()).collect();
                 ["complete".to_owned(), keys.to_string(), size(bytes), names.join(" ")]
             }
-            State::Damaged(_, why) => ["damaged".to_owned(), unknown(), unknown(), why],
-            State::Unreadable(why) => ["unreadable".to_owned(), unknown(), unknown(), why],
-            State::Incomplete => ["incomplete".to_owned(), unknown(), unknown(), unknown()],
+            BackupState::Damaged(_, reason) => ["damaged".to_owned(), unknown(), unknown(), reason],
+            BackupState::Unreadable(reason) => ["unreadable".to_owned(), unknown(), unknown(), reason],
+            BackupState::Incomplete => ["incomplete".to_owned(), unknown(), unknown(), unknown()],
         };
         table.push_record([name].into_iter().chain(row));
     }
     output::print(&output::columns(table))
 }
 
-fn shown(found: &Found) -> Value {
-    match &found.state {
-        State::Complete(manifest) => manifest.shown(&found.name),
-        State::Damaged(manifest, why) => {
-            let mut shown = manifest.shown(&found.name);
-            shown["state"] = json!("damaged");
-            shown["error"] = json!(why);
-            shown
+fn listed_json(listed: &ListedBackup) -> Value {
+    match &listed.state {
+        BackupState::Complete(manifest) => manifest_json(&listed.name, manifest),
+        BackupState::Damaged(manifest, reason) => {
+            let mut object = manifest_json(&listed.name, manifest);
+            object["state"] = json!("damaged");
+            object["error"] = json!(reason);
+            object
         }
-        State::Unreadable(why) => json!({ "backup": found.name, "state": "unreadable", "error": why }),
-        State::Incomplete => json!({ "backup": found.name, "state": "incomplete" }),
+        BackupState::Unreadable(reason) => {
+            json!({ "backup": listed.name, "state": "unreadable", "error": reason })
+        }
+        BackupState::Incomplete => json!({ "backup": listed.name, "state": "incomplete" }),
     }
+}
+
+/// A complete backup as JSON. Settings are left out, and so are users, because of their password hashes.
+pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> Value {
+    let databases = manifest.databases.iter().map(|saved| {
+        let SavedDatabase { name, taken, keys, bytes, sha256, .. } = saved;
+        json!({ "name": name, "taken": taken, "keys": keys, "bytes": bytes, "sha256": sha256 })
+    });
+    json!({
+        "backup": backup,
+        "state": "complete",
+        "begun": manifest.begun,
+        "ended": manifest.ended,
+        "cluster": manifest.cluster,
+        "meridian": manifest.meridian,
+        "keys": manifest.keys(),
+        "bytes": manifest.bytes(),
+        "databases": databases.collect::<Vec<Value>>(),
+    })
 }

@@ -1,13 +1,14 @@
-//! What a drill is expected to show at least: `rto=3s,rpo=0`.
+//! The argument `--expect` of a drill, such as `rto=3s,rpo=0`.
 
 use std::{str::FromStr, time::Duration};
 
-use super::report::Report;
+use meridian_drill::DrillReport;
+
 use crate::config::Span;
 
-/// See the module. What is not named is not looked at.
+/// The limits that a drill must meet. Those that are `None` are not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Expect {
+pub(super) struct DrillObjectives {
     /// The longest time for which a client or a shard is not served.
     rto: Option<Duration>,
     /// How far back acknowledged writes may be lost.
@@ -18,11 +19,11 @@ pub(super) struct Expect {
     stale: Option<u64>,
 }
 
-impl FromStr for Expect {
+impl FromStr for DrillObjectives {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Expect, String> {
-        let mut expect = Expect::default();
+    fn from_str(text: &str) -> Result<DrillObjectives, String> {
+        let mut expect = DrillObjectives::default();
         for part in text.split(',') {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let span = || value.parse::<Span>().map(|span| Some(span.0));
@@ -44,15 +45,15 @@ impl FromStr for Expect {
     }
 }
 
-impl Expect {
-    /// What is worse than it was expected to be.
-    pub(super) fn missed(&self, report: &Report) -> Vec<String> {
+impl DrillObjectives {
+    /// One message for each limit that the report exceeds.
+    pub(super) fn missed(&self, report: &DrillReport) -> Vec<String> {
         let mut missed = Vec::new();
-        let [away, lost] = [report.longest_outage(), report.lost_period()];
-        if let Some(rto) = self.rto.filter(|rto| away > *rto) {
+        let [outage, lost] = [report.longest_outage(), report.lost_period()];
+        if let Some(rto) = self.rto.filter(|rto| outage > *rto) {
             missed.push(format!(
                 "clients were not served for {} ms, expected rto={}",
-                away.as_millis(),
+                outage.as_millis(),
                 Span(rto)
             ));
         }
@@ -82,33 +83,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_expected_is_read() {
-        let expect: Expect = "rto=3s, rpo=0,errors=2".parse().unwrap();
+    fn objectives_are_parsed() {
+        let expect: DrillObjectives = "rto=3s, rpo=0,errors=2".parse().unwrap();
         assert_eq!((expect.rto, expect.rpo), (Some(Duration::from_secs(3)), Some(Duration::ZERO)));
         assert_eq!((expect.errors, expect.stale), (Some(2), None));
         for (bad, why) in
             [("rto=3", "\"3s\""), ("rtt=3s", "none of"), ("errors=x", "no number"), ("", "none of")]
         {
-            let said = bad.parse::<Expect>().unwrap_err();
+            let said = bad.parse::<DrillObjectives>().unwrap_err();
             assert!(said.contains(why), "{bad}: {said}");
         }
     }
 
     #[test]
-    fn every_figure_is_held_against_what_was_expected() {
-        let expect: Expect = "rto=1s,rpo=0,errors=0,stale=0".parse().unwrap();
-        let fine = Report { write_gap_ms: 900, recovery_ms: 1000, ..Report::default() };
+    fn every_figure_is_checked_against_its_objective() {
+        let expect: DrillObjectives = "rto=1s,rpo=0,errors=0,stale=0".parse().unwrap();
+        let fine = DrillReport { write_gap_ms: 900, recovery_ms: 1000, ..DrillReport::default() };
         assert!(expect.missed(&fine).is_empty());
-        let bad = Report {
+        let bad = DrillReport {
             read_gap_ms: 1001,
             lost_writes: 1,
             lost_period_ms: 20,
             stale_reads: 3,
             errors: [("TIMEOUT".to_owned(), 1)].into(),
-            ..Report::default()
+            ..DrillReport::default()
         };
         assert_eq!(expect.missed(&bad).len(), 4);
-        assert_eq!(expect.missed(&Report { unwanted_writes: 1, ..Report::default() }).len(), 1);
-        assert!(Expect::default().missed(&bad).is_empty());
+        assert_eq!(expect.missed(&DrillReport { unwanted_writes: 1, ..DrillReport::default() }).len(), 1);
+        assert!(DrillObjectives::default().missed(&bad).is_empty());
     }
 }

@@ -25,7 +25,7 @@ const LAYERS: &[&[&str]] = &[
     &["meridian-node", "meridian-proxy"],
     &["meridian-http"],
     &["meridian"],
-    &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "xtask"],
+    &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "meridian-fuzz", "xtask"],
 ];
 
 /// A foreign crate (or all with this prefix, before a `*`), who may name it, and why nobody else may.
@@ -52,6 +52,7 @@ const FENCES: &[Fence] = &[
             "meridian-meta",
             "meridian-admin",
             "meridian-backup",
+            "meridian-drill",
             "meridian",
             // It plays a collector of traces.
             "meridian-tests-cluster",

@@ -1,8 +1,8 @@
 //! One attempt of a request to S3: its timeout, and whether `object_store` may retry it.
 //!
 //! A fixed timeout is either too long for a dead connection or too short for a part of a file on a slow link. So it begins
-//! short and doubles whenever a request exceeds it, as TCP's retransmission timeout does. Failed attempts are reported on
-//! standard error, since retries can go on for minutes.
+//! short and doubles whenever a request exceeds it, as TCP's retransmission timeout does. Failed attempts are reported to
+//! the operator, since retries can go on for minutes.
 
 use std::{error::Error, io, time::Duration};
 
@@ -17,7 +17,7 @@ use object_store::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::output;
+use crate::BackupReporter;
 
 /// The timeout of the first request, for sending it and reading all of its response.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
@@ -28,29 +28,31 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Makes the HTTP clients of a bucket.
 #[derive(Debug)]
-pub(super) struct Connector {
+pub(super) struct S3Connector {
     /// False if the client options have a timeout of their own.
     pub(super) adaptive_timeout: bool,
+    pub(super) reporter: BackupReporter,
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for S3Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(Transport::new(client, self.adaptive_timeout)))
+        Ok(HttpClient::new(S3Transport::new(client, self.adaptive_timeout, self.reporter.clone())))
     }
 }
 
 #[derive(Debug)]
-struct Transport {
+struct S3Transport {
     client: HttpClient,
+    reporter: BackupReporter,
     timeout: Mutex<Duration>,
     reported: Mutex<Option<Instant>>,
 }
 
-impl Transport {
-    fn new(client: HttpClient, adaptive_timeout: bool) -> Transport {
+impl S3Transport {
+    fn new(client: HttpClient, adaptive_timeout: bool, reporter: BackupReporter) -> S3Transport {
         let timeout = if adaptive_timeout { TIMEOUT_MIN } else { Duration::MAX };
-        Transport { client, timeout: Mutex::new(timeout), reported: Mutex::default() }
+        S3Transport { client, reporter, timeout: Mutex::new(timeout), reported: Mutex::default() }
     }
 
     /// Reads the whole response here, so that a connection that breaks within the body is retried too.
@@ -64,13 +66,13 @@ impl Transport {
         let mut reported = self.reported.lock();
         if reported.is_none_or(|last| last.elapsed() >= REPORT_INTERVAL) {
             *reported = Some(Instant::now());
-            output::note(&format!("{host}: {why}; retrying"));
+            self.reporter.note(&format!("{host}: {why}; retrying"));
         }
     }
 }
 
 #[async_trait::async_trait]
-impl HttpService for Transport {
+impl HttpService for S3Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().host().unwrap_or_default().to_owned();
         let limit = *self.timeout.lock();
@@ -97,7 +99,7 @@ fn is_transient(status: StatusCode) -> bool {
 }
 
 /// Gives an error the kind `Request`, which is always retried, or `Unknown`, which never is. All requests of a backup can be
-/// repeated; waiting does not mend a failure of TLS.
+/// repeated; a TLS failure is permanent.
 fn classify(error: HttpError) -> HttpError {
     let of_tls = causes(&error).find_map(|cause| cause.downcast_ref::<rustls::Error>());
     let advice = match of_tls {
@@ -131,10 +133,10 @@ mod tests {
 
     /// A server that needs this long for every request.
     #[derive(Debug)]
-    struct Slow(Duration);
+    struct SlowServer(Duration);
 
     #[async_trait::async_trait]
-    impl HttpService for Slow {
+    impl HttpService for SlowServer {
         async fn call(&self, _: HttpRequest) -> Result<HttpResponse, HttpError> {
             tokio::time::sleep(self.0).await;
             Ok(HttpResponse::new(Bytes::new().into()))
@@ -143,7 +145,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_timeout_doubles_until_a_slow_request_fits() {
-        let transport = Transport::new(HttpClient::new(Slow(Duration::from_secs(100))), true);
+        let transport = S3Transport::new(
+            HttpClient::new(SlowServer(Duration::from_secs(100))),
+            true,
+            BackupReporter::new(|_| ()),
+        );
         let call = || transport.call(HttpRequest::new(Bytes::new().into()));
         for seconds in [30, 60] {
             let (one, other) = tokio::join!(call(), call());

@@ -9,56 +9,55 @@ use object_store::{Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutPaylo
 use sha2::{Digest, Sha256};
 use tokio::task::JoinSet;
 
-use super::store::hex;
+use super::hex;
 
-/// The size of a part, but for large files: S3 takes at most [`PARTS_MAX`] parts.
+/// The size of a part. Large files get larger parts, because S3 accepts at most [`PARTS_MAX`] parts.
 const PART_BYTES: u64 = 16 << 20;
 const PARTS_MAX: u64 = 10_000;
-/// How many parts are in flight at the same time.
-const PARTS_AT_ONCE: usize = 3;
+const PARTS_IN_FLIGHT: usize = 3;
 
-/// A file that is being written. It exists once [`Upload::finish`] has succeeded; otherwise call [`Upload::abort`].
-pub(super) struct Upload {
+/// A file that is being written. It exists once [`FileUpload::finish`] has succeeded; otherwise call [`FileUpload::abort`].
+pub(crate) struct FileUpload {
     objects: Arc<dyn ObjectStore>,
     path: Path,
     /// The size of all parts but the last: some services demand that they are equal.
     part_bytes: usize,
     buffer: PutPayloadMut,
-    /// Begun with the first full part.
+    /// Started with the first full part.
     multipart: Option<Box<dyn MultipartUpload>>,
     in_flight: JoinSet<Result<(), Error>>,
-    sum: Sha256,
+    sha256: Sha256,
     /// How many bytes were written.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
-impl Upload {
+impl FileUpload {
     /// Begins a file of about `expected` bytes.
-    pub(super) fn new(objects: Arc<dyn ObjectStore>, path: Path, expected: u64) -> Upload {
-        // Twice as many parts as are expected are still few enough.
+    pub(crate) fn new(objects: Arc<dyn ObjectStore>, path: Path, expected: u64) -> FileUpload {
+        // Leaves room for a file of twice the expected size.
         let part_bytes = PART_BYTES.max((2 * expected).div_ceil(PARTS_MAX));
-        Upload {
+        FileUpload {
             objects,
             path,
             part_bytes: usize::try_from(part_bytes).unwrap_or(usize::MAX),
             buffer: PutPayloadMut::new(),
             multipart: None,
             in_flight: JoinSet::new(),
-            sum: Sha256::new(),
+            sha256: Sha256::new(),
             bytes: 0,
         }
     }
 
-    /// Appends a piece. Waits while too many parts are in flight.
+    /// Appends a chunk. Waits while too many parts are in flight.
     ///
     /// # Errors
     /// If the destination has refused a part.
-    pub(super) async fn write(&mut self, mut piece: Bytes) -> Result<(), Error> {
-        self.sum.update(&piece);
-        self.bytes += piece.len() as u64;
-        while !piece.is_empty() {
+    pub(crate) async fn write(&mut self, mut chunk: Bytes) -> Result<(), Error> {
+        self.sha256.update(&chunk);
+        self.bytes += chunk.len() as u64;
+        while !chunk.is_empty() {
             let room = self.part_bytes - self.buffer.content_length();
-            self.buffer.push(piece.split_to(room.min(piece.len())));
+            self.buffer.push(chunk.split_to(room.min(chunk.len())));
             if self.buffer.content_length() == self.part_bytes {
                 self.send_part().await?;
             }
@@ -72,7 +71,7 @@ impl Upload {
             none => none.insert(self.objects.put_multipart(&self.path).await?),
         };
         self.in_flight.spawn(multipart.put_part(std::mem::take(&mut self.buffer).freeze()));
-        self.wait_for_parts(PARTS_AT_ONCE - 1).await
+        self.wait_for_parts(PARTS_IN_FLIGHT - 1).await
     }
 
     /// Waits until at most `left` parts are in flight.
@@ -88,8 +87,8 @@ impl Upload {
     /// Ends the file and returns its SHA-256.
     ///
     /// # Errors
-    /// If the file is not there whole.
-    pub(super) async fn finish(&mut self) -> Result<String, Error> {
+    /// If the file is not stored completely.
+    pub(crate) async fn finish(&mut self) -> Result<String, Error> {
         if self.multipart.is_some() && !self.buffer.is_empty() {
             self.send_part().await?;
         }
@@ -106,14 +105,14 @@ impl Upload {
                 }
             }
         }
-        Ok(hex(&self.sum.finalize_reset()))
+        Ok(hex(&self.sha256.finalize_reset()))
     }
 
-    /// Gives the file up and frees the parts that were sent.
+    /// Abandons the file and frees the parts that were sent.
     ///
     /// # Errors
     /// If parts may be left.
-    pub(super) async fn abort(mut self) -> Result<(), Error> {
+    pub(crate) async fn abort(mut self) -> Result<(), Error> {
         self.in_flight.shutdown().await;
         match &mut self.multipart {
             Some(multipart) => multipart.abort().await,

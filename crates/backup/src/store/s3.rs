@@ -14,11 +14,12 @@ use object_store::{
 use reqwest::Url;
 use rustls::crypto::CryptoProvider;
 
-use super::store::reason;
-use transport::Connector;
+use super::root_cause;
+use crate::BackupReporter;
+use transport::S3Connector;
 
 /// The longest retry timeout. A retry carries the signature of the first attempt, which S3 accepts for 15 minutes.
-pub(super) const RETRY_TIMEOUT_MAX: Duration = Duration::from_secs(14 * 60);
+pub const RETRY_TIMEOUT_MAX: Duration = Duration::from_secs(14 * 60);
 const BACKOFF: BackoffConfig = BackoffConfig {
     init_backoff: Duration::from_millis(500),
     max_backoff: Duration::from_secs(15),
@@ -29,7 +30,7 @@ const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const URL_BYTES_MAX: usize = 2048;
 
 /// Sources of credentials that take two variables, in the order in which `object_store` tries them.
-const PAIRS: [[(Key, &str); 2]; 3] = [
+const CREDENTIAL_PAIRS: [[(Key, &str); 2]; 3] = [
     [(Key::AccessKeyId, "AWS_ACCESS_KEY_ID"), (Key::SecretAccessKey, "AWS_SECRET_ACCESS_KEY")],
     [(Key::WebIdentityTokenFile, "AWS_WEB_IDENTITY_TOKEN_FILE"), (Key::RoleArn, "AWS_ROLE_ARN")],
     [
@@ -46,22 +47,23 @@ pub(super) fn bucket(
     name: &str,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
     retry_timeout: Duration,
+    reporter: BackupReporter,
 ) -> Result<AmazonS3, String> {
-    let settings = Settings::read(variables)?;
+    let settings = S3Settings::read(variables)?;
     settings.check_bucket(name)?;
     settings.check_credentials()?;
     #[expect(deprecated, reason = "the same library as in the rest of the program")]
     let provider = rustls::crypto::ring::default_provider();
-    // Another command of this process may have done so.
+    // Fails only if this process has installed a provider before.
     drop(CryptoProvider::install_default(provider));
     let own_timeout = settings.get(Key::Client(ClientConfigKey::Timeout)).is_some();
     let builder = settings
         .values
         .iter()
-        .fold(AmazonS3Builder::new(), |builder, (key, (_, value))| builder.with_config(*key, value))
+        .fold(AmazonS3Builder::new(), |builder, (key, variable)| builder.with_config(*key, &variable.value))
         .with_bucket_name(name)
         .with_retry(RetryConfig { backoff: BACKOFF, max_retries: usize::MAX, retry_timeout })
-        .with_http_connector(Connector { adaptive_timeout: !own_timeout })
+        .with_http_connector(S3Connector { adaptive_timeout: !own_timeout, reporter })
         .with_disable_bulk_delete(true);
     let options = settings.client_options()?;
     let build = |options| builder.clone().with_client_options(options).build();
@@ -74,15 +76,20 @@ pub(super) fn bucket(
 }
 
 /// The variables that are set and not empty.
-struct Settings {
-    /// Name and value of the variable for each key.
-    values: HashMap<Key, (String, String)>,
+struct S3Settings {
+    /// The variable that sets each key.
+    values: HashMap<Key, AwsVariable>,
     ca_bundle: Option<String>,
 }
 
-impl Settings {
-    fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Settings, String> {
-        let mut settings = Settings { values: HashMap::new(), ca_bundle: None };
+struct AwsVariable {
+    name: String,
+    value: String,
+}
+
+impl S3Settings {
+    fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<S3Settings, String> {
+        let mut settings = S3Settings { values: HashMap::new(), ca_bundle: None };
         for (name, value) in variables {
             let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_") && !value.is_empty())
             else {
@@ -94,14 +101,14 @@ impl Settings {
             } else if let Ok(key) = name.to_ascii_lowercase().parse::<Key>() {
                 let value = value?;
                 check_value(key, &value).map_err(|why| format!("{name} {why}"))?;
-                settings.values.insert(key, (name.to_owned(), value));
+                settings.values.insert(key, AwsVariable { name: name.to_owned(), value });
             }
         }
         Ok(settings)
     }
 
     fn get(&self, key: Key) -> Option<&str> {
-        self.values.get(&key).map(|(_, value)| value.as_str())
+        self.values.get(&key).map(|variable| variable.value.as_str())
     }
 
     fn endpoint(&self) -> Option<&str> {
@@ -140,17 +147,17 @@ impl Settings {
             Some(format!("{} is set, but {} is not: set both", set.1, missing.1))
         };
         // Half of a key pair hides all other sources.
-        if let Some(half) = half(&PAIRS[0]) {
+        if let Some(half) = half(&CREDENTIAL_PAIRS[0]) {
             return Err(half);
         }
-        let is_complete = PAIRS.iter().any(|pair| pair.iter().all(is_set))
+        let is_complete = CREDENTIAL_PAIRS.iter().any(|pair| pair.iter().all(is_set))
             || self.get(Key::ContainerCredentialsRelativeUri).is_some()
             || self.get(Key::MetadataEndpoint).is_some()
             || self.get(Key::SkipSignature) == Some("true");
         if is_complete {
             return Ok(());
         }
-        Err(PAIRS.iter().find_map(half).unwrap_or_else(|| {
+        Err(CREDENTIAL_PAIRS.iter().find_map(half).unwrap_or_else(|| {
             "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned()
         }))
     }
@@ -158,7 +165,7 @@ impl Settings {
     fn client_options(&self) -> Result<ClientOptions, String> {
         // Unless AWS_TIMEOUT sets one, the timeout is that of the transport.
         let mut options = ClientOptions::new().with_timeout_disabled().with_allow_http(self.is_plain_http());
-        for (key, (_, value)) in &self.values {
+        for (key, AwsVariable { value, .. }) in &self.values {
             if let Key::Client(key) = key {
                 options = options.with_config(*key, value);
             }
@@ -175,14 +182,14 @@ impl Settings {
 
     /// Why the client cannot be built, with the variable whose value the error quotes.
     fn explain(&self, error: &Error) -> String {
-        let (whole, reason) = (error.to_string(), reason(error));
+        let (whole, reason) = (error.to_string(), root_cause(error));
         if reason.contains("No CA certificates") {
             return format!(
                 "this system has no root certificates: install ca-certificates, or set {CA_BUNDLE}"
             );
         }
-        match self.values.values().find(|(_, value)| whole.contains(&format!("\"{value}\""))) {
-            Some((name, _)) => format!("{name} is not valid: {reason}"),
+        match self.values.values().find(|AwsVariable { value, .. }| whole.contains(&format!("\"{value}\""))) {
+            Some(AwsVariable { name, .. }) => format!("{name} is not valid: {reason}"),
             None => format!("an AWS_ variable is not valid: {reason}"),
         }
     }
@@ -236,7 +243,7 @@ mod tests {
     }
 
     fn refusal(name: &str, text: &str) -> String {
-        bucket(name, variables(text), Duration::ZERO).map(drop).expect_err(text)
+        bucket(name, variables(text), Duration::ZERO, BackupReporter::new(|_| ())).map(drop).expect_err(text)
     }
 
     #[test]
@@ -288,7 +295,7 @@ mod tests {
         for text in
             [KEYS, "AWS_WEB_IDENTITY_TOKEN_FILE=a;AWS_ROLE_ARN=b", "AWS_METADATA_ENDPOINT=http://host"]
         {
-            assert_eq!(Settings::read(variables(text)).unwrap().check_credentials(), Ok(()), "{text}");
+            assert_eq!(S3Settings::read(variables(text)).unwrap().check_credentials(), Ok(()), "{text}");
         }
     }
 
@@ -296,7 +303,7 @@ mod tests {
     fn empty_variables_are_unset_and_client_options_are_kept() {
         let text =
             "AWS_ENDPOINT_URL_S3=;AWS_ENDPOINT_URL=http://host;AWS_PROXY_URL=http://proxy;AWS_TIMEOUT=7s";
-        let options = Settings::read(variables(text)).unwrap().client_options().unwrap();
+        let options = S3Settings::read(variables(text)).unwrap().client_options().unwrap();
         let keys = [ClientConfigKey::AllowHttp, ClientConfigKey::ProxyUrl, ClientConfigKey::Timeout];
         assert_eq!(keys.map(|key| options.get_config_value(&key).unwrap()), ["true", "http://proxy", "7s"]);
     }

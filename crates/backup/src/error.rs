@@ -1,0 +1,83 @@
+//! The errors of backups.
+
+use meridian_router::DatabaseExportError;
+use tokio_util::sync::CancellationToken;
+
+/// Why an operation on a backup failed. The text is the complete message for the user.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The destination, an `AWS_*` variable or the name of a database cannot be used. Nothing was written.
+    #[error("{0}")]
+    Invalid(String),
+    /// A request to the folder or bucket failed.
+    #[error("{path}: {reason}")]
+    Store { path: String, reason: String },
+    /// The store has no such backup, or no complete one.
+    #[error("{path}: {reason}")]
+    NoBackup { path: String, reason: &'static str },
+    /// The manifest of the newest backup cannot be read. An older backup is never taken instead.
+    #[error("{0}; this is the newest backup. To use an older one, add its name from `meridian backup list`")]
+    NewestUnreadable(Box<BackupError>),
+    /// Another backup began in the same second.
+    #[error("the backup {0} was begun a moment ago: try again")]
+    NameTaken(String),
+    /// A file differs from its entry in the manifest, or is no valid RDB file.
+    #[error("{file} of the backup {backup} is damaged: {reason}")]
+    Damaged { backup: String, file: String, reason: String },
+    /// The thread that parses a file has panicked.
+    #[error(transparent)]
+    Parser(#[from] tokio::task::JoinError),
+    /// The saved settings of a database are invalid, or need a later version.
+    #[error("the settings of the database \"{database}\" cannot be restored: {reason}")]
+    Settings { database: String, reason: String },
+    /// The database to restore into has keys, and replacing them was not allowed.
+    #[error(
+        "the database \"{database}\" has {keys} keys: empty it, restore it under another name with --as, or let keys of the \
+         backup replace those of the same names with --replace"
+    )]
+    NotEmpty { database: String, keys: u64 },
+    /// Some shards of the database to restore into are abandoned and others are not, and replacing keys was not allowed.
+    #[error(
+        "the database \"{database}\" has lost only some of its shards: restore it under another name with --as, or let keys \
+         of the backup replace those of the same names with --replace"
+    )]
+    PartlyLost { database: String },
+    /// An administrative call failed.
+    #[error(transparent)]
+    Admin(#[from] meridian_admin::Error),
+    /// Every attempt to copy a database failed.
+    #[error("{label}: {cause}")]
+    Export { label: String, cause: DatabaseExportError },
+    /// A shard stays unavailable, or sends an unexpected reply.
+    #[error("{0}")]
+    Shard(String),
+    /// A key was not written, or the outcome of its write is unknown.
+    #[error("the key \"{}\" is not taken: {reason}", key.escape_ascii())]
+    Key { key: Vec<u8>, reason: String },
+    /// A shard rejected a function library.
+    #[error("a library of functions is not taken: {0}")]
+    Library(String),
+    /// The database was dropped during the restore.
+    #[error("the database was dropped meanwhile")]
+    DatabaseDropped,
+    /// The caller cancelled the operation.
+    #[error("interrupted")]
+    Interrupted,
+    /// Creating a backup failed, and so did removing its files.
+    #[error("{cause}; what was written could not be removed: {cleanup}")]
+    NotRemoved { cause: Box<BackupError>, cleanup: Box<BackupError> },
+    /// The verification before a restore found damage.
+    #[error("{0}; nothing was restored")]
+    NothingRestored(Box<BackupError>),
+    /// The restore of a database failed after it had begun.
+    #[error("{database}: {cause}; the database may be there in part: repeat the command with --replace")]
+    PartlyRestored { database: String, cause: Box<BackupError> },
+}
+
+/// Runs `work`, or fails with [`BackupError::Interrupted`] once `stop` is cancelled.
+pub(crate) async fn interruptible<T>(
+    stop: &CancellationToken,
+    work: impl Future<Output = Result<T, BackupError>>,
+) -> Result<T, BackupError> {
+    stop.run_until_cancelled(work).await.unwrap_or(Err(BackupError::Interrupted))
+}

@@ -1,0 +1,238 @@
+//! The settings of a database in a manifest.
+//!
+//! This JSON is a stored format. It resembles that of the HTTP API, but must not change with it. A missing field takes its
+//! default. An unknown limit or placement field fails a restore, which would lose it, but not a listing or a verification.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_command::settings::eviction;
+use meridian_topology::{
+    AllowList, Database, DatabaseChange, Limits, Placement, ReadLevel, Region, slot_count,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::BackupError;
+
+/// The policy that [`Limits::eviction`] stores as an empty string.
+const NO_EVICTION: &str = "noeviction";
+
+/// The limits, placement and read level of a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedSettings {
+    limits: SavedLimits,
+    name: String,
+    placement: SavedPlacement,
+    reads: Option<String>,
+    slots: SavedSlots,
+}
+
+/// 0 means no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct SavedLimits {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allowed_ips: Option<Vec<String>>,
+    burst: u64,
+    commands_per_day: u64,
+    commands_per_second: u64,
+    connections: u64,
+    eviction: String,
+    memory_bytes: u64,
+    request_bytes: u64,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, Value>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct SavedPlacement {
+    home: Option<String>,
+    read_regions: BTreeSet<String>,
+    spread: u32,
+    survive: Option<String>,
+    voters: u32,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, Value>,
+}
+
+/// Informational: a restore does not use it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct SavedSlots {
+    /// Slots that were migrating.
+    moving: u64,
+    shards: u64,
+}
+
+/// [`SavedSettings`] that are valid for this version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CheckedSettings {
+    pub(crate) limits: Limits,
+    pub(crate) placement: Placement,
+    pub(crate) spread: u32,
+    pub(crate) reads: ReadLevel,
+}
+
+impl CheckedSettings {
+    /// The change that creates a database with these settings and no users.
+    pub(crate) fn creation(self, name: &str) -> DatabaseChange {
+        let CheckedSettings { limits, placement, spread, reads } = self;
+        DatabaseChange::Create { name: name.to_owned(), limits, users: Vec::new(), placement, spread, reads }
+    }
+}
+
+impl SavedSettings {
+    /// The current settings of a database.
+    pub fn of(database: &Database) -> SavedSettings {
+        let Database { limits, placement, .. } = database;
+        let eviction = if limits.eviction.is_empty() { NO_EVICTION } else { &limits.eviction };
+        SavedSettings {
+            limits: SavedLimits {
+                allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
+                burst: limits.burst,
+                commands_per_day: limits.commands_per_day,
+                commands_per_second: limits.commands_per_second,
+                connections: limits.connections,
+                eviction: eviction.to_owned(),
+                memory_bytes: limits.memory_bytes,
+                request_bytes: limits.request_bytes,
+                unknown: BTreeMap::new(),
+            },
+            name: database.name.clone(),
+            placement: SavedPlacement {
+                home: placement.home.as_ref().map(ToString::to_string),
+                read_regions: placement.read_regions.iter().map(ToString::to_string).collect(),
+                spread: database.spread,
+                survive: Some(placement.survive.to_string()),
+                voters: placement.voters,
+                unknown: BTreeMap::new(),
+            },
+            reads: Some(database.reads.to_string()),
+            slots: SavedSlots {
+                moving: database.moving.as_ref().map_or(0, |migration| slot_count(&migration.runs).into()),
+                shards: database.slots.shards().len() as u64,
+            },
+        }
+    }
+
+    /// Checks that this version can restore the settings.
+    ///
+    /// # Errors
+    /// [`BackupError::Settings`] for an unknown field or an invalid value.
+    pub fn validate(&self) -> Result<(), BackupError> {
+        self.check().map(drop)
+    }
+
+    pub(crate) fn check(&self) -> Result<CheckedSettings, BackupError> {
+        self.convert().map_err(|reason| BackupError::Settings { database: self.name.clone(), reason })
+    }
+
+    fn convert(&self) -> Result<CheckedSettings, String> {
+        let SavedSettings { limits, placement, reads, .. } = self;
+        if let Some(field) = limits.unknown.keys().chain(placement.unknown.keys()).next() {
+            return Err(format!("unknown field `{field}`"));
+        }
+        let eviction = match limits.eviction.trim().to_ascii_lowercase().as_str() {
+            "" | NO_EVICTION => String::new(),
+            policy if eviction::WORDS.contains(&policy) => policy.to_owned(),
+            policy => return Err(format!("unknown eviction policy \"{policy}\"")),
+        };
+        let allowed = limits.allowed_ips.clone().map(AllowList::parse).transpose();
+        let region = |name: &String| Region(name.as_str().into());
+        Ok(CheckedSettings {
+            limits: Limits {
+                allowed: allowed.map_err(|error| error.to_string())?.unwrap_or_default(),
+                burst: limits.burst,
+                commands_per_day: limits.commands_per_day,
+                commands_per_second: limits.commands_per_second,
+                connections: limits.connections,
+                eviction,
+                memory_bytes: limits.memory_bytes,
+                request_bytes: limits.request_bytes,
+            },
+            placement: Placement {
+                home: placement.home.as_ref().filter(|home| !home.is_empty()).map(region),
+                read_regions: placement.read_regions.iter().map(region).collect(),
+                survive: parse_or(placement.survive.as_deref(), Placement::default().survive)?,
+                voters: placement.voters,
+            },
+            spread: placement.spread,
+            reads: parse_or(reads.as_deref(), ReadLevel::default())?,
+        })
+    }
+}
+
+fn parse_or<T: std::str::FromStr<Err: ToString>>(text: Option<&str>, default: T) -> Result<T, String> {
+    text.map_or(Ok(default), |text| text.parse().map_err(|error: T::Err| error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::{ShardId, SlotMap};
+
+    use super::*;
+
+    /// From a backup of the previous release.
+    const RELEASED: &str = r#"{"limits":{"burst":0,"commands_per_day":0,"commands_per_second":0,"connections":0,"eviction":"allkeys-lru","memory_bytes":67108864,"request_bytes":0},"name":"shop","placement":{"home":null,"read_regions":[],"spread":3,"survive":"zone","voters":0},"reads":"linearizable","slots":{"moving":0,"shards":1}}"#;
+
+    fn shop() -> Database {
+        let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+        database.limits =
+            Limits { memory_bytes: 64 << 20, eviction: "allkeys-lru".to_owned(), ..Limits::default() };
+        database.spread = 3;
+        database
+    }
+
+    fn check(text: &str) -> Result<CheckedSettings, BackupError> {
+        serde_json::from_str::<SavedSettings>(text).unwrap().check()
+    }
+
+    fn settings_of(Database { limits, placement, spread, reads, .. }: Database) -> CheckedSettings {
+        CheckedSettings { limits, placement, spread, reads }
+    }
+
+    #[test]
+    fn the_json_is_that_of_the_previous_release() {
+        assert_eq!(serde_json::to_string(&SavedSettings::of(&shop())).unwrap(), RELEASED);
+        assert_eq!(check(RELEASED).unwrap(), settings_of(shop()));
+    }
+
+    #[test]
+    fn every_setting_survives_a_round_trip() {
+        let mut database = shop();
+        database.limits = Limits {
+            allowed: AllowList::parse(vec!["10.0.0.0/8".to_owned()]).unwrap(),
+            burst: 1,
+            commands_per_day: 2,
+            commands_per_second: 3,
+            connections: 4,
+            eviction: String::new(),
+            memory_bytes: u64::MAX,
+            request_bytes: 6,
+        };
+        database.placement = Placement {
+            home: Some(Region("fra".into())),
+            read_regions: [Region("iad".into())].into(),
+            survive: "region".parse().unwrap(),
+            voters: 5,
+        };
+        database.reads = ReadLevel::Session;
+        let text = serde_json::to_string(&SavedSettings::of(&database)).unwrap();
+        assert_eq!(check(&text).unwrap(), settings_of(database));
+    }
+
+    #[test]
+    fn a_setting_that_a_restore_would_lose_is_refused() {
+        for (known, unknown) in [
+            ("burst", "bandwidth"),
+            ("voters", "witnesses"),
+            ("allkeys-lru", "fifo"),
+            ("linearizable", "strong"),
+        ] {
+            let checked = check(&RELEASED.replace(known, unknown));
+            assert!(matches!(checked, Err(BackupError::Settings { .. })), "{unknown}: {checked:?}");
+        }
+    }
+}

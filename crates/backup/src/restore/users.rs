@@ -1,0 +1,48 @@
+//! Restores the users of a database. A user that the cluster has is never changed.
+
+use meridian_topology::{DEFAULT_USER, DatabaseChange, DatabaseId, UserChange};
+
+use super::RestoreTask;
+use crate::{BackupCluster, BackupError, SavedUser};
+
+/// The names of the saved users, by outcome.
+#[derive(Clone, Debug, Default)]
+pub struct RestoredUsers {
+    /// Users that were created.
+    pub added: Vec<String>,
+    /// Users whose names are taken in the cluster.
+    pub left_out: Vec<String>,
+    /// Those of `left_out` that the cluster has with the same rules and token.
+    pub unchanged: Vec<String>,
+    /// Users that the cluster lacks, but that were not created: they may have been revoked.
+    pub withheld: Vec<String>,
+}
+
+/// Creates the saved users whose names are free, if the task allows that.
+pub(super) async fn restore(
+    cluster: &BackupCluster,
+    task: &RestoreTask,
+    database: DatabaseId,
+) -> Result<RestoredUsers, BackupError> {
+    let (map, saved) = (cluster.router.map(), &task.saved);
+    let present = map.database_named(&saved.name).map(|(_, found)| SavedUser::of(found)).unwrap_or_default();
+    let unchanged: Vec<_> =
+        saved.users.iter().filter(|user| present.contains(user)).map(SavedUser::change).collect();
+    let (free, taken): (Vec<_>, Vec<_>) = saved.users.iter().map(SavedUser::change).partition(|change| {
+        map.database_of_user(&change.name).is_none()
+            && (database == DatabaseId::DEFAULT || change.name != DEFAULT_USER)
+    });
+    let mut users =
+        RestoredUsers { left_out: names(&taken), unchanged: names(&unchanged), ..RestoredUsers::default() };
+    if !task.with_users {
+        users.withheld = names(&free);
+    } else if !free.is_empty() {
+        users.added = names(&free);
+        cluster.admin.change_database(DatabaseChange::Users { database, changes: free }).await?;
+    }
+    Ok(users)
+}
+
+fn names(changes: &[UserChange]) -> Vec<String> {
+    changes.iter().map(|change| String::from_utf8_lossy(&change.name).into_owned()).collect()
+}

@@ -1,0 +1,352 @@
+//! Writes keys into a database, through the logs of its shards.
+//!
+//! Every key replaces the one of its name, so a batch with an unknown outcome can be retried. A large key is built piece by
+//! piece under a staging name in its slot, and renamed when it is complete. Pieces are not idempotent, and are retried only if
+//! they were not applied.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use meridian_command::{
+    EngineCommand, Protocol, ReplyError,
+    wire::{Head, Replies, encode},
+};
+use meridian_engine::RdbItem;
+use meridian_router::{AllShardsCall, Link, Router, ShardCall};
+use meridian_rt::{
+    Backoff,
+    clock::{Instant, wall_ms},
+    random,
+};
+use meridian_topology::{DatabaseId, ShardId, slot_of};
+use meridian_transfer::name_in_slot;
+
+use crate::BackupError;
+
+/// A batch ends with the key that reaches this many bytes or keys.
+const BATCH_BYTES: usize = 1 << 20;
+const BATCH_KEYS: usize = 500;
+const BATCHES_IN_FLIGHT: usize = 8;
+/// How long a call is retried while its shard is unavailable.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
+/// The restore runs as a client, so that shards defer its commands when it would delay other databases.
+const CLIENT_ID: u64 = 1;
+/// The number of databases that `SELECT` chooses from.
+const DB_INDEX_COUNT: u8 = 16;
+
+/// The tally of one database's restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreCounts {
+    /// Keys that were written.
+    pub keys: u64,
+    /// Keys that were skipped because they had expired.
+    pub expired: u64,
+    /// Function libraries that were loaded.
+    pub libraries: u64,
+}
+
+/// Writes the items of one RDB file.
+pub(super) struct KeyWriter<'r> {
+    router: &'r Arc<Router>,
+    database: DatabaseId,
+    db_index: u8,
+    batches: BTreeMap<KeyRoute, KeyBatch>,
+    in_flight: FuturesUnordered<BoxFuture<'r, Result<(), BackupError>>>,
+    /// The large key that is being built.
+    staged: Option<StagedKey>,
+    pub(super) counts: RestoreCounts,
+}
+
+/// The shard of a key, and the slot version at which it was chosen. The shard needs the version to redirect keys whose slots
+/// have migrated since, so a batch never mixes versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct KeyRoute {
+    shard: ShardId,
+    slot_version: u64,
+}
+
+/// RESTORE commands for one shard.
+struct KeyBatch {
+    link: Arc<Link>,
+    call: ShardCall,
+    /// The key of each command, for error messages.
+    keys: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
+struct StagedKey {
+    name: Vec<u8>,
+    /// Its length in decimal, from the reply to the last piece. The next piece fails if the length differs.
+    length: Vec<u8>,
+}
+
+impl StagedKey {
+    fn for_key(key: &[u8]) -> StagedKey {
+        let prefix = format!("meridian-restore:{:016x}:", random::next_u64());
+        StagedKey { name: name_in_slot(prefix.as_bytes(), slot_of(key)), length: b"0".to_vec() }
+    }
+}
+
+/// The backoff and the deadline of one call's retries.
+struct ShardRetry {
+    backoff: Backoff,
+    deadline: Instant,
+}
+
+impl ShardRetry {
+    fn new() -> ShardRetry {
+        ShardRetry { backoff: BACKOFF, deadline: Instant::now() + RETRY_TIMEOUT }
+    }
+
+    /// Waits before the next attempt, or fails with `error` after the deadline.
+    async fn wait(&mut self, error: &ReplyError) -> Result<(), BackupError> {
+        if Instant::now() >= self.deadline {
+            return Err(unavailable(error));
+        }
+        self.backoff.wait().await;
+        Ok(())
+    }
+}
+
+impl<'r> KeyWriter<'r> {
+    pub(super) fn new(router: &'r Arc<Router>, database: DatabaseId) -> KeyWriter<'r> {
+        KeyWriter {
+            router,
+            database,
+            db_index: 0,
+            batches: BTreeMap::new(),
+            in_flight: FuturesUnordered::new(),
+            staged: None,
+            counts: RestoreCounts::default(),
+        }
+    }
+
+    /// Writes the next item of the file. It may stay buffered until [`KeyWriter::finish`].
+    ///
+    /// # Errors
+    /// If a shard rejects a write, as when its memory is full, or is unavailable for [`RETRY_TIMEOUT`].
+    pub(super) async fn write(&mut self, item: RdbItem) -> Result<(), BackupError> {
+        match item {
+            RdbItem::Database(number) => {
+                let db_index = u8::try_from(number).ok().filter(|number| *number < DB_INDEX_COUNT);
+                let unknown = || BackupError::Shard(format!("there is no numbered database {number}"));
+                self.db_index = db_index.ok_or_else(unknown)?;
+                Ok(())
+            }
+            RdbItem::Library(code) => self.load_library(&code).await,
+            RdbItem::Piece { key, payload, expires_at, is_last } => {
+                let mut staged = self.staged.take().unwrap_or_else(|| StagedKey::for_key(&key));
+                let args: [&[u8]; 3] = [&staged.name, &payload, &staged.length];
+                let reply = self.execute_once(&key, EngineCommand::RestorePiece, &args).await?;
+                staged.length = reply.get(1..).unwrap_or_default().trim_ascii().to_vec();
+                if is_last {
+                    return self.rename_staged(&staged, &key, expires_at).await;
+                }
+                self.staged = Some(staged);
+                Ok(())
+            }
+            RdbItem::Key { expires_at, .. } if expires_at.is_some_and(|at| at <= wall_ms()) => {
+                self.counts.expired += 1;
+                Ok(())
+            }
+            RdbItem::Key { key, payload, expires_at } => {
+                let (link, route) = self.route(&key)?;
+                let call = self.call_on(route);
+                let batch =
+                    self.batches.entry(route).or_insert(KeyBatch { link, call, keys: Vec::new(), bytes: 0 });
+                let time = expires_at.unwrap_or(0).to_string();
+                let args: [&[u8]; 5] = [&key, time.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
+                batch.call.push(head(EngineCommand::Restore, self.db_index), args.into_iter());
+                batch.bytes += key.len() + payload.len();
+                batch.keys.push(key);
+                self.counts.keys += 1;
+                if batch.bytes >= BATCH_BYTES || batch.keys.len() >= BATCH_KEYS {
+                    self.send(route).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Sends the remaining batches, and waits until all are acknowledged.
+    ///
+    /// # Errors
+    /// As [`KeyWriter::write`].
+    pub(super) async fn finish(&mut self) -> Result<(), BackupError> {
+        while let Some(route) = self.batches.keys().next().copied() {
+            self.send(route).await?;
+        }
+        while let Some(written) = self.in_flight.next().await {
+            written?;
+        }
+        Ok(())
+    }
+
+    /// Gives a complete staged key its name and its expiry, in one transaction.
+    async fn rename_staged(
+        &mut self,
+        staged: &StagedKey,
+        key: &[u8],
+        expires_at: Option<u64>,
+    ) -> Result<(), BackupError> {
+        // The length is 0 if all fields of a hash have expired.
+        if staged.length == b"0" || expires_at.is_some_and(|at| at <= wall_ms()) {
+            self.counts.expired += 1;
+            return self.execute_once(key, EngineCommand::Unlink, &[&staged.name]).await.map(drop);
+        }
+        let expiry = match expires_at {
+            Some(at) => {
+                record(EngineCommand::Pexpireat, self.db_index, &[&staged.name, at.to_string().as_bytes()])
+            }
+            None => record(EngineCommand::Persist, self.db_index, &[&staged.name]),
+        };
+        let both = [expiry, record(EngineCommand::Rename, self.db_index, &[&staged.name, key])].concat();
+        let reply = self.execute_once(key, EngineCommand::ExecuteAll, &[b"", &both]).await?;
+        if !reply.ends_with(b"+OK\r\n") {
+            return Err(key_failed(key, "its pieces were removed meanwhile"));
+        }
+        self.counts.keys += 1;
+        Ok(())
+    }
+
+    fn route(&self, key: &[u8]) -> Result<(Arc<Link>, KeyRoute), BackupError> {
+        let table = self.router.table();
+        let link = table.link(table.owner(self.database, slot_of(key)).ok_or(BackupError::DatabaseDropped)?);
+        let slot_version = table.version_on(self.database, link.shard());
+        Ok((Arc::clone(link), KeyRoute { shard: link.shard(), slot_version }))
+    }
+
+    fn call_on(&self, route: KeyRoute) -> ShardCall {
+        ShardCall::new(self.database).for_client(CLIENT_ID).planned_at(route.slot_version)
+    }
+
+    /// Executes one command at most once, on the shard of `key`, and returns its reply.
+    async fn execute_once(
+        &self,
+        key: &[u8],
+        command: EngineCommand,
+        args: &[&[u8]],
+    ) -> Result<Vec<u8>, BackupError> {
+        let mut retry = ShardRetry::new();
+        loop {
+            let (link, route) = self.route(key)?;
+            let mut call = self.call_on(route);
+            call.push(head(command, self.db_index), args.iter().copied());
+            match self.router.execute(&link, call.logged(true)).await {
+                Ok(replies) => {
+                    let reply = replies.first().map_err(|error| key_failed(key, &error.text()))?;
+                    return error_text(reply)
+                        .map_or_else(|| Ok(reply.to_vec()), |error| Err(key_failed(key, &error)));
+                }
+                Err(error) if error.is_not_applied() => retry.wait(&error).await?,
+                Err(error) => return Err(key_failed(key, &error.text())),
+            }
+        }
+    }
+
+    async fn send(&mut self, route: KeyRoute) -> Result<(), BackupError> {
+        let Some(batch) = self.batches.remove(&route) else { return Ok(()) };
+        while self.in_flight.len() >= BATCHES_IN_FLIGHT {
+            self.in_flight.next().await.transpose()?;
+        }
+        self.in_flight.push(Box::pin(write_batch(self.router, batch)));
+        Ok(())
+    }
+
+    /// Loads a function library on all shards.
+    async fn load_library(&mut self, code: &[u8]) -> Result<(), BackupError> {
+        let record = Bytes::from(record(EngineCommand::FunctionLoad, 0, &[b"REPLACE", code]));
+        let mut retry = ShardRetry::new();
+        let frames = loop {
+            let (database, commands) = (self.database, record.clone());
+            let call = AllShardsCall { database, everywhere: false, client: 0, count: 1, commands };
+            match Arc::clone(self.router).call_all(call).await {
+                Ok(frames) => break frames,
+                Err(error) => retry.wait(&error).await?,
+            }
+        };
+        if let Some(error) = frames.iter().flat_map(|frames| Replies::new(frames)).find_map(error_text) {
+            return Err(BackupError::Library(error));
+        }
+        self.counts.libraries += 1;
+        Ok(())
+    }
+}
+
+/// The current number of keys in a database, over all of its database indexes.
+///
+/// # Errors
+/// If a shard is unavailable.
+pub(super) async fn count_keys(router: &Router, database: DatabaseId) -> Result<u64, BackupError> {
+    let mut call = ShardCall::new(database);
+    for db_index in 0..DB_INDEX_COUNT {
+        call.push(head(EngineCommand::Dbsize, db_index), std::iter::empty());
+    }
+    let (table, mut keys) = (router.table(), 0);
+    for link in table.owners(database) {
+        let replies =
+            router.execute(table.link(link), call.clone()).await.map_err(|error| unavailable(&error))?;
+        for reply in replies.iter() {
+            let count = reply
+                .strip_prefix(b":")
+                .and_then(|line| std::str::from_utf8(line).ok()?.trim().parse::<u64>().ok());
+            keys +=
+                count.ok_or_else(|| BackupError::Shard("a shard did not report its key count".to_owned()))?;
+        }
+    }
+    Ok(keys)
+}
+
+/// Retries a batch until its shard replies.
+async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(), BackupError> {
+    let mut retry = ShardRetry::new();
+    let replies = loop {
+        match router.execute(&batch.link, batch.call.clone()).await {
+            Ok(replies) => break replies,
+            Err(error) => retry.wait(&error).await?,
+        }
+    };
+    let rejected = batch
+        .keys
+        .iter()
+        .zip(replies.iter())
+        .find_map(|(key, reply)| Some(key_failed(key, &error_text(reply)?)));
+    rejected.map_or(Ok(()), Err)
+}
+
+fn head(command: EngineCommand, db_index: u8) -> Head {
+    Head { command, protocol: Protocol::Resp2, db_index }
+}
+
+fn record(command: EngineCommand, db_index: u8, args: &[&[u8]]) -> Vec<u8> {
+    let mut record = Vec::new();
+    encode(&mut record, head(command, db_index), args.iter().copied());
+    record
+}
+
+/// The text of a reply, if it is an error.
+fn error_text(reply: &[u8]) -> Option<String> {
+    Some(String::from_utf8_lossy(reply.strip_prefix(b"-")?).trim_end().to_owned())
+}
+
+fn key_failed(key: &[u8], reason: &str) -> BackupError {
+    BackupError::Key { key: key.to_vec(), reason: reason.to_owned() }
+}
+
+fn unavailable(error: &ReplyError) -> BackupError {
+    BackupError::Shard(error.text().into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_staged_key_is_in_the_slot_of_its_key() {
+        for key in ["", "app:1", "{user}:1", "a{}b"].map(str::as_bytes) {
+            assert_eq!(slot_of(&StagedKey::for_key(key).name), slot_of(key), "{}", key.escape_ascii());
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! The destination of backups: a folder or an S3 bucket, behind the same operations.
+
+mod s3;
+mod upload;
+
+use std::{
+    fs::{self, DirBuilder},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use object_store::{
+    Error, ObjectStore, ObjectStoreExt, PutMode,
+    local::LocalFileSystem,
+    path::{Path as ObjectPath, PathPart},
+};
+use tokio::time::timeout;
+
+use crate::{
+    BackupError, BackupReporter, Manifest,
+    manifest::{MANIFEST_FILE, is_backup_name},
+};
+pub use s3::RETRY_TIMEOUT_MAX;
+pub(crate) use upload::FileUpload;
+
+const S3: &str = "s3://";
+/// The longest prefix, in bytes. Keys of S3 have 1024 at most.
+const PREFIX_BYTES_MAX: usize = 900;
+/// An empty object that is written first in S3, where unfinished uploads are not listed.
+const MARKER_FILE: &str = "begun";
+/// The size of one range request.
+const READ_BYTES: u64 = 8 << 20;
+const READS_IN_FLIGHT: usize = 2;
+/// How many backups are examined at the same time.
+const MANIFESTS_IN_FLIGHT: usize = 8;
+/// How long each step of cleaning up after a failure may take: the outage that caused it may last.
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A folder or a prefix of a bucket that holds backups.
+#[derive(Debug)]
+pub struct BackupStore {
+    /// The destination as the user wrote it, for messages.
+    name: String,
+    objects: Arc<dyn ObjectStore>,
+    /// The prefix of all object names.
+    prefix: ObjectPath,
+    /// `None` for a bucket.
+    folder: Option<PathBuf>,
+    pub(crate) reporter: BackupReporter,
+}
+
+/// A backup with a readable manifest.
+#[derive(Clone, Debug)]
+pub struct StoredBackup {
+    /// The name of its folder.
+    pub name: String,
+    /// Its manifest.
+    pub manifest: Manifest,
+}
+
+/// An entry of [`BackupStore::list`].
+#[derive(Debug)]
+pub struct ListedBackup {
+    /// The name of its folder.
+    pub name: String,
+    /// Whether it is complete.
+    pub state: BackupState,
+}
+
+/// The state of a backup by its manifest and listing. The contents of its files are not read.
+#[derive(Debug)]
+pub enum BackupState {
+    /// All of its files are there, with their sizes.
+    Complete(Manifest),
+    /// A file is missing or has another size, as the text says.
+    Damaged(Manifest, String),
+    /// Its manifest or its listing cannot be read, for this reason.
+    Unreadable(String),
+    /// It has no manifest.
+    Incomplete,
+}
+
+impl BackupStore {
+    /// Opens a destination, which is a path or `s3://BUCKET/PREFIX`. Each request to S3 is retried for `retry_timeout`.
+    ///
+    /// # Errors
+    /// If there is no such folder, or the settings for S3 are not valid.
+    pub fn open(
+        destination: &str,
+        retry_timeout: Duration,
+        reporter: BackupReporter,
+    ) -> Result<BackupStore, BackupError> {
+        if let Some(rest) = destination.strip_prefix(S3) {
+            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            if bucket.is_empty() {
+                return Err(invalid(destination, &format!("the bucket is missing, write {S3}BUCKET/PREFIX")));
+            }
+            if prefix.len() > PREFIX_BYTES_MAX {
+                return Err(invalid(destination, &format!("a prefix has {PREFIX_BYTES_MAX} bytes at most")));
+            }
+            let prefix = ObjectPath::parse(prefix).map_err(|error| invalid(destination, &error))?;
+            let bucket = s3::bucket(bucket, std::env::vars_os(), retry_timeout, reporter.clone());
+            let objects = Arc::new(bucket.map_err(|why| invalid(destination, &why))?);
+            let name = destination.trim_end_matches('/').to_owned();
+            return Ok(BackupStore { name, objects, prefix, folder: None, reporter });
+        }
+        if let Some((scheme, _)) = destination.split_once("://") {
+            return Err(invalid(
+                destination,
+                &format!("{scheme}:// is not known, write a folder or {S3}BUCKET/PREFIX"),
+            ));
+        }
+        if is_like_url(destination) {
+            let advice = format!("write {S3}BUCKET/PREFIX, or ./{destination} for a folder of this name");
+            return Err(invalid(destination, &advice));
+        }
+        let found = fs::metadata(destination).map_err(|error| invalid(destination, &error))?;
+        if !found.is_dir() {
+            return Err(invalid(destination, &"this is no folder"));
+        }
+        let files = LocalFileSystem::new_with_prefix(destination)
+            .map_err(|error| invalid(destination, &root_cause(&error)))?;
+        Ok(BackupStore {
+            name: destination.trim_end_matches('/').to_owned(),
+            objects: Arc::new(files.with_fsync(true)),
+            prefix: ObjectPath::default(),
+            folder: Some(PathBuf::from(destination)),
+            reporter,
+        })
+    }
+
+    /// As [`BackupStore::open`], and creates a missing folder.
+    ///
+    /// # Errors
+    /// As [`BackupStore::open`], and if the folder cannot be created.
+    pub fn open_or_create(
+        destination: &str,
+        retry_timeout: Duration,
+        reporter: BackupReporter,
+    ) -> Result<BackupStore, BackupError> {
+        if !is_like_url(destination) && !Path::new(destination).exists() {
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(destination);
+            made.map_err(|error| invalid(destination, &error))?;
+        }
+        BackupStore::open(destination, retry_timeout, reporter)
+    }
+
+    fn backup_path(&self, backup: &str) -> ObjectPath {
+        self.prefix.clone().join(PathPart::from(backup))
+    }
+
+    fn file(&self, backup: &str, file: &str) -> ObjectPath {
+        self.backup_path(backup).join(PathPart::from(file))
+    }
+
+    /// The error of a failed request. `path` is relative to the destination, and may be empty.
+    pub(crate) fn failed(&self, path: &str, error: &Error) -> BackupError {
+        self.error_at(path, root_cause(error))
+    }
+
+    fn error_at(&self, path: &str, reason: String) -> BackupError {
+        BackupError::Store { path: self.display_path(path), reason }
+    }
+
+    fn display_path(&self, path: &str) -> String {
+        if path.is_empty() { self.name.clone() } else { format!("{}/{path}", self.name) }
+    }
+
+    /// The names of all backups, the oldest first.
+    async fn names(&self) -> Result<Vec<String>, BackupError> {
+        let prefix = Some(&self.prefix).filter(|prefix| !prefix.as_ref().is_empty());
+        let listed = self.objects.list_with_delimiter(prefix).await;
+        let listed = listed.map_err(|error| self.failed("", &error))?;
+        let names = listed.common_prefixes.iter().filter_map(|path| Some(path.filename()?.to_owned()));
+        let mut names: Vec<String> = names.filter(|name| is_backup_name(name)).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// All backups, the oldest first.
+    ///
+    /// # Errors
+    /// If the destination cannot be listed.
+    pub async fn list(&self) -> Result<Vec<ListedBackup>, BackupError> {
+        let found = self.names().await?.into_iter().map(|name| async move {
+            ListedBackup { state: self.state(&name).await.unwrap_or_else(BackupState::Unreadable), name }
+        });
+        Ok(stream::iter(found).buffered(MANIFESTS_IN_FLIGHT).collect().await)
+    }
+
+    async fn state(&self, backup: &str) -> Result<BackupState, String> {
+        let Some(manifest) = self.manifest(backup).await? else { return Ok(BackupState::Incomplete) };
+        let listed = self.objects.list_with_delimiter(Some(&self.backup_path(backup))).await;
+        let files = listed.map_err(|error| root_cause(&error))?.objects;
+        let damage = manifest.databases.iter().find_map(|saved| {
+            let path = self.file(backup, &saved.file);
+            match files.iter().find(|file| file.location == path) {
+                Some(file) if file.size == saved.bytes => None,
+                Some(file) => {
+                    Some(format!("{} has {} bytes instead of {}", saved.file, file.size, saved.bytes))
+                }
+                None => Some(format!("{} is missing", saved.file)),
+            }
+        });
+        Ok(match damage {
+            Some(why) => BackupState::Damaged(manifest, why),
+            None => BackupState::Complete(manifest),
+        })
+    }
+
+    /// The manifest of a backup; `None` if it has none. The error says why it cannot be read.
+    async fn manifest(&self, backup: &str) -> Result<Option<Manifest>, String> {
+        let read = async { self.objects.get(&self.file(backup, MANIFEST_FILE)).await?.bytes().await };
+        match read.await {
+            Ok(text) => Manifest::parse(&text).map(Some).map_err(|error| error.to_string()),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(format!("{MANIFEST_FILE}: {}", root_cause(&error))),
+        }
+    }
+
+    /// The backup of that name, or else the newest complete one. Newer incomplete ones are reported as notes.
+    ///
+    /// # Errors
+    /// If there is none, or its manifest cannot be read. An older backup is never taken in its place.
+    pub async fn find(&self, name: Option<&str>) -> Result<StoredBackup, BackupError> {
+        let missing = |name: &str, reason| BackupError::NoBackup { path: self.display_path(name), reason };
+        if let Some(name) = name {
+            if !is_backup_name(name) {
+                return Err(missing(name, "this is no name of a backup: `meridian backup list` shows them"));
+            }
+            return match self.manifest(name).await.map_err(|reason| self.error_at(name, reason))? {
+                Some(manifest) => Ok(StoredBackup { name: name.to_owned(), manifest }),
+                None => Err(missing(name, "there is no such backup, or it was never finished")),
+            };
+        }
+        for name in self.names().await?.into_iter().rev() {
+            match self.manifest(&name).await {
+                Ok(Some(manifest)) => return Ok(StoredBackup { name, manifest }),
+                Ok(None) => self.reporter.note(&format!(
+                    "the backup {name} is skipped: it has no manifest, so it was interrupted or is being written"
+                )),
+                Err(reason) => return Err(BackupError::NewestUnreadable(Box::new(self.error_at(&name, reason)))),
+            }
+        }
+        Err(missing("", "there is no complete backup"))
+    }
+
+    /// Begins a backup. It reads no other backup, and needs no permission to read or list.
+    ///
+    /// # Errors
+    /// If the name is taken, or the destination cannot be written.
+    pub(crate) async fn begin(&self, backup: &str) -> Result<(), BackupError> {
+        let taken = || BackupError::NameTaken(backup.to_owned());
+        if let Some(folder) = &self.folder {
+            return if folder.join(backup).exists() { Err(taken()) } else { Ok(()) };
+        }
+        let marker = self.file(backup, MARKER_FILE);
+        // The response to HEAD has no body with the error code.
+        let mode = match self.objects.get(&marker).await {
+            Ok(_) => return Err(taken()),
+            // Not every service has conditional writes, so they are used only with credentials that may not read.
+            Err(Error::NotFound { .. }) => PutMode::Overwrite,
+            Err(Error::PermissionDenied { .. }) => PutMode::Create,
+            Err(error) => return Err(self.failed("", &error)),
+        };
+        match self.objects.put_opts(&marker, Bytes::new().into(), mode.into()).await {
+            Ok(_) => Ok(()),
+            Err(Error::AlreadyExists { .. }) => Err(taken()),
+            Err(error) => Err(self.failed("", &error)),
+        }
+    }
+
+    /// Begins a file of about `expected` bytes.
+    pub(crate) fn create(&self, backup: &str, file: &str, expected: u64) -> FileUpload {
+        FileUpload::new(Arc::clone(&self.objects), self.file(backup, file), expected)
+    }
+
+    /// Writes the manifest, which completes the backup.
+    ///
+    /// # Errors
+    /// If the write fails.
+    pub(crate) async fn complete(&self, backup: &str, manifest: &Manifest) -> Result<(), BackupError> {
+        let put = self.objects.put(&self.file(backup, MANIFEST_FILE), manifest.to_json().into()).await;
+        put.map(drop).map_err(|error| self.failed(&format!("{backup}/{MANIFEST_FILE}"), &error))
+    }
+
+    /// Removes all files of a backup.
+    ///
+    /// # Errors
+    /// If files may be left.
+    pub(crate) async fn remove(&self, backup: &str) -> Result<(), BackupError> {
+        if let Some(folder) = &self.folder {
+            return match fs::remove_dir_all(folder.join(backup)) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    Err(self.error_at(backup, error.to_string()))
+                }
+                _ => Ok(()),
+            };
+        }
+        let backup_path = self.backup_path(backup);
+        let removed = async {
+            let objects: Vec<_> = self.objects.list(Some(&backup_path)).try_collect().await?;
+            for object in objects {
+                self.objects.delete(&object.location).await?;
+            }
+            Ok(())
+        };
+        let late = |_| self.error_at(backup, "timed out".to_owned());
+        timeout(CLEANUP_TIMEOUT, removed).await.map_err(late)?.map_err(|error| self.failed(backup, &error))
+    }
+
+    /// The size of a file in bytes, and a stream of its chunks.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if there is none, and if it cannot be read.
+    pub(crate) async fn read(
+        &self,
+        backup: &str,
+        file: &str,
+    ) -> Result<(u64, impl Stream<Item = Result<Bytes, Error>> + use<>), Error> {
+        let path = self.file(backup, file);
+        let bytes = self.objects.head(&path).await?.size;
+        let objects = Arc::clone(&self.objects);
+        let chunks = (0..bytes.div_ceil(READ_BYTES)).map(move |chunk| {
+            let (objects, path) = (Arc::clone(&objects), path.clone());
+            let range = chunk * READ_BYTES..bytes.min((chunk + 1) * READ_BYTES);
+            async move { objects.get_range(&path, range).await }
+        });
+        Ok((bytes, stream::iter(chunks).buffered(READS_IN_FLIGHT)))
+    }
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn invalid(destination: &str, why: &dyn std::fmt::Display) -> BackupError {
+    BackupError::Invalid(format!("{destination}: {why}"))
+}
+
+/// Whether a destination is a URL, or a mistyped one such as `s3:/bucket`, which must not become a local folder.
+fn is_like_url(destination: &str) -> bool {
+    let first = destination.split('/').next().unwrap_or_default().to_ascii_lowercase();
+    let lacks_colon = destination.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("s3//"));
+    destination.contains("://") || first.starts_with("s3:") || first.ends_with(':') || lacks_colon
+}
+
+/// The innermost cause of an error: the message of the disk, the network or the service, without S3's XML.
+pub(crate) fn root_cause(error: &Error) -> String {
+    let mut last: &dyn std::error::Error = error;
+    while let Some(next) = last.source() {
+        last = next;
+    }
+    let text = last.to_string();
+    let tag = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once("</")?.0.to_owned())
+    };
+    match (tag("Message"), tag("Code")) {
+        (Some(message), Some(code)) => format!("{message} ({code})"),
+        (None, Some(code)) => code,
+        _ => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_of_a_service_is_taken_out_of_its_xml() {
+        let body = "Server returned non-2xx status code: 404 Not Found: <?xml version=\"1.0\"?><Error><Code>NoSuchBucket</Code>\
+                    <Message>The specified bucket does not exist</Message></Error>";
+        let error = Error::Generic { store: "S3", source: body.into() };
+        assert_eq!(root_cause(&error), "The specified bucket does not exist (NoSuchBucket)");
+        let disk = std::io::Error::from_raw_os_error(28);
+        assert!(
+            root_cause(&Error::Generic { store: "", source: disk.into() })
+                .starts_with("No space left on device")
+        );
+    }
+
+    #[test]
+    fn an_invalid_destination_is_refused() {
+        let said = |destination: &str| {
+            BackupStore::open(destination, Duration::ZERO, BackupReporter::new(|_| ()))
+                .expect_err(destination)
+                .to_string()
+        };
+        for mistyped in ["s3:/bucket/prefix", "s3:bucket", "S3:/bucket", "s3//bucket", "gs:/bucket"] {
+            let refused = BackupStore::open_or_create(mistyped, Duration::ZERO, BackupReporter::new(|_| ()))
+                .expect_err(mistyped)
+                .to_string();
+            assert!(refused.contains("write s3://BUCKET/PREFIX"), "{refused}");
+        }
+        assert!(said("gs://bucket").contains("gs:// is not known"));
+        assert!(said("s3://").contains("the bucket is missing"));
+        assert!(said("Cargo.toml").contains("no folder"));
+        assert!(said("/nowhere/at/all").contains("No such file"));
+    }
+}

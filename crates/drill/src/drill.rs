@@ -1,0 +1,262 @@
+//! The course of a drill: checks, traffic, one fault after the other, and the evaluation.
+
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+
+use futures_util::future::join_all;
+use meridian_rt::{clock::Instant, net::Pool};
+use meridian_topology::{ClusterMap, NodeId};
+use tokio::time::{sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    ClusterHealth, DrillError, DrillEvent, DrillKind, DrillLogin, DrillReport, HealthProbe,
+    connection::is_listening,
+    faults::FaultInjector,
+    progress::StepReporter,
+    report::millis,
+    target::{self, DrillTarget},
+    traffic::{DrillTraffic, ProxyAddress},
+};
+
+const DEFAULT_FAULT_DURATION: Duration = Duration::from_secs(5);
+/// How long all replicas may take to catch up after a fault.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long deleting the keys may take after a failure or an interruption.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a drill waits for a healthy cluster before it is refused: leaderships may still be moving after an earlier drill.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The options of a drill.
+#[derive(Clone, Debug)]
+pub struct DrillOptions {
+    /// The fault.
+    pub kind: DrillKind,
+    /// A shard, node or region, depending on the kind. By default the leader of the first shard, or its region.
+    pub target: Option<String>,
+    /// The `listen` address of any node.
+    pub address: String,
+    /// How long the fault lasts. By default 5 seconds, and no time for a rolling restart.
+    pub duration: Option<Duration>,
+    /// Runs the drill even if the cluster is degraded or would lose a quorum.
+    pub force: bool,
+}
+
+/// A drill that has passed its checks.
+pub struct Drill<P> {
+    kind: DrillKind,
+    target: DrillTarget,
+    duration: Duration,
+    map: ClusterMap,
+    proxies: Vec<ProxyAddress>,
+    probe: P,
+    faults: FaultInjector,
+}
+
+#[derive(Default)]
+struct FaultTimes {
+    /// The start of each fault, counted from the start of the traffic.
+    starts: Vec<Duration>,
+    /// The longest time from the end of a fault until all replicas had caught up.
+    catch_up: Duration,
+}
+
+impl<P: HealthProbe> Drill<P> {
+    /// Chooses the nodes and checks that the drill is safe. No fault is injected yet.
+    ///
+    /// # Errors
+    /// If the target does not exist, the cluster is degraded or would not survive the fault, or a node forbids drills.
+    pub async fn prepare(options: &DrillOptions, pool: &Pool, probe: P) -> Result<Drill<P>, DrillError> {
+        let (kind, begun) = (options.kind, Instant::now());
+        let health = loop {
+            let health = probe.observe(std::slice::from_ref(&options.address)).await?;
+            if health.fault.is_none() || options.force || begun.elapsed() >= SETTLE_TIMEOUT {
+                break health;
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        let target = target::find(kind, options.target.as_deref(), &health)?;
+        let degraded = health.fault.as_ref().map(|fault| format!("the cluster is not whole: {fault}"));
+        let lost_quorum = || target::lost_quorum(&target, &health).filter(|_| kind != DrillKind::SlowDisk);
+        if let Some(reason) = degraded.or_else(lost_quorum).filter(|_| !options.force) {
+            return Err(DrillError::Unsafe(reason));
+        }
+        let faults = FaultInjector::new(&health.map, pool)?;
+        faults.check(kind, &target.nodes()).await?;
+        let default = if kind == DrillKind::RollingRestart { Duration::ZERO } else { DEFAULT_FAULT_DURATION };
+        let (duration, proxies) = (options.duration.unwrap_or(default), find_proxies(&health).await);
+        let drill = Drill { kind, target, duration, map: health.map, proxies, probe, faults };
+        let leaves_proxy =
+            |step: &BTreeSet<NodeId>| drill.proxies.iter().any(|proxy| !drill.takes_down(step, proxy));
+        if !drill.target.steps.iter().all(leaves_proxy) {
+            return Err(DrillError::NoProxyLeft { target: drill.target.name });
+        }
+        Ok(drill)
+    }
+
+    /// Runs the drill, with traffic in the database of `login`. `report` must not block.
+    ///
+    /// # Errors
+    /// If the traffic cannot start, a fault fails, the cluster does not recover, or `stop` is cancelled. Faults are then healed
+    /// as far as possible; the others expire.
+    pub async fn run(
+        &self,
+        login: DrillLogin,
+        report: &dyn Fn(DrillEvent<'_>),
+        stop: &CancellationToken,
+    ) -> Result<DrillReport, DrillError> {
+        let mut traffic = DrillTraffic::start(&self.map, self.proxies.clone(), login).await?;
+        let injected = stop.run_until_cancelled(self.inject_all(&traffic, report)).await;
+        match injected.unwrap_or(Err(DrillError::Interrupted)) {
+            Ok(times) => self.evaluate(&mut traffic, &times).await,
+            Err(error) => {
+                self.clean_up(&mut traffic, report).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Whether a proxy is unusable while these nodes have the fault.
+    fn takes_down(&self, step: &BTreeSet<NodeId>, proxy: &ProxyAddress) -> bool {
+        self.kind != DrillKind::SlowDisk && step.contains(&proxy.node)
+    }
+
+    /// Injects the fault into one group of nodes after the other, and waits until each has recovered.
+    async fn inject_all(
+        &self,
+        traffic: &DrillTraffic,
+        report: &dyn Fn(DrillEvent<'_>),
+    ) -> Result<FaultTimes, DrillError> {
+        let progress = StepReporter { report, traffic };
+        progress.during("traffic begins", traffic.wait_steady()).await;
+        let (mut times, name) = (FaultTimes::default(), self.kind.name());
+        for (number, nodes) in self.target.steps.iter().enumerate() {
+            let down = if self.kind == DrillKind::SlowDisk { BTreeSet::new() } else { nodes.clone() };
+            traffic.avoid(&down).await;
+            let step = match self.target.steps.len() {
+                1 => format!("{name} of {}", self.target.name),
+                steps => format!("{name}, {} of {steps}", number + 1),
+            };
+            let ended = progress.during(&step, self.inject(traffic, nodes, &mut times)).await?;
+            let recovered = async {
+                let recovered = self.wait_recovered(nodes, ended - self.duration).await;
+                // A node rejoins the cluster shortly before its proxy accepts clients.
+                traffic.wait_listening(nodes).await;
+                recovered
+            };
+            let recovered =
+                progress.during("waiting for all copies", timeout(RECOVERY_TIMEOUT, recovered)).await;
+            let Ok(recovered) = recovered else {
+                let fault = self.observe().await?.fault.unwrap_or_default();
+                return Err(DrillError::NotRecovered { timeout: RECOVERY_TIMEOUT, fault });
+            };
+            times.catch_up = times.catch_up.max(recovered.saturating_duration_since(ended));
+            traffic.avoid(&BTreeSet::new()).await;
+        }
+        progress.during("traffic goes on", traffic.wait_steady()).await;
+        Ok(times)
+    }
+
+    /// Injects the fault into these nodes, waits for its end, and returns the time of that.
+    async fn inject(
+        &self,
+        traffic: &DrillTraffic,
+        nodes: &BTreeSet<NodeId>,
+        times: &mut FaultTimes,
+    ) -> Result<Instant, DrillError> {
+        let ends = Instant::now() + self.duration;
+        self.faults.inject(self.kind, nodes, self.duration).await?;
+        times.starts.push(traffic.now());
+        sleep_until(ends).await;
+        if !self.kind.restarts_nodes() {
+            self.faults.heal().await;
+        }
+        Ok(ends)
+    }
+
+    /// Waits until the cluster is healthy, and returns the time of that. If the fault restarts nodes, each of `nodes` must have
+    /// started after `stopped`.
+    async fn wait_recovered(&self, nodes: &BTreeSet<NodeId>, stopped: Instant) -> Instant {
+        loop {
+            let asked = Instant::now();
+            if let Ok(health) = self.observe().await {
+                let has_restarted = |node: &NodeId| {
+                    let status = health.statuses.get(node).and_then(Option::as_ref);
+                    status.is_some_and(|status| Duration::from_millis(status.uptime_ms) < asked - stopped)
+                };
+                let are_back = !self.kind.restarts_nodes() || nodes.iter().all(has_restarted);
+                if are_back && health.fault.is_none() {
+                    return Instant::now();
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn observe(&self) -> Result<ClusterHealth, DrillError> {
+        let addresses: Vec<String> = self.map.nodes.values().map(|node| node.address.clone()).collect();
+        self.probe.observe(&addresses).await
+    }
+
+    /// Stops the traffic, compares its history with the final values, and deletes its keys.
+    async fn evaluate(
+        &self,
+        traffic: &mut DrillTraffic,
+        times: &FaultTimes,
+    ) -> Result<DrillReport, DrillError> {
+        let history = traffic.stop().await?;
+        let anomalies = history.compare(&traffic.read_back(&history).await?);
+        traffic.delete_keys(&history).await?;
+        let from = times.starts.first().copied().unwrap_or_default();
+        let lost = anomalies.first_lost.map(|acknowledged| history.duration.saturating_sub(acknowledged));
+        Ok(DrillReport {
+            drill: self.kind.name().to_owned(),
+            target: self.target.name.clone(),
+            nodes: self.target.steps.iter().flatten().map(|node| node.0).collect(),
+            write_gap_ms: millis(history.longest_gap(false, from)),
+            read_gap_ms: millis(history.longest_gap(true, from)),
+            recovery_ms: millis(history.recovery(&times.starts)),
+            whole_ms: millis(times.catch_up),
+            writes: history.count(false),
+            reads: history.count(true),
+            errors: history.errors(),
+            lost_writes: anomalies.lost,
+            lost_period_ms: lost.map_or(0, |lost| millis(lost).max(1)),
+            unwanted_writes: anomalies.unwanted,
+            stale_reads: history.stale(),
+            missed: Vec::new(),
+        })
+    }
+
+    /// Heals all faults and deletes the keys, as far as possible. Both also expire by themselves.
+    async fn clean_up(&self, traffic: &mut DrillTraffic, report: &dyn Fn(DrillEvent<'_>)) {
+        self.faults.heal().await;
+        let deleted = timeout(CLEANUP_TIMEOUT, async {
+            let history = traffic.stop().await?;
+            traffic.delete_keys(&history).await
+        });
+        if !matches!(deleted.await, Ok(Ok(()))) {
+            report(DrillEvent::Note("the keys drill:… are still there, and expire within an hour"));
+        }
+    }
+}
+
+/// The proxies that are reachable from here: on the host of a node's `listen`, or else at its advertised client address.
+async fn find_proxies(health: &ClusterHealth) -> Vec<ProxyAddress> {
+    let ClusterHealth { map, statuses, .. } = health;
+    // From another machine, an advertised loopback address leads to the wrong node or to none.
+    let is_loopback =
+        |address: &str| address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    let proxies = join_all(map.nodes.values().map(|node| async {
+        let port = statuses.get(&node.id)?.as_ref()?.client_ports?.redis;
+        let (host, _) = node.address.rsplit_once(':').filter(|_| port != 0)?;
+        let advertised = Some(node.client_address.clone()).filter(|address| !is_loopback(address));
+        for address in [Some(format!("{host}:{port}")), advertised].into_iter().flatten() {
+            if is_listening(&address).await {
+                return Some(ProxyAddress { node: node.id, address });
+            }
+        }
+        None
+    }));
+    proxies.await.into_iter().flatten().collect()
+}
