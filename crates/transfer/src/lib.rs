@@ -19,7 +19,7 @@ pub use error::TransferError;
 pub use export::{ExportFormat, ExportOutput, ExportReport, RdbConsumer};
 pub use file::{
     DumpedKey,
-    aof::parse_aof_manifest,
+    aof::{ReplaySetting, parse_aof_manifest},
     snapshot::{Inventory, VerifiedSnapshot},
 };
 pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl};

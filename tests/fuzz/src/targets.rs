@@ -1,15 +1,22 @@
 //! The table of targets. Each has a module of its name, by whose file `cargo xtask fuzz` finds it.
 
 mod acl_rules;
+mod aof_file;
+mod auth_token;
+mod backup_manifest;
 mod cursor;
 mod engine_snapshot;
 mod glob;
+mod http_reply;
+mod http_request;
+mod json_lines;
 mod json_path;
 mod log_segment;
 mod rdb_file;
 mod request;
 mod restore;
 mod script;
+mod session_token;
 mod snapshot_file;
 mod stream_id;
 
@@ -33,15 +40,22 @@ macro_rules! targets {
 /// All targets.
 pub const TARGETS: &[FuzzTarget] = targets![
     acl_rules,
+    aof_file,
+    auth_token,
+    backup_manifest,
     cursor,
     engine_snapshot,
     glob,
+    http_reply,
+    http_request,
+    json_lines,
     json_path,
     log_segment,
     rdb_file,
     request,
     restore,
     script,
+    session_token,
     snapshot_file,
     stream_id
 ];

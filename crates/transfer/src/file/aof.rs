@@ -26,6 +26,25 @@ const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 const DB_INDEX_COUNT: u8 = 16;
 const ADVICE: &str = "nothing was imported: load the file into a Redis, and import from that server";
 
+/// A replicated setting for the engine that replays an append-only file.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplaySetting {
+    /// Its name in CONFIG SET.
+    pub name: &'static str,
+    /// Its value.
+    pub value: &'static str,
+}
+
+/// As in Redis, a command of a file may take any work and memory.
+const NO_LIMITS: [ReplaySetting; 3] = {
+    let value = "9223372036854775807";
+    [
+        ReplaySetting { name: "batch-max-work", value },
+        ReplaySetting { name: "command-max-work", value },
+        ReplaySetting { name: "command-max-memory", value },
+    ]
+};
+
 /// Whether a file that begins with these bytes begins with a snapshot.
 pub(super) fn has_preamble(head: &[u8]) -> bool {
     head.starts_with(b"REDIS") || head.starts_with(b"VALKEY")
@@ -113,15 +132,18 @@ pub fn parse_aof_manifest(text: &[u8]) -> Result<Vec<String>, TransferError> {
 ///
 /// # Errors
 /// If a file is damaged or cut short, or one of its commands fails here.
-pub(super) fn replay(scratch: InputFile, parts: &[InputFile]) -> Result<VerifiedSnapshot, TransferError> {
+pub(super) fn replay(
+    scratch: InputFile,
+    parts: &[InputFile],
+    settings: &[ReplaySetting],
+) -> Result<VerifiedSnapshot, TransferError> {
     let mut replay =
         AofReplay { bare: BareEngine { engine: Engine::new(0) }, db: 0, is_in_transaction: false };
     let now = wall_ms();
     replay.bare.engine.load_foreign_log(now);
-    for setting in ["batch-max-work", "command-max-work", "command-max-memory"] {
-        let unlimited = i64::MAX.to_string();
+    for ReplaySetting { name, value } in NO_LIMITS.iter().chain(settings) {
         replay
-            .execute(EngineCommand::Setting, &[setting.as_bytes(), unlimited.as_bytes()])
+            .execute(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()])
             .map_err(|error| scratch.failed(error))?;
     }
     let mut modules = Vec::new();

@@ -7,7 +7,8 @@ use std::{
 };
 
 use super::{
-    aof, jsonl,
+    aof::{self, ReplaySetting},
+    jsonl,
     snapshot::{InputFile, VerifiedSnapshot, no_room, temporary},
 };
 use crate::TransferError;
@@ -15,37 +16,39 @@ use crate::TransferError;
 impl VerifiedSnapshot {
     /// Reads and checks a file of any format, or a folder of append-only files.
     pub(crate) fn from_path(path: &Path) -> Result<VerifiedSnapshot, TransferError> {
-        let Some(parts) = aof::parts(path)? else { return detect(input(path)?) };
+        let Some(parts) = aof::parts(path)? else { return detect(input(path)?, &[]) };
         let parts = parts.iter().map(|part| input(part)).collect::<Result<Vec<_>, _>>()?;
-        aof::replay(InputFile::on_disk(&path.display().to_string(), temporary()?), &parts)
+        aof::replay(InputFile::on_disk(&path.display().to_string(), temporary()?), &parts, &[])
     }
 
     /// Reads and checks a stream of any format, through a temporary file.
     pub(crate) fn from_stream(name: &str, stream: impl Read) -> Result<VerifiedSnapshot, TransferError> {
-        detect(copied(name, stream)?)
+        detect(copied(name, stream)?, &[])
     }
 
     /// Reads and checks an RDB file, an append-only file or JSON Lines, with or without gzip. The disk is not used.
     ///
-    /// The commands of an append-only file run without a limit of work or memory, as they do in Redis.
+    /// The commands of an append-only file run without a limit of work or memory, as they do in Redis, unless `settings`
+    /// set one.
     ///
     /// # Errors
     /// [`TransferError::Invalid`] if the format is unknown, [`TransferError::Input`] if the data is damaged.
-    pub fn from_bytes(bytes: &[u8]) -> Result<VerifiedSnapshot, TransferError> {
-        detect(InputFile::in_memory(bytes))
+    pub fn from_bytes(bytes: &[u8], settings: &[ReplaySetting]) -> Result<VerifiedSnapshot, TransferError> {
+        detect(InputFile::in_memory(bytes), settings)
     }
 }
 
-fn detect(input: InputFile) -> Result<VerifiedSnapshot, TransferError> {
+fn detect(input: InputFile, settings: &[ReplaySetting]) -> Result<VerifiedSnapshot, TransferError> {
     let mut head = Vec::new();
     input.reader()?.take(256).read_to_end(&mut head).map_err(|error| input.failed(error))?;
     let name = input.name.clone();
     if aof::has_preamble(&head) {
-        return VerifiedSnapshot::check(input)?.or_else(|input| aof::replay(input.scratch(&name)?, &[input]));
+        return VerifiedSnapshot::check(input)?
+            .or_else(|input| aof::replay(input.scratch(&name)?, &[input], settings));
     }
     match head.strip_prefix(jsonl::BOM).unwrap_or(&head).trim_ascii_start() {
         [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', b':', ..] => {
-            aof::replay(input.scratch(&name)?, &[input])
+            aof::replay(input.scratch(&name)?, &[input], settings)
         }
         [b'{', ..] => jsonl::read(&input),
         [] => Err(TransferError::invalid(format!("{name} is empty"))),
@@ -81,7 +84,7 @@ mod tests {
 
     fn keys(bytes: &[u8]) -> Result<Vec<Vec<u8>>, TransferError> {
         let mut names = Vec::new();
-        VerifiedSnapshot::from_bytes(bytes)?.each_key(|key| {
+        VerifiedSnapshot::from_bytes(bytes, &[])?.each_key(|key| {
             names.push(key.name);
             Ok(())
         })?;
