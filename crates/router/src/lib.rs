@@ -21,6 +21,7 @@ mod peer;
 pub mod plan;
 pub mod pubsub;
 mod rate_shares;
+mod rdb_stream;
 mod redirect;
 mod router;
 mod stats;
@@ -38,6 +39,7 @@ pub use meridian_proto::{
     meta::{DatabaseLoad, DatabaseUsage},
 };
 pub use rate_shares::{LimitShare, RateLimited, RateShares};
+pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};
 pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::warnings::CrossSlotWarnings;
