@@ -3,15 +3,17 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
-use meridian_rt::{clock::Instant, net::Pool};
+use meridian_admin::NodeClient;
+use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, NodeId};
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ClusterHealth, DrillError, DrillEvent, DrillKind, DrillLogin, DrillReport, HealthProbe,
+    DrillError, DrillEvent, DrillKind, DrillLogin, DrillReport,
     connection::is_listening,
     faults::FaultInjector,
+    health::ClusterHealth,
     progress::StepReporter,
     report::millis,
     target::{self, DrillTarget},
@@ -34,8 +36,6 @@ pub struct DrillOptions {
     pub kind: DrillKind,
     /// A shard, node or region, depending on the kind. By default the leader of the first shard, or its region.
     pub target: Option<String>,
-    /// The `listen` address of any node.
-    pub address: String,
     /// How long the fault lasts. By default 5 seconds, and no time for a rolling restart.
     pub duration: Option<Duration>,
     /// Runs the drill even if the cluster is degraded or would lose a quorum.
@@ -43,13 +43,13 @@ pub struct DrillOptions {
 }
 
 /// A drill that has passed its checks.
-pub struct Drill<P> {
+pub struct Drill {
     kind: DrillKind,
     target: DrillTarget,
     duration: Duration,
     map: ClusterMap,
     proxies: Vec<ProxyAddress>,
-    probe: P,
+    seed: NodeClient,
     faults: FaultInjector,
 }
 
@@ -61,15 +61,15 @@ struct FaultTimes {
     catch_up: Duration,
 }
 
-impl<P: HealthProbe> Drill<P> {
+impl Drill {
     /// Chooses the nodes and checks that the drill is safe. No fault is injected yet.
     ///
     /// # Errors
     /// If the target does not exist, the cluster is degraded or would not survive the fault, or a node forbids drills.
-    pub async fn prepare(options: &DrillOptions, pool: &Pool, probe: P) -> Result<Drill<P>, DrillError> {
+    pub async fn prepare(options: &DrillOptions, seed: NodeClient) -> Result<Drill, DrillError> {
         let (kind, begun) = (options.kind, Instant::now());
         let health = loop {
-            let health = probe.observe(std::slice::from_ref(&options.address)).await?;
+            let health = ClusterHealth::observe(&seed, &[]).await?;
             if health.fault.is_none() || options.force || begun.elapsed() >= SETTLE_TIMEOUT {
                 break health;
             }
@@ -81,11 +81,11 @@ impl<P: HealthProbe> Drill<P> {
         if let Some(reason) = degraded.or_else(lost_quorum).filter(|_| !options.force) {
             return Err(DrillError::Unsafe(reason));
         }
-        let faults = FaultInjector::new(&health.map, pool)?;
+        let faults = FaultInjector::new(&health.map, seed.pool())?;
         faults.check(kind, &target.nodes()).await?;
         let default = if kind == DrillKind::RollingRestart { Duration::ZERO } else { DEFAULT_FAULT_DURATION };
         let (duration, proxies) = (options.duration.unwrap_or(default), find_proxies(&health).await);
-        let drill = Drill { kind, target, duration, map: health.map, proxies, probe, faults };
+        let drill = Drill { kind, target, duration, map: health.map, proxies, seed, faults };
         let leaves_proxy =
             |step: &BTreeSet<NodeId>| drill.proxies.iter().any(|proxy| !drill.takes_down(step, proxy));
         if !drill.target.steps.iter().all(leaves_proxy) {
@@ -195,7 +195,7 @@ impl<P: HealthProbe> Drill<P> {
 
     async fn observe(&self) -> Result<ClusterHealth, DrillError> {
         let addresses: Vec<String> = self.map.nodes.values().map(|node| node.address.clone()).collect();
-        self.probe.observe(&addresses).await
+        ClusterHealth::observe(&self.seed, &addresses).await
     }
 
     /// Stops the traffic, compares its history with the final values, and deletes its keys.

@@ -2,34 +2,46 @@
 
 use std::collections::BTreeMap;
 
-use meridian_proto::admin::StatusResponse;
+use meridian_admin::{
+    NodeClient,
+    status::{NodeStatuses, StatusPoll},
+};
+use meridian_rt::net::Pool;
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 
 use crate::DrillError;
 
 /// A replica that lacks more log entries than this has not caught up.
-pub const MAX_REPLICA_LAG: u64 = 64;
+const MAX_REPLICA_LAG: u64 = 64;
 
 /// One observation of a cluster.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterHealth {
+pub(crate) struct ClusterHealth {
     /// The cluster map.
-    pub map: ClusterMap,
+    pub(crate) map: ClusterMap,
     /// The status of each node; `None` if it does not answer.
-    pub statuses: BTreeMap<NodeId, Option<StatusResponse>>,
+    pub(crate) statuses: NodeStatuses,
     /// The first node that is down, or shard with a replica that is missing or beyond [`MAX_REPLICA_LAG`], as a message.
-    pub fault: Option<String>,
+    pub(crate) fault: Option<String>,
     /// The leaders that a quorum follows.
-    pub leaders: BTreeMap<ShardId, NodeId>,
+    pub(crate) leaders: BTreeMap<ShardId, NodeId>,
     /// The voters of each shard whose replica is open.
-    pub open_voters: BTreeMap<ShardId, Vec<NodeId>>,
+    pub(crate) open_voters: BTreeMap<ShardId, Vec<NodeId>>,
 }
 
-/// Observes a cluster. The caller of a drill supplies it, so that a drill and `meridian status` judge a cluster alike.
-pub trait HealthProbe {
-    /// Reads the map from the first of these addresses that answers, and then the status of every node.
-    ///
-    /// # Errors
-    /// [`DrillError::Unavailable`] if none answers.
-    fn observe(&self, addresses: &[String]) -> impl Future<Output = Result<ClusterHealth, DrillError>>;
+impl ClusterHealth {
+    /// Reads the map from `seed` or the first of `fallbacks` that answers, and then the status of every node.
+    pub(crate) async fn observe(
+        seed: &NodeClient,
+        fallbacks: &[String],
+    ) -> Result<ClusterHealth, DrillError> {
+        // New connections, because a fault may have left the old ones hanging.
+        let seed = NodeClient::new(seed.address(), &Pool::new(seed.pool().dialer().clone()))?;
+        let poll = StatusPoll::run(&seed, fallbacks).await?;
+        let (status, shards) = (poll.status(), || poll.map.shards.keys().copied());
+        let leaders = shards().filter_map(|shard| Some((shard, status.leader(shard)?))).collect();
+        let open_voters = shards().map(|shard| (shard, status.open_voters(shard))).collect();
+        let fault = status.fault(MAX_REPLICA_LAG);
+        Ok(ClusterHealth { map: poll.map, statuses: poll.statuses, fault, leaders, open_voters })
+    }
 }

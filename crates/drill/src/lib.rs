@@ -17,7 +17,6 @@ mod traffic;
 pub use connection::DrillLogin;
 pub use drill::{Drill, DrillOptions};
 pub use error::DrillError;
-pub use health::{ClusterHealth, HealthProbe, MAX_REPLICA_LAG};
 pub use progress::DrillEvent;
 pub use report::DrillReport;
 pub use target::DrillKind;

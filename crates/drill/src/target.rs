@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 
-use crate::{ClusterHealth, DrillError};
+use crate::{DrillError, health::ClusterHealth};
 
 /// The fault that a drill injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

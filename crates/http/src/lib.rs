@@ -21,12 +21,3 @@ mod service;
 
 pub use operators::{MonitoredProcess, serve_operators};
 pub use server::Server;
-
-// COMPAT
-pub use meridian_admin::spec::creation_from_description as made_like;
-
-// COMPAT
-/// See [`meridian_admin::spec::DatabaseDescription::json`].
-pub fn shown(listed: &meridian_topology::ListedDatabase) -> serde_json::Value {
-    meridian_admin::spec::DatabaseDescription::json(listed)
-}

@@ -2,20 +2,11 @@
 
 mod expect;
 
-use meridian_drill::{
-    ClusterHealth, Drill, DrillError, DrillEvent, DrillKind, DrillLogin, DrillOptions, DrillReport,
-    HealthProbe, MAX_REPLICA_LAG,
-};
-use meridian_rt::net::Pool;
+use meridian_drill::{Drill, DrillError, DrillEvent, DrillKind, DrillLogin, DrillOptions, DrillReport};
 
 use crate::{
-    config::Span,
-    failure::Failure,
-    output, process,
-    progress::Progress,
-    signals,
-    status::{View, ask_all},
-    tls::Access,
+    cluster::target::connect, config::Span, failure::Failure, output, process, progress::Progress,
+    security::tls::AdminAccess, signals,
 };
 use expect::DrillObjectives;
 
@@ -31,7 +22,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
     address: String,
     #[command(flatten)]
-    access: Access,
+    access: AdminAccess,
     /// Exit with 1 if it turns out worse: rto is the longest time without service, rpo how far back writes are lost, errors and
     /// stale how many commands fail and how many reads are stale
     #[arg(long, value_name = "rto=3s,rpo=0,…")]
@@ -92,33 +83,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 async fn run_drill(arguments: &Arguments) -> Result<DrillReport, Failure> {
     let stop = signals::watch().map_err(Failure::running)?;
-    let (pool, address) = (Pool::new(arguments.access.dialer()?), &arguments.address);
-    pool.channel(address).map_err(|error| Failure::usage(format!("address {address}: {error}")))?;
+    let seed = connect(&arguments.address, &arguments.access)?;
     let options = DrillOptions {
         kind: arguments.kind.into(),
         target: arguments.target.clone(),
-        address: address.clone(),
         duration: arguments.duration.map(|span| span.0),
         force: arguments.force,
     };
-    let drill = Drill::prepare(&options, &pool, StatusProbe(pool.clone())).await?;
+    let drill = Drill::prepare(&options, seed).await?;
     let password = std::env::var("REDISCLI_AUTH").unwrap_or_default();
     let (login, progress) = (DrillLogin { user: arguments.user.clone(), password }, Progress::new());
     Ok(drill.run(login, &|event| show(&progress, event), &stop).await?)
-}
-
-/// Observes the cluster as `meridian status` does.
-struct StatusProbe(Pool);
-
-impl HealthProbe for StatusProbe {
-    async fn observe(&self, addresses: &[String]) -> Result<ClusterHealth, DrillError> {
-        let answers = ask_all(addresses, self.0.dialer()).await;
-        let (map, statuses) = answers.map_err(|failure| DrillError::Unavailable(failure.to_string()))?;
-        let (view, shards) = (View::new(&map, &statuses), || map.shards.keys().copied());
-        let leaders = shards().filter_map(|shard| Some((shard, view.leader(shard)?))).collect();
-        let open_voters = shards().map(|shard| (shard, view.open_voters(shard))).collect();
-        Ok(ClusterHealth { fault: view.fault(MAX_REPLICA_LAG), leaders, open_voters, map, statuses })
-    }
 }
 
 /// A terminal gets one line that changes; a file or pipe gets a line for every step.

@@ -13,11 +13,8 @@ use meridian_transfer::{
 };
 
 use crate::{
-    backup::cluster::{ClusterConnection, Target},
-    failure::Failure,
-    import::reporter,
-    output, process,
-    progress::Progress,
+    backup::cluster::ClusterConnection, cluster::target::ClusterTarget, failure::Failure, import::reporter,
+    output, process, progress::Progress,
 };
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +35,7 @@ pub(crate) struct Arguments {
     #[arg(long, requires = "reader")]
     with_json: bool,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -8,7 +8,6 @@
 mod backup;
 mod cli;
 mod cluster;
-mod compat;
 mod complaint;
 mod config;
 mod db;
@@ -24,9 +23,6 @@ mod server;
 mod signals;
 
 use std::process::ExitCode;
-
-// COMPAT
-use compat::{admin, converge, status, tls};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

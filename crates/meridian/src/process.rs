@@ -98,8 +98,3 @@ pub(crate) fn cannot_listen(address: SocketAddr, error: &io::Error) -> Failure {
         _ => Failure::usage(format!("cannot listen on {address}: {error}")),
     }
 }
-
-// COMPAT
-pub(crate) fn failed(address: &str, status: &tonic::Status) -> Failure {
-    meridian_admin::Error::from_node(address, status).into()
-}

@@ -309,60 +309,6 @@ impl Router {
         self.links.read().values().cloned().collect()
     }
 
-    // COMPAT
-    /// Executes commands without keys on one shard, and waits for their replies.
-    ///
-    /// # Errors
-    /// The error reply if the shard does not answer before the command timeout.
-    pub async fn call(
-        &self,
-        link: &Link,
-        database: DatabaseId,
-        logged: bool,
-        count: u32,
-        commands: Bytes,
-    ) -> Result<Bytes, ReplyError> {
-        let slot_version = self.table().version_on(database, link.shard());
-        self.call_for(0, (link, slot_version), database, logged, count, commands).await
-    }
-
-    // COMPAT
-    /// Like [`Router::call`], but for any commands, and on behalf of a client of this process (0 for none).
-    /// `slot_version` comes from the table that chose the link ([`Table::version_on`]), which may be outdated by now.
-    ///
-    /// # Errors
-    /// The error reply if the shard does not answer before the command timeout.
-    pub async fn call_for(
-        &self,
-        client: u64,
-        (link, slot_version): (&Link, u64),
-        database: DatabaseId,
-        logged: bool,
-        count: u32,
-        commands: Bytes,
-    ) -> Result<Bytes, ReplyError> {
-        let call = crate::ShardCall::encoded(database, logged, count, commands.into());
-        Ok(self.execute(link, call.for_client(client).planned_at(slot_version)).await?.0)
-    }
-
-    // COMPAT
-    /// See [`meridian_admin::Client::change_database`].
-    pub async fn change_database(
-        &self,
-        change: meridian_topology::DatabaseChange,
-    ) -> Result<(), meridian_admin::Error> {
-        self.admin().change_database(change).await.map(drop)
-    }
-
-    // COMPAT
-    /// See [`meridian_admin::Client::list_databases`].
-    pub async fn list_databases(
-        &self,
-        name: Option<&str>,
-    ) -> Result<Vec<meridian_topology::ListedDatabase>, meridian_admin::Error> {
-        self.admin().list_databases(name).await
-    }
-
     /// A client for administration that shares this router's cluster map and connections.
     pub fn admin(&self) -> meridian_admin::Client {
         meridian_admin::Client::from_map(self.map.clone(), self.pool.clone())

@@ -2,24 +2,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_admin::NodeClient;
+use meridian_admin::{NodeClient, convergence::ChangeScope};
 use meridian_backup::BackupCluster;
 use meridian_node::MapWatcher;
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::{disk::RealDisk, net::Pool};
+use meridian_rt::disk::RealDisk;
 use meridian_topology::{AdminRole, ListedDatabase};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-pub(crate) use crate::admin::Target;
 use crate::{
-    admin::Admin,
-    converge::{self, Scope},
+    cluster::{
+        target::{ClusterTarget, RPC_TIMEOUT},
+        wait::until_converged,
+    },
     failure::Failure,
 };
 
-/// The timeout of an administrative call, and of the wait for the first cluster map.
-const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// The router retries a command through failovers for this long.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -28,7 +27,6 @@ pub(crate) struct ClusterConnection {
     pub(crate) cluster: BackupCluster,
     /// The node of `--address`.
     pub(crate) node: NodeClient,
-    admin: Admin,
     _watcher: MapWatcher,
     /// Holds the watcher's copy of the map.
     _folder: TempDir,
@@ -39,12 +37,15 @@ impl ClusterConnection {
     ///
     /// # Errors
     /// If the node does not answer, there is no cluster yet, or the credential lacks `role`.
-    pub(crate) async fn open(target: &Target, role: AdminRole) -> Result<ClusterConnection, Failure> {
-        let (admin, dialer) = (target.admin()?, target.access.dialer()?);
-        let node = NodeClient::new(&target.address, &Pool::new(dialer.clone())).map_err(Failure::usage)?;
-        // Unlike the watcher, this call reports why a cluster is unreachable.
-        admin.survey(RPC_TIMEOUT).await?;
-        node.require(role, RPC_TIMEOUT).await.map_err(Failure::running)?;
+    pub(crate) async fn open(target: &ClusterTarget, role: AdminRole) -> Result<ClusterConnection, Failure> {
+        let checked = target.run(async |node| {
+            // Unlike the watcher, this call reports why a cluster is unreachable.
+            node.survey(RPC_TIMEOUT).await?;
+            node.require(role, RPC_TIMEOUT).await?;
+            Ok(node.clone())
+        });
+        let node = Box::pin(checked).await?;
+        let dialer = node.pool().dialer().clone();
         let folder =
             tempfile::tempdir().map_err(|error| Failure::running(format!("temporary folder: {error}")))?;
         let seeds = vec![target.address.clone()];
@@ -55,7 +56,7 @@ impl ClusterConnection {
         let router =
             Router::new(RouterOptions { map: watcher.map(), local: None, dialer, deadline: COMMAND_TIMEOUT });
         let cluster = BackupCluster { admin: router.admin(), router };
-        Ok(ClusterConnection { cluster, node, admin, _watcher: watcher, _folder: folder })
+        Ok(ClusterConnection { cluster, node, _watcher: watcher, _folder: folder })
     }
 
     /// Waits while a shard of these databases is down. A restore replaces abandoned shards, so it ignores them.
@@ -63,17 +64,17 @@ impl ClusterConnection {
     /// # Errors
     /// The blocker of such a shard, if it lasts.
     pub(crate) async fn wait_serving(&self, names: &[&str], for_restore: bool) -> Result<(), Failure> {
-        let serving = converge::wait(&self.admin, ("nothing was copied:", None), |map, review| {
+        let serving = until_converged(&self.node, "nothing was copied:", None, |map, review| {
             let shards = names
                 .iter()
                 .filter_map(|name| map.database_named(name))
                 .flat_map(|(_, one)| one.slots.shards());
-            let scope = Scope {
+            let scope = ChangeScope {
                 shards: shards.filter(|shard| !for_restore || !map.is_abandoned(*shard)).collect(),
                 database: None,
             };
             let is_down = scope.blockers(review).any(|blocker| blocker.shard_is_down);
-            Ok(if is_down { (scope, false) } else { (Scope::default(), true) })
+            Ok(if is_down { (scope, false) } else { (ChangeScope::default(), true) })
         });
         serving.await.map(drop)
     }

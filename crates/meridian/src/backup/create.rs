@@ -5,13 +5,10 @@ use meridian_topology::AdminRole;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    RETRY_TIMEOUT, StoreArguments,
-    cluster::{ClusterConnection, Target},
-    interruptible,
-    list::manifest_json,
-    throttle,
+    RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible, list::manifest_json, throttle,
 };
 use crate::{
+    cluster::target::ClusterTarget,
     config::Size,
     failure::Failure,
     output::{self, size},
@@ -29,7 +26,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SIZE")]
     rate: Option<Size>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
     /// Print JSON
     #[arg(long)]
     json: bool,

@@ -9,12 +9,8 @@ use meridian_topology::AdminRole;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    RETRY_TIMEOUT, StoreArguments,
-    cluster::{ClusterConnection, Target},
-    interruptible, throttle,
-};
-use crate::{config::Size, failure::Failure, output, progress::Progress};
+use super::{RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible, throttle};
+use crate::{cluster::target::ClusterTarget, config::Size, failure::Failure, output, progress::Progress};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
@@ -42,7 +38,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SIZE")]
     rate: Option<Size>,
     #[command(flatten)]
-    target: Target,
+    target: ClusterTarget,
     /// Print JSON
     #[arg(long)]
     json: bool,

@@ -136,7 +136,7 @@ impl Proxy {
 
     /// Must precede the leadership transfers of a graceful shutdown, and [`Proxy::leave`] must follow them.
     pub(crate) fn begin_departure(&self) {
-        self.shared.process().begin_departure();
+        self.db.process().begin_departure();
     }
 
     /// The same for a node that has handed its leaders over: clients of cluster listeners are sent to other nodes first.

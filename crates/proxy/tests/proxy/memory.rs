@@ -368,9 +368,9 @@ impl ClusterView for View {
             changes: 4,
             script_calls: [("GET".to_owned(), [7, 1])].into(),
         };
-        Box::pin(
-            async move { KeyspaceContents { keyspaces: vec![stats], counted, ..KeyspaceContents::default() } },
-        )
+        Box::pin(async move {
+            KeyspaceContents { keyspaces: vec![stats], counted, ..KeyspaceContents::default() }
+        })
     }
 
     fn replicas(
