@@ -106,7 +106,7 @@ impl Drill {
         stop: &CancellationToken,
     ) -> Result<DrillReport, DrillError> {
         let mut traffic = DrillTraffic::start(&self.map, self.proxies.clone(), login).await?;
-        let injected = stop.run_until_cancelled(self.inject_all(&traffic, report)).await;
+        let injected = stop.run_until_cancelled(Box::pin(self.inject_all(&traffic, report))).await;
         match injected.unwrap_or(Err(DrillError::Interrupted)) {
             Ok(times) => self.evaluate(&mut traffic, &times).await,
             Err(error) => {

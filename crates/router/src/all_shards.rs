@@ -123,8 +123,8 @@ impl Router {
                 return Err(ReplyError::NOT_APPLIED_NO_LEADER);
             }
             // Slots have migrated. Any command sent to the old owner is redirected, which updates the table.
-            self.call(&held.links[refused], call.database, true, 1, wire::record(EngineCommand::Dbsize, &[]))
-                .await?;
+            let dbsize = ShardCall::of(call.database, EngineCommand::Dbsize, std::iter::empty());
+            self.execute(&held.links[refused], dbsize.logged(true)).await?;
         }
     }
 
@@ -150,7 +150,7 @@ impl Router {
         } else {
             wire::record(EngineCommand::Dbsize, &[])
         };
-        self.call(link, database, true, 1, record).await
+        Ok(self.execute(link, ShardCall::encoded(database, true, 1, record.into())).await?.0)
     }
 
     /// Renews the hold periodically, until the future is dropped.

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_command::ReplyError;
 use meridian_rt::{
@@ -17,7 +16,7 @@ use meridian_rt::{
     clock::Instant,
     net::{Channel, Dialer, Pool},
 };
-use meridian_topology::{ClusterId, ClusterMap, DatabaseId, Epoch, Format, NodeId, ShardId, SlotOwner};
+use meridian_topology::{ClusterId, ClusterMap, Epoch, Format, NodeId, ShardId, SlotOwner};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 

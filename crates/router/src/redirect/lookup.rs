@@ -6,16 +6,13 @@ use std::{
     time::Duration,
 };
 
-use meridian_command::{
-    EngineCommand,
-    wire::{Records, record},
-};
+use meridian_command::{EngineCommand, wire::Records};
 use meridian_resp::{Value, decode};
 use meridian_rt::Backoff;
 use meridian_topology::{DatabaseId, ShardId, SlotRange, have_slot, slot_of};
 
 use crate::{
-    Link, Router, Table,
+    Link, Router, ShardCall, Table,
     redirect::{replan::Replanned, slot_overrides::SlotReport},
 };
 
@@ -160,9 +157,9 @@ impl Router {
     }
 
     async fn request_slot_report(&self, link: &Link, database: DatabaseId) -> Option<SlotReport> {
-        let question = record(EngineCommand::WhereSlots, &[]);
-        let replies = self.call(link, database, false, 1, question).await.ok()?;
-        let Ok(Some((Value::Array(parts), _))) = decode(&replies.slice(4.min(replies.len())..)) else {
+        let call = ShardCall::of(database, EngineCommand::WhereSlots, std::iter::empty()).logged(false);
+        let replies = self.execute(link, call).await.ok()?;
+        let Ok(Some((Value::Array(parts), _))) = decode(&replies.0.slice_ref(replies.first().ok()?)) else {
             return None;
         };
         let numbers: Option<Vec<i64>> = parts
