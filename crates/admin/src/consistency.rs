@@ -1,4 +1,4 @@
-//! Has a shard's leader compare the replicas, and rebuild those that have diverged.
+//! Asks a shard's leader to compare its replicas, and to rebuild those that have diverged.
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ use crate::{
 /// How long a client with seeds waits for all processes to confirm a change.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a change of format 5 is refused before.
+/// The error for a change that needs format 5, in a cluster with an older format.
 const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists and tokens of administrators need all nodes to run this version: `meridian status` names the others";
 
 /// The result of [`Client::alter_database`].
@@ -36,7 +36,8 @@ pub enum AlterOutcome {
 }
 
 impl Client {
-    /// Creates a database with the settings of the patch and its first users. Returns as [`Client::change_database`].
+    /// Creates a database with the settings of the patch and its first users. Returns the processes that have not
+    /// confirmed the change.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a wrong name or setting, [`Error::Exists`], or as [`Client::change_database`].
@@ -129,7 +130,7 @@ impl Client {
         seeds: &[NodeClient],
         change: DatabaseChange,
     ) -> Result<Vec<String>, Error> {
-        // Before the change, which may revoke the credential of this client.
+        // Locates the leader before sending the change, which may revoke the credential of this client.
         let (seed, map) = locate(seeds).await?;
         let commands = commands(change, map.format)?;
         let mut epoch = 0;

@@ -20,7 +20,7 @@ pub enum Error {
     #[error("{0}")]
     Denied(String),
     /// A concurrent request changed the user or the database first. Nothing was applied.
-    #[error("it was changed by somebody else meanwhile: try again")]
+    #[error("a concurrent request changed it first: try again")]
     Conflict,
     /// Only one side uses TLS, or one side rejects the other's certificate.
     #[error("{0}")]

@@ -75,7 +75,8 @@ impl ErrorKind {
         !matches!(self, ErrorKind::WrongCluster | ErrorKind::NotApplied | ErrorKind::Unknown)
     }
 
-    /// The texts are those of released versions: they do not follow later changes of the messages.
+    /// Infers the kind for a node that sent none. The texts are those of released versions, so they must not follow
+    /// later changes of the messages.
     fn infer(status: &Status) -> ErrorKind {
         const NO_LEADER: [&str; 3] = [
             "this node does not lead the meta group",

@@ -46,7 +46,7 @@ impl JsonFields {
         Ok(JsonFields { rest: self.take(name)?.unwrap_or_default(), known: Vec::new() })
     }
 
-    /// A whole number. It may be written as a float, which is what `0.5 * 2**30` gives in Python.
+    /// A whole number. It may be written as a float, such as the result of `0.5 * 2**30` in Python.
     pub(crate) fn count<T: TryFrom<u64>>(&mut self, name: &'static str) -> Result<Option<T>, Error> {
         let Some(value) = self.take::<Value>(name)? else { return Ok(None) };
         let is_whole = |float: &f64| float.fract() == 0.0 && (0.0..=EXACT_FLOAT_MAX).contains(float);

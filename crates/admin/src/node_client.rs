@@ -184,7 +184,7 @@ pub(crate) fn change_policy(format: Format, retry_for: Duration) -> Policy {
     Policy { retry: Some(retry), ..Policy::new(Resend::Always) }
 }
 
-/// Whether an error may end with a failover.
+/// Whether an error may be caused by a failover, so that a retry can succeed.
 fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
 }

@@ -26,7 +26,7 @@ use assess::{SurvivingReplicas, leaderless_groups};
 
 /// How long a surviving node may take to answer.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node that is said to be lost may take to prove the contrary.
+/// How long to wait for an answer from a node that was declared lost.
 const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a group that may still have a quorum is given to elect a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -236,14 +236,14 @@ impl Survivors {
         let attempt = || async {
             let leaderless = self.leaderless().await?;
             match leaderless.iter().any(|group| groups.iter().any(|awaited| awaited.shard == group.shard)) {
-                true => Err(Error::NoLeader("the election is under way".to_owned())),
+                true => Err(Error::NoLeader("the election is in progress".to_owned())),
                 false => Ok(()),
             }
         };
         retry_step("not every shard has a leader yet", attempt).await
     }
 
-    /// Has the cluster abandon shards without a surviving replica. Returns the effects on databases.
+    /// Asks the cluster to abandon shards without a surviving replica. Returns the effects on databases.
     async fn abandon(&self, shards: BTreeSet<ShardId>) -> Result<Vec<RecoveryEvent>, RecoveryError> {
         if shards.is_empty() {
             return Ok(Vec::new());
@@ -297,7 +297,7 @@ async fn check_lost(client: &NodeClient, node: &NodeInfo, map: &ClusterMap) -> R
         Ok(status) if status.node == id.0 && status.cluster == bytes_of_u128(map.cluster.0) => {
             format!("node {id} is not lost, it answers at {address}. Stop it first if it must not come back")
         }
-        Err(error @ Error::Tls(_)) => format!("whether node {id} is lost cannot be told: {error}"),
+        Err(error @ Error::Tls(_)) => format!("cannot determine whether node {id} is lost: {error}"),
         _ => return Ok(()),
     };
     Err(RecoveryError::Failed(problem))

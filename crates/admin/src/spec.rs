@@ -115,7 +115,7 @@ pub fn parse_eviction(policy: &str) -> Result<String, Error> {
         "" | NO_EVICTION => Ok(String::new()),
         name if eviction::WORDS.contains(&name) => Ok(policy),
         _ => Err(Error::Invalid(format!(
-            "\"{policy}\" is no eviction policy, write one of {}",
+            "\"{policy}\" is not an eviction policy, write one of {}",
             eviction::WORDS.join(", ")
         ))),
     }

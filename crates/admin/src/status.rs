@@ -69,7 +69,7 @@ impl StatusPoll {
         blockers.into_iter().find(|blocker| blocker.shard_is_down && blocker.subject == meta)
     }
 
-    /// The nodes on which the setting `drills` allows faults. A request without a fault only asks for that.
+    /// The nodes on which the setting `drills` allows faults. A request without a fault only queries that setting.
     async fn breakable_nodes(&self, seed: &NodeClient) -> Vec<u64> {
         let is_up = |node: NodeId| self.statuses.get(&node).is_some_and(Option::is_some);
         let calls = self.map.nodes.values().filter(|node| is_up(node.id)).map(|node| async move {
@@ -112,7 +112,7 @@ async fn fetch_map(node: &NodeClient) -> Result<ClusterMap, Error> {
     let map = node.status(RPC_TIMEOUT).await?.map.ok_or_else(|| {
         let address = node.address();
         Error::NotApplied(format!(
-            "the process at {address} belongs to no cluster yet: meridian init makes one"
+            "the process at {address} belongs to no cluster yet: meridian init creates one"
         ))
     })?;
     ClusterMap::try_from(map).map_err(Error::malformed)

@@ -94,7 +94,7 @@ struct UsersCall<'c> {
     client: &'c Client,
     request: ChangeUsersRequest,
     deadline: Instant,
-    /// An attempt has failed, and may take effect all the same.
+    /// An attempt has failed, but may still take effect.
     sent: AtomicBool,
 }
 

@@ -1,7 +1,7 @@
-//! The chain: how a record is written as a line, and how it is told that one follows another.
+//! The hash chain of the audit log: encodes a record as a line, and checks that a record follows its predecessor.
 //!
-//! A line is a JSON object that begins with `{"number":N,` and ends with `,"hash":"H"}`. H is the SHA-256, in hexadecimal
-//! digits, of the hash of the record before it (64 zeros for the first) and then of the line up to where `,"hash"` begins.
+//! A line is a JSON object that begins with `{"number":N,` and ends with `,"hash":"H"}`. H is the hexadecimal SHA-256
+//! of the previous record's hash (64 zeros for the first record), followed by the line up to `,"hash"`.
 
 use meridian_rt::clock::rfc3339;
 use serde::Serialize;
@@ -9,22 +9,22 @@ use sha2::{Digest, Sha256};
 
 use crate::Event;
 
-/// What a line begins with.
+/// The prefix of every line.
 pub(crate) const BEGIN: &[u8] = b"{\"number\":";
 const HASH: &[u8] = b",\"hash\":\"";
 const END: &[u8] = b"\"}";
 const HASH_DIGITS: usize = 64;
 
-/// What is written down.
+/// The content of a record.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum LineKind {
     Event(Event),
-    /// So many bytes at the end of the file were no whole records when the process started, and were cut off.
+    /// At startup, this many bytes of incomplete records were truncated from the end of the file.
     Cut {
         cut_bytes: u64,
     },
-    /// So many more were refused than are written down one by one.
+    /// This many further denied commands were only counted, not recorded individually.
     Refused {
         more_refused: u64,
     },
@@ -33,13 +33,13 @@ pub(crate) enum LineKind {
 #[derive(Serialize)]
 struct Line<'w> {
     number: u64,
-    /// By the clock of the machine, in UTC.
+    /// The machine's wall clock time, in UTC.
     time: String,
     #[serde(flatten)]
     what: &'w LineKind,
 }
 
-/// A record as the next one sees it.
+/// The number and hash of a record, to which the next record is chained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) number: u64,
@@ -47,19 +47,19 @@ pub(crate) struct Link {
 }
 
 impl Default for Link {
-    /// What the first record follows.
+    /// The predecessor of the first record.
     fn default() -> Link {
         Link { number: 0, hash: [b'0'; HASH_DIGITS] }
     }
 }
 
 impl Link {
-    /// Appends the next record as a line.
+    /// Appends the next record to `out` as a line, and advances this link to that record.
     pub(crate) fn append(&mut self, micros: u64, what: &LineKind, out: &mut Vec<u8>) {
         let begin = out.len();
         let line = Line { number: self.number + 1, time: rfc3339(micros), what };
         serde_json::to_writer(&mut *out, &line).expect("texts and numbers are written to memory");
-        // The brace at the end.
+        // Removes the closing brace, so that the hash field can follow.
         out.pop();
         self.number += 1;
         self.hash = hash(&self.hash, &out[begin..]);
@@ -69,19 +69,20 @@ impl Link {
         out.push(b'\n');
     }
 
-    /// The record in a line (without its end), whatever was before it; `None` if it is none.
+    /// Parses the link of a line (without its newline), and does not verify the hash. `None` if the line is not a
+    /// record.
     pub(crate) fn read(line: &[u8]) -> Option<Link> {
         Some(parts(line)?.1)
     }
 
-    /// The record in a line, if it follows this one.
+    /// The link of a line, if its number and hash show it to be the successor of this record.
     pub(crate) fn next(&self, line: &[u8]) -> Option<Link> {
         let (body, link) = parts(line)?;
         (link.number == self.number + 1 && link.hash == hash(&self.hash, body)).then_some(link)
     }
 }
 
-/// What is hashed of a line, and the record.
+/// Splits a line into its hashed part and its link.
 fn parts(line: &[u8]) -> Option<(&[u8], Link)> {
     let (body, tail) =
         line.split_at_checked(line.len().checked_sub(HASH.len() + HASH_DIGITS + END.len())?)?;

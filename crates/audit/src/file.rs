@@ -1,7 +1,8 @@
-//! The file that is written, and those that were full before it.
+//! Appends to the audit log file, rotates it, and recovers it after a crash.
 //!
-//! A full file is renamed: its name gets the number of its last record. The new one goes on with the chain. What a crash has
-//! left of records that nobody was told of is cut off at the next start, and the next record says so.
+//! A full file is renamed with the number of its last record as a suffix, and the chain continues in a new file. A
+//! crash may leave incomplete records, which were never acknowledged. The next start truncates them, and logs the
+//! truncation as a record.
 
 use std::{
     io,
@@ -16,14 +17,15 @@ use meridian_rt::{
 
 use crate::chain::{BEGIN, LineKind, Link};
 
-/// Bytes that are written at once, at most, but for a single longer record. So a crash leaves no more than that incomplete.
+/// The maximum size of one write, unless a single record is longer. This bounds the incomplete tail that a crash can
+/// leave.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
-/// No record is longer.
+/// An upper bound of the size of a record.
 const RECORD_BYTES: usize = 64 << 10;
-/// What is read at the end of a file: all that may be incomplete, and a record before it.
+/// How much of a file's end is read at startup: the largest incomplete tail, and a complete record before it.
 const TAIL_BYTES: u64 = (BATCH_BYTES + 2 * RECORD_BYTES) as u64;
 
-/// Why there is no audit log.
+/// Why the audit log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The disk failed.
@@ -31,22 +33,22 @@ pub enum OpenError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// Another process writes it.
+    /// Another process holds the lock on the file.
     #[error("{}: in use by another process", path.display())]
     InUse {
         /// The file.
         path: PathBuf,
     },
-    /// It is no audit log.
-    #[error("{}: this is no audit log", path.display())]
+    /// The file is not an audit log.
+    #[error("{}: this is not an audit log", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
     },
-    /// More is wrong than a crash leaves behind.
+    /// The file has damage that a crash cannot explain.
     #[error(
         "{}: the records after number {last} are damaged: look at them with `meridian audit verify`, and move the file away to \
          begin a new chain", path.display()
@@ -54,28 +56,28 @@ pub enum OpenError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// The last record that is whole.
+        /// The number of the last intact record.
         last: u64,
     },
 }
 
-/// The file that is written.
+/// The active file of the log, to which records are appended.
 pub(crate) struct Current {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Box<dyn File>,
     lock: Option<Box<dyn Lock>>,
     length: u64,
-    /// It may have more than that: a write has failed.
+    /// The file may have bytes beyond `length`, from a failed or torn write.
     is_dirty: bool,
     last: Link,
-    /// A file that would be longer is renamed first.
+    /// The size limit in bytes. The file is rotated before a write would exceed it.
     limit: u64,
 }
 
 impl Current {
-    /// Opens the log for this process alone, and goes on with its chain. A file that would have more than `limit` bytes is
-    /// renamed first.
+    /// Opens and locks the log, truncates a torn tail, and continues the chain. The file is rotated before it exceeds
+    /// `limit` bytes.
     pub(crate) fn open(disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<Current, OpenError> {
         let failed = |source| OpenError::Io { path: path.to_owned(), source };
         let folder = folder(path);
@@ -92,7 +94,8 @@ impl Current {
         let (last, whole) =
             follow(&tail, length, before).ok_or_else(|| OpenError::Foreign { path: path.to_owned() })?;
         let cut = length - whole;
-        // A crash leaves a part of the last line, or holes in the last lines. What is whole and does not fit was changed.
+        // A crash leaves a partial last line, or zeroed holes in the last lines. A complete line that breaks the chain
+        // was modified.
         let rest = &tail[tail.len() - usize::try_from(cut).unwrap_or(tail.len())..];
         let is_torn = !rest.contains(&b'\n') || rest.contains(&0);
         if cut > BATCH_BYTES as u64 || !is_torn {
@@ -115,10 +118,10 @@ impl Current {
         Ok(current)
     }
 
-    /// Writes records to the disk.
+    /// Appends records and syncs them.
     ///
     /// # Errors
-    /// If it takes them not. The log is as it was then.
+    /// If the disk fails. None of the records then counts as written, and the next append truncates any partial write.
     pub(crate) fn append(&mut self, records: &[LineKind]) -> io::Result<()> {
         let (mut last, mut bytes) = (self.last.clone(), Vec::new());
         records.iter().for_each(|what| last.append(wall_micros(), what, &mut bytes));
@@ -137,7 +140,7 @@ impl Current {
         Ok(())
     }
 
-    /// Gives the file the name of a full one, and goes on in a new one.
+    /// Rotates the log: renames the active file, and continues in a new one.
     fn begin_next(&mut self) -> io::Result<()> {
         if self.is_dirty {
             self.file.set_len(self.length)?;
@@ -156,7 +159,8 @@ impl Current {
         match begun {
             Ok(file) => (self.file, self.length) = (file, 0),
             Err(error) => {
-                // This goes on in the old file. If that has no name either, the next start finds it by the full one.
+                // Continues in the old file. If renaming it back fails too, the next start finds it under its rotated
+                // name.
                 let _ = self.disk.rename(&full, &self.path);
                 self.lock = self.disk.lock(&self.path).ok();
                 return Err(error);
@@ -166,19 +170,19 @@ impl Current {
     }
 }
 
-/// The directory that a file is in.
+/// The directory that contains a file.
 fn folder(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The name of a full file, by its last record. Names sort as the files follow each other.
+/// The name of a rotated file, from the number of its last record. These names sort in chain order.
 fn full(path: &Path, last: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{last:012}"));
     PathBuf::from(name)
 }
 
-/// The last record of the full files; what the first one follows if there are none.
+/// The last record of the newest rotated file, or the start of the chain if there is no such file.
 fn last_of_full(disk: &dyn Disk, path: &Path) -> io::Result<Link> {
     let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());
     let number = |name: &String| name.strip_prefix(&prefix)?.parse::<u64>().ok();
@@ -205,15 +209,16 @@ fn tail(file: &dyn File, length: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The last record of a file that follows the one before it, and where its line ends. `tail` is the end of the file, `before`
-/// the last record of the file before it. `None` if the file is something else.
+/// Finds the last record of a file that continues the chain, and the offset at which its line ends. `tail` is the end
+/// of the file, and `before` is the last record of the previous file. `None` if the file is not an audit log.
 fn follow(tail: &[u8], length: u64, before: Link) -> Option<(Link, u64)> {
     let begin = length - tail.len() as u64;
     let line = |at: usize| Some(&tail[at..at + tail[at..].iter().position(|byte| *byte == b'\n')?]);
-    // In the middle of a file the first line is not whole, and what the next one follows is not known.
+    // A tail that starts in the middle of the file begins with a partial line, so the next record's predecessor is
+    // unknown.
     let first = if begin == 0 { 0 } else { line(0)?.len() + 1 };
     let (mut last, mut at) = match line(first).and_then(Link::read) {
-        // Nor is it if the files before this one were taken away.
+        // The predecessor is also unknown if the earlier files were removed.
         Some(link) if begin > 0 || link.number != before.number + 1 => (link, first + line(first)?.len() + 1),
         None if begin > 0 => return None,
         _ => {

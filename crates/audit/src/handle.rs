@@ -1,4 +1,4 @@
-//! What those have who write to the log.
+//! The handle through which a process submits records to the audit log.
 
 use std::{
     io,
@@ -19,13 +19,13 @@ use crate::{
     writer::{Item, Receipt, Writer},
 };
 
-/// So many records of data may wait to be written.
+/// The maximum number of queued submissions for data commands. Beyond it, callers get backpressure.
 const ROOM: usize = 16 << 10;
 
-/// What is written down besides administration.
+/// Which commands are recorded besides the administrative ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// Nothing.
+    /// No other commands.
     #[default]
     Administration,
     /// Commands that may change data.
@@ -34,7 +34,7 @@ pub enum Scope {
     All,
 }
 
-/// The disk has not taken a record, so what it says must not be done.
+/// A record could not be written, so its command must not be executed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the audit log cannot be written: {0}")]
 pub struct Unwritten(Arc<str>);
@@ -45,7 +45,7 @@ impl Unwritten {
     }
 }
 
-/// The audit log of a process. Clones are the same log; the default is none, to which nothing is written.
+/// The audit log of a process. Clones share the log. The default value is a disabled log, which discards all records.
 #[derive(Clone, Debug, Default)]
 pub struct Audit {
     scope: Scope,
@@ -54,14 +54,14 @@ pub struct Audit {
 
 #[derive(Debug)]
 struct AuditState {
-    /// There once the file is open.
+    /// The queue of the writer thread, set once the file is open.
     writer: SetOnce<mpsc::Sender<Item>>,
     room: Arc<Semaphore>,
     is_failing: Arc<AtomicBool>,
 }
 
 impl Audit {
-    /// A log that takes records at once and writes them from [`Audit::open`] on.
+    /// An enabled log without a file yet. Submissions wait until [`Audit::open`] has opened one.
     pub fn new(scope: Scope) -> Audit {
         let shared = AuditState {
             writer: SetOnce::new(),
@@ -71,15 +71,16 @@ impl Audit {
         Audit { scope, shared: Some(Arc::new(shared)) }
     }
 
-    /// What it is for; `None` if there is no log.
+    /// The scope of the log; `None` if the log is disabled.
     pub fn scope(&self) -> Option<Scope> {
         self.shared.as_ref().map(|_| self.scope)
     }
 
-    /// Opens the file, which is renamed before it has more than `limit` bytes. Blocks the thread while the disk works.
+    /// Opens the file and starts the writer thread. The file is rotated before it exceeds `limit` bytes. Blocks the
+    /// calling thread on disk I/O.
     ///
     /// # Errors
-    /// If it is another process's, no audit log, or damaged, and if the disk fails.
+    /// If the file is locked by another process, is not an audit log, or is damaged, or if the disk fails.
     pub fn open(&self, disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<(), OpenError> {
         let Some(shared) = &self.shared else { return Ok(()) };
         let file = Current::open(disk, path, limit)?;
@@ -92,10 +93,11 @@ impl Audit {
         Ok(())
     }
 
-    /// Writes down what somebody wants to do, and returns when that is on disk.
+    /// Records commands before their execution, and returns once the records are on disk.
     ///
     /// # Errors
-    /// If the disk does not take it: then it must not be done. Refusals are written down later all the same.
+    /// If the write fails. The commands must then not be executed. Records of denied commands are kept and written
+    /// later.
     pub async fn record(&self, events: Vec<Event>) -> Result<(), Unwritten> {
         let Some(shared) = &self.shared else { return Ok(()) };
         let (sender, reported) = oneshot::channel();
@@ -103,31 +105,31 @@ impl Audit {
         reported.await.unwrap_or_else(|_| Err(Unwritten("its thread has ended".into())))
     }
 
-    /// Takes what will be on disk soon. Gives it back if that is not certain: see [`Audit::note_late`].
+    /// Queues records without waiting for the disk. If they cannot be queued, returns them for [`Audit::note_late`].
     ///
     /// # Errors
-    /// If too much waits already, or the disk takes nothing now.
+    /// If the queue is full, the file is not open yet, or writes are failing.
     pub fn note(&self, events: Vec<Event>) -> Result<(), Vec<Event>> {
         let Some(shared) = &self.shared else { return Ok(()) };
         let Some(writer) = shared.writer.get().filter(|_| !shared.is_failing.load(Ordering::Relaxed)) else {
             return Err(events);
         };
         match Arc::clone(&shared.room).try_acquire_owned() {
-            // If the thread has ended, the next record that somebody waits for says so.
+            // If the writer thread has ended, the next awaited record reports that.
             Ok(room) => drop(writer.send(Item { events, receipt: Receipt::Unwanted(Some(room)) })),
             Err(_) => return Err(events),
         }
         Ok(())
     }
 
-    /// The same, when there is room.
+    /// Queues records, and first waits for room in the queue.
     ///
     /// # Errors
-    /// If the disk takes nothing now.
+    /// If writes to the disk are failing.
     pub async fn note_late(&self, events: Vec<Event>) -> Result<(), Unwritten> {
         let Some(shared) = &self.shared else { return Ok(()) };
         if shared.is_failing.load(Ordering::Relaxed) {
-            // This tells why, or that it is over.
+            // An awaited write either returns the cause, or shows that the disk has recovered.
             return self.record(events).await;
         }
         let room = Arc::clone(&shared.room).acquire_owned().await.ok();
@@ -135,25 +137,26 @@ impl Audit {
         Ok(())
     }
 
-    /// Takes records of what is done although the disk takes nothing now. They are written when it does again.
+    /// Queues records of commands that are executed even while writes are failing. They are written once the disk
+    /// recovers.
     pub async fn keep(&self, events: Vec<Event>) {
         if let Some(shared) = &self.shared {
             shared.send(Item { events, receipt: Receipt::Unwanted(None) }).await;
         }
     }
 
-    /// Takes the record of how a command has ended, without waiting. It is written as soon as the disk takes it.
+    /// Queues the record of a command's outcome, without waiting. It is written as soon as the disk accepts it.
     pub fn conclude(&self, event: Event) {
         if let Some(writer) = self.shared.as_ref().and_then(|shared| shared.writer.get()) {
-            // If the thread has ended, the next record that somebody waits for says so.
+            // If the writer thread has ended, the next awaited record reports that.
             drop(writer.send(Item { events: vec![event], receipt: Receipt::Unwanted(None) }));
         }
     }
 
-    /// Returns when all that was noted before is on disk, or the disk has refused it.
+    /// Waits until all records queued so far are on disk, or their write has failed.
     pub async fn flush(&self) {
         if self.shared.as_ref().is_some_and(|shared| shared.writer.get().is_some()) {
-            // What the disk refuses is in the log of the process.
+            // The writer thread reports failures in the process's own log.
             let _ = self.record(Vec::new()).await;
         }
     }
@@ -161,7 +164,7 @@ impl Audit {
 
 impl AuditState {
     async fn send(&self, item: Item) {
-        // If the thread has ended, whoever waits hears that nobody will answer.
+        // If the writer thread has ended, dropping the item closes its receipt, which wakes a waiting caller.
         drop(self.writer.wait().await.send(item));
     }
 }

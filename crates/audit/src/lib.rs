@@ -1,9 +1,9 @@
-//! The audit log: who has done what, when and from where, and whether it was allowed.
+//! The tamper-evident audit log: records each command's user, time and origin, and whether the command was allowed.
 //!
-//! A process has one log. Its records are lines of JSON, numbered from 1, and each has the hash of itself and of the one
-//! before it ([`chain`]), so that a record that was changed, removed or added is found (`verify`). One thread writes them
-//! ([`writer`]) to a file that is renamed when it is full (`file`); whoever has to wait for a record does so without a
-//! thread ([`Audit`]).
+//! A process has one log. Its records are JSON lines, numbered from 1. Each has a hash over itself and the previous
+//! record's hash ([`chain`]), so that `verify` detects a changed, removed or inserted record. One thread ([`writer`])
+//! appends them to a file that is rotated when it is full (`file`). Callers await durability asynchronously, through
+//! [`Audit`].
 
 mod chain;
 mod file;
@@ -17,55 +17,55 @@ pub use verify::{ChainError, VerifiedChain, verify};
 
 use serde::Serialize;
 
-/// What somebody wants to do. Values of arguments do not belong here: they may be secrets.
+/// A command that a client has requested. Values of arguments must not appear here, because they may be secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// Name of the user; empty if nobody has said who it is.
+    /// The name of the user; empty if the client has not identified itself.
     pub user: String,
-    /// Address and port; empty if they are not known.
+    /// The client's address and port; empty if unknown.
     pub from: String,
     /// The protocol: `redis`, `http` or `grpc`.
     pub via: &'static str,
-    /// Name of the database; empty if the command is about none.
+    /// The name of the database; empty if the command concerns none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub database: String,
-    /// Name of the command.
+    /// The name of the command.
     pub command: String,
-    /// The users, settings or nodes that it is about.
+    /// The users, settings or nodes that the command concerns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
-    /// Whether it may do that.
+    /// Whether the user is authorized to run the command.
     pub allowed: bool,
-    /// How far the command has come.
+    /// The state of the command at the time of this record.
     #[serde(flatten)]
     pub result: Outcome,
 }
 
 impl Event {
-    /// The record of a command that is not allowed.
+    /// Turns this event into the record of a denied command.
     #[must_use]
     pub fn denied(self) -> Event {
         Event { allowed: false, result: Outcome::Denied, ..self }
     }
 
-    /// The record that follows this one when the command is over, with its error if it has failed.
+    /// Turns this event into the record of the command's completion, with its error if it failed.
     #[must_use]
     pub fn ended(self, error: Option<String>) -> Event {
         Event { result: error.map_or(Outcome::Ok, Outcome::Failed), ..self }
     }
 }
 
-/// How far a command has come.
+/// The state of a command at the time of a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(tag = "result", content = "error", rename_all = "lowercase")]
 pub enum Outcome {
-    /// It is about to be executed.
+    /// The command is about to be executed.
     #[default]
     Accepted,
-    /// It is not executed for want of rights.
+    /// The command was rejected for lack of permission.
     Denied,
-    /// It is over.
+    /// The command succeeded.
     Ok,
-    /// It has ended with this error.
+    /// The command failed with this error.
     Failed(String),
 }

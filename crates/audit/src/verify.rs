@@ -1,4 +1,4 @@
-//! Checks files of a log: whether every record follows the one before it.
+//! Verifies the hash chain across the files of an audit log.
 
 use std::{
     fs::{self, File},
@@ -8,17 +8,17 @@ use std::{
 
 use crate::chain::Link;
 
-/// The files hold a whole chain.
+/// The extent of an intact chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VerifiedChain {
-    /// Numbers of the first and the last record; 0 if there is none.
+    /// The numbers of the first and the last record; 0 if there are no records.
     pub first: u64,
     pub last: u64,
-    /// The last line has no end: its record is being written, or was when the process died.
+    /// The last line has no newline: its record is being written, or the process died while writing it.
     pub is_torn: bool,
 }
 
-/// Why the files hold no whole chain.
+/// Why the verification failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChainError {
     /// A file cannot be read.
@@ -26,33 +26,34 @@ pub enum ChainError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// The first record that does not follow the one before it: it or that one was changed, or others between them are missing.
+    /// The first record that breaks the chain. Either it or its predecessor was modified, or records between them are
+    /// missing.
     #[error("{}, line {line}: {found} does not follow record {before}", path.display())]
     Record {
         /// The file.
         path: PathBuf,
-        /// Counted from one.
+        /// The line number, from 1.
         line: u64,
-        /// What is there.
+        /// A description of that line, for the message.
         found: String,
-        /// The last record that fits.
+        /// The number of the last valid record.
         before: u64,
     },
 }
 
-/// Checks the files, in whatever order they are named. Of a directory those count whose names begin with `audit.log`. The
-/// first record may have any number: earlier files may be elsewhere.
+/// Verifies the chain across these files, which may be given in any order. A directory stands for its files whose
+/// names begin with `audit.log`. The first record may have any number, because earlier files may have been archived.
 ///
 /// # Errors
-/// At the first record that does not fit, and if a file cannot be read.
+/// At the first record that breaks the chain, or if a file cannot be read.
 pub fn verify(paths: &[PathBuf]) -> Result<VerifiedChain, ChainError> {
     let mut files = Vec::new();
     for path in paths {
         for path in files_of(path)? {
-            // One that is empty was just begun.
+            // An empty file was just created, and is skipped.
             let mut line = Vec::new();
             if open(&path)?.read_until(b'\n', &mut line).map_err(failed(&path))? > 0 {
                 files.push((Link::read(without_end(&line)).map_or(0, |link| link.number), path));
@@ -74,14 +75,14 @@ pub fn verify(paths: &[PathBuf]) -> Result<VerifiedChain, ChainError> {
             let text = without_end(&line);
             let read = Link::read(text);
             let next = match &last {
-                // What the first one follows is known only if it is the first of all.
+                // The hash of the first record can be verified only if it is record 1, whose predecessor is fixed.
                 None if read.as_ref().is_some_and(|link| link.number > 1) => read.clone(),
                 None => Link::default().next(text),
                 Some(before) => Link::next(before, text),
             };
             let Some(next) = next else {
                 let found =
-                    read.map_or("what is no record".to_owned(), |link| format!("record {}", link.number));
+                    read.map_or("a malformed line".to_owned(), |link| format!("record {}", link.number));
                 return Err(ChainError::Record { path, line: number, found, before: whole.last });
             };
             whole.last = next.number;

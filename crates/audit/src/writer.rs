@@ -1,8 +1,9 @@
-//! The thread that writes records.
+//! The thread that writes audit records to disk.
 //!
-//! It takes all that waits, writes it with one sync, and tells those who wait for that. What the disk does not take is refused
-//! to those who can still leave it undone, and kept for later if it is done already. Refusals come as fast as strangers send
-//! them: from a certain number a second on they are counted instead.
+//! It writes the queued records in batches, with one sync each, and then notifies the waiting callers. If a write
+//! fails, callers that have not executed their command yet get an error, and the records of commands that were already
+//! executed or denied are kept for a retry. Unauthenticated clients can cause denials at any rate, so denials beyond a
+//! limit per second are only counted.
 
 use std::{
     collections::VecDeque,
@@ -24,50 +25,53 @@ use crate::{
     handle::Unwritten,
 };
 
-/// After this a disk that has refused is tried again, and refusals are told that were only counted.
+/// How long the writer waits for new items before it retries a failed write, or writes the count of dropped denials.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// So many refusals a second are written down one by one.
+/// The number of denials per second that are recorded individually.
 const REFUSALS: u64 = 100;
-/// So many refusals are kept while the disk takes nothing; the others are counted.
+/// While writes are failing, denials and outcomes are kept until this many items are queued. Further ones are only
+/// counted.
 const KEPT: usize = 10_000;
-/// What a record takes besides its texts, about.
+/// The approximate size of a record in bytes, without its variable strings.
 const RECORD: usize = 320;
 
-/// Records for the writer.
+/// One submission of records to the writer.
 pub(crate) struct Item {
     pub(crate) events: Vec<Event>,
     pub(crate) receipt: Receipt,
 }
 
-/// Who is to hear that records are on disk.
+/// How the submitter learns that its records are on disk.
 pub(crate) enum Receipt {
-    /// Somebody who waits for it before he does what they say.
+    /// The submitter waits for the result before it executes the commands.
     Awaited(oneshot::Sender<Result<(), Unwritten>>),
-    /// Nobody: it is done already. The permit is that of the room which they take.
+    /// The submitter does not wait. The permit, if any, holds the item's place in the bounded queue.
     Unwanted(Option<OwnedSemaphorePermit>),
 }
 
-/// Writes until nobody can send any more.
+/// The state of the writer thread, which runs until all senders are dropped.
 pub(crate) struct Writer {
     pub(crate) file: Current,
     pub(crate) items: Receiver<Item>,
-    /// The disk takes nothing now.
+    /// Set from a failed write until the next successful one.
     pub(crate) is_failing: Arc<AtomicBool>,
     waiting: VecDeque<Item>,
     refusals: Refusals,
 }
 
-/// Refusals of the present second.
+/// The rate limit for records of denied commands, in windows of one second.
 struct Refusals {
     since: Instant,
     written: u64,
-    /// And those that were not written down.
+    /// The denials that were dropped, and whose count is not written yet.
     counted: u64,
+    /// A second with dropped denials has ended since the count was last written.
+    is_count_due: bool,
 }
 
 impl Writer {
     pub(crate) fn new(file: Current, items: Receiver<Item>, is_failing: Arc<AtomicBool>) -> Writer {
-        let refusals = Refusals { since: Instant::now(), written: 0, counted: 0 };
+        let refusals = Refusals { since: Instant::now(), written: 0, counted: 0, is_count_due: false };
         Writer { file, items, is_failing, waiting: VecDeque::new(), refusals }
     }
 
@@ -78,7 +82,8 @@ impl Writer {
         self.write(true);
     }
 
-    /// Waits for something to write; false if no more will come.
+    /// Waits for items or for the retry interval, and takes all queued items. Returns `false` once all senders are
+    /// dropped.
     fn gather(&mut self) -> bool {
         let is_idle = self.waiting.is_empty() && self.refusals.counted == 0;
         let item = match is_idle {
@@ -122,7 +127,7 @@ impl Writer {
             match written {
                 Ok(()) => {
                     if !records.is_empty() && self.is_failing.swap(false, Ordering::Relaxed) {
-                        tracing::info!("the audit log is written again");
+                        tracing::info!("the audit log is writable again");
                     }
                     items.into_iter().for_each(|item| item.receipt.tell(Ok(())));
                 }
@@ -134,7 +139,8 @@ impl Writer {
         }
     }
 
-    /// Tells everybody who waits, and keeps what has happened already.
+    /// Handles a failed write: returns the error to all waiting callers, and keeps the records of executed or denied
+    /// commands.
     fn fail(&mut self, items: Vec<Item>, error: &io::Error) {
         if !self.is_failing.swap(true, Ordering::Relaxed) {
             tracing::warn!(%error, "the audit log cannot be written: commands of administrators are refused");
@@ -143,7 +149,7 @@ impl Writer {
         let waiting = std::mem::take(&mut self.waiting);
         for mut item in items.into_iter().chain(waiting) {
             if let Receipt::Awaited(_) = item.receipt {
-                // What is allowed will not be done now.
+                // The caller will not execute the allowed commands, so their records are dropped.
                 item.events.retain(|event| !event.allowed);
                 std::mem::replace(&mut item.receipt, Receipt::Unwanted(None)).tell(Err(unwritten.clone()));
             }
@@ -157,10 +163,11 @@ impl Writer {
 }
 
 impl Refusals {
-    /// Takes out and counts what is too much for this second.
+    /// Removes and counts the denials that exceed this second's limit.
     fn count_some(&mut self, events: &mut Vec<Event>) {
         if self.since.elapsed() >= Duration::from_secs(1) {
             (self.since, self.written) = (Instant::now(), 0);
+            self.is_count_due = self.counted > 0;
         }
         events.retain(|event| {
             let is_too_much = !event.allowed && self.written >= REFUSALS;
@@ -170,9 +177,11 @@ impl Refusals {
         });
     }
 
-    /// What was counted, once its second is over.
+    /// Takes the count of dropped denials, once the current second has ended or the writer is stopping.
     fn take_counted(&mut self, is_end: bool) -> Option<u64> {
-        let is_over = is_end || self.since.elapsed() >= Duration::from_secs(1);
+        let is_over = std::mem::take(&mut self.is_count_due)
+            || is_end
+            || self.since.elapsed() >= Duration::from_secs(1);
         (is_over && self.counted > 0).then(|| std::mem::take(&mut self.counted))
     }
 }
@@ -180,7 +189,7 @@ impl Refusals {
 impl Receipt {
     fn tell(self, result: Result<(), Unwritten>) {
         if let Receipt::Awaited(sender) = self {
-            // Whoever has waited may be gone.
+            // The caller may have stopped waiting.
             let _ = sender.send(result);
         }
     }
@@ -189,4 +198,18 @@ impl Receipt {
 fn size(event: &Event) -> usize {
     let names: usize = event.names.iter().map(|name| name.len() + 3).sum();
     RECORD + event.user.len() + event.from.len() + event.command.len() + names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_denials_are_counted_while_events_keep_arriving() {
+        let since = Instant::now() - Duration::from_secs(2);
+        let mut refusals = Refusals { since, written: REFUSALS, counted: 7, is_count_due: false };
+        refusals.count_some(&mut Vec::new());
+        assert_eq!(refusals.take_counted(false), Some(7));
+        assert_eq!(refusals.take_counted(false), None);
+    }
 }

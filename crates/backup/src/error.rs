@@ -21,7 +21,7 @@ pub enum BackupError {
     /// Another backup began in the same second.
     #[error("the backup {0} was begun a moment ago: try again")]
     NameTaken(String),
-    /// A file differs from its entry in the manifest, or is no valid RDB file.
+    /// A file differs from its entry in the manifest, or is not a valid RDB file.
     #[error("{file} of the backup {backup} is damaged: {reason}")]
     Damaged { backup: String, file: String, reason: String },
     /// The thread that parses a file has panicked.
@@ -52,10 +52,10 @@ pub enum BackupError {
     #[error("{0}")]
     Shard(String),
     /// A key was not written, or the outcome of its write is unknown.
-    #[error("the key \"{}\" is not taken: {reason}", key.escape_ascii())]
+    #[error("the key \"{}\" was not restored: {reason}", key.escape_ascii())]
     Key { key: Vec<u8>, reason: String },
     /// A shard rejected a function library.
-    #[error("a library of functions is not taken: {0}")]
+    #[error("a function library was not restored: {0}")]
     Library(String),
     /// The database was dropped during the restore.
     #[error("the database was dropped meanwhile")]
@@ -64,13 +64,13 @@ pub enum BackupError {
     #[error("interrupted")]
     Interrupted,
     /// Creating a backup failed, and so did removing its files.
-    #[error("{cause}; what was written could not be removed: {cleanup}")]
+    #[error("{cause}; the partial backup could not be removed: {cleanup}")]
     NotRemoved { cause: Box<BackupError>, cleanup: Box<BackupError> },
     /// The verification before a restore found damage.
     #[error("{0}; nothing was restored")]
     NothingRestored(Box<BackupError>),
     /// The restore of a database failed after it had begun.
-    #[error("{database}: {cause}; the database may be there in part: repeat the command with --replace")]
+    #[error("{database}: {cause}; the database may be partly restored: repeat the command with --replace")]
     PartlyRestored { database: String, cause: Box<BackupError> },
 }
 

@@ -23,11 +23,11 @@ const ESCAPED_BYTES: &AsciiSet = &CONTROLS.add(b'%');
 /// Why a manifest cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// It is no JSON, or lacks a field.
+    /// It is not JSON, or lacks a field.
     #[error("{MANIFEST_FILE} is damaged: {0}")]
     Damaged(#[from] serde_json::Error),
     /// A later version of meridian wrote it, in a format that this one does not read.
-    #[error("it is of a later version of meridian: {version}")]
+    #[error("it was written by a later version of meridian: {version}")]
     LaterFormat { version: String },
 }
 

@@ -120,7 +120,7 @@ impl BackupStore {
         }
         let found = fs::metadata(destination).map_err(|error| invalid(destination, &error))?;
         if !found.is_dir() {
-            return Err(invalid(destination, &"this is no folder"));
+            return Err(invalid(destination, &"this is not a folder"));
         }
         let files = LocalFileSystem::new_with_prefix(destination)
             .map_err(|error| invalid(destination, &root_cause(&error)))?;
@@ -230,7 +230,10 @@ impl BackupStore {
         let missing = |name: &str, reason| BackupError::NoBackup { path: self.display_path(name), reason };
         if let Some(name) = name {
             if !is_backup_name(name) {
-                return Err(missing(name, "this is no name of a backup: `meridian backup list` shows them"));
+                return Err(missing(
+                    name,
+                    "this is not the name of a backup: `meridian backup list` shows them",
+                ));
             }
             return match self.manifest(name).await.map_err(|reason| self.error_at(name, reason))? {
                 Some(manifest) => Ok(StoredBackup { name: name.to_owned(), manifest }),
@@ -259,7 +262,7 @@ impl BackupStore {
             return if folder.join(backup).exists() { Err(taken()) } else { Ok(()) };
         }
         let marker = self.file(backup, MARKER_FILE);
-        // The response to HEAD has no body with the error code.
+        // Uses GET, because the response to HEAD has no body with the error code.
         let mode = match self.objects.get(&marker).await {
             Ok(_) => return Err(taken()),
             // Not every service has conditional writes, so they are used only with credentials that may not read.
@@ -399,7 +402,7 @@ mod tests {
         }
         assert!(said("gs://bucket").contains("gs:// is not known"));
         assert!(said("s3://").contains("the bucket is missing"));
-        assert!(said("Cargo.toml").contains("no folder"));
+        assert!(said("Cargo.toml").contains("not a folder"));
         assert!(said("/nowhere/at/all").contains("No such file"));
     }
 }

@@ -17,8 +17,8 @@ use tokio_rustls::TlsConnector;
 const READ_BYTES: usize = 64 << 10;
 const REPLY_BYTES_MAX: usize = 16 << 30;
 
-/// Why a command has no reply. A timeout has the kind [`io::ErrorKind::TimedOut`]; bytes that are no RESP, and errors of TLS,
-/// have the kind [`io::ErrorKind::InvalidData`].
+/// Why a command has no reply. A timeout has the kind [`io::ErrorKind::TimedOut`]; invalid RESP and TLS errors have
+/// the kind [`io::ErrorKind::InvalidData`].
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// There was no connection, so the command was not applied.
@@ -116,7 +116,7 @@ impl RespClient {
         let malformed = |_| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it does not answer as a Redis does; if it has TLS, write rediss://",
+                "its reply is not valid RESP; if it has TLS, write rediss://",
             )
         };
         let mut scanner = ReplyScanner::new();
@@ -185,7 +185,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_connection_nothing_is_sent() {
-        // The socket keeps its port from other processes, and does not listen.
+        // The socket reserves its port, but does not listen.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let refused = RespClient::connect(socket.local_addr().unwrap(), None, TIMEOUT).await;

@@ -1,4 +1,4 @@
-//! The course of a drill: checks, traffic, one fault after the other, and the evaluation.
+//! Runs a drill: the safety checks, the traffic, each fault in turn, and the evaluation.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -76,7 +76,7 @@ impl Drill {
             sleep(POLL_INTERVAL).await;
         };
         let target = target::find(kind, options.target.as_deref(), &health)?;
-        let degraded = health.fault.as_ref().map(|fault| format!("the cluster is not whole: {fault}"));
+        let degraded = health.fault.as_ref().map(|fault| format!("the cluster is degraded: {fault}"));
         let lost_quorum = || target::lost_quorum(&target, &health).filter(|_| kind != DrillKind::SlowDisk);
         if let Some(reason) = degraded.or_else(lost_quorum).filter(|_| !options.force) {
             return Err(DrillError::Unsafe(reason));
@@ -153,7 +153,7 @@ impl Drill {
             times.catch_up = times.catch_up.max(recovered.saturating_duration_since(ended));
             traffic.avoid(&BTreeSet::new()).await;
         }
-        progress.during("traffic goes on", traffic.wait_steady()).await;
+        progress.during("traffic continues", traffic.wait_steady()).await;
         Ok(times)
     }
 

@@ -9,7 +9,7 @@ pub enum DrillError {
     #[error("{0}")]
     InvalidTarget(String),
     /// The cluster is degraded, or would lose a quorum. [`crate::DrillOptions::force`] overrides this.
-    #[error("{0}; --force does it all the same")]
+    #[error("{0}; --force runs the drill anyway")]
     Unsafe(String),
     /// The fault would take down every proxy that the traffic can use.
     #[error(
@@ -38,7 +38,7 @@ pub enum DrillError {
     #[error(transparent)]
     Worker(#[from] tokio::task::JoinError),
     /// The cluster did not regain full redundancy after the fault.
-    #[error("not whole again within {} s: {fault}", timeout.as_secs())]
+    #[error("the cluster did not recover within {} s: {fault}", timeout.as_secs())]
     NotRecovered { timeout: Duration, fault: String },
     /// The caller cancelled the drill.
     #[error("interrupted; the fault has ended, or is about to end")]

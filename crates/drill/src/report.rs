@@ -39,7 +39,7 @@ pub struct DrillReport {
     pub missed: Vec<String>,
 }
 
-/// Milliseconds, rounded up so that only no time at all is 0.
+/// Milliseconds, rounded up so that only a zero duration gives 0.
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Responses, and the headers that all of them have.
+//! Builds HTTP responses with their common headers, and maps error replies to status codes.
 
 use std::sync::Arc;
 
@@ -23,23 +23,23 @@ use crate::{
     peer::HttpConnection,
 };
 
-/// What is sent at once, or bit by bit.
+/// A response body, either buffered or streamed.
 pub(crate) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, MalformedReply>>;
 
-/// Replies of more bytes are written as JSON while they are sent.
+/// Replies larger than this many bytes are converted to JSON while they are sent.
 const LONG: usize = 256 << 10;
-/// Bytes of JSON that are written at a time. It takes less than a millisecond.
+/// The size in bytes of a chunk of a streamed body. Converting one takes less than a millisecond.
 const PIECE: usize = 128 << 10;
 
-/// The header with which a client says, and is told, how far it has seen the data.
+/// The request and response header that carries the client's session token.
 pub(crate) const SYNC_TOKEN: &str = "upstash-sync-token";
 
-/// The header with which a client says how new what it reads has to be.
+/// The request header that selects the read level.
 pub(crate) const CONSISTENCY: &str = "meridian-consistency";
 
 const METHODS: &str = "GET, HEAD, POST, PUT, OPTIONS";
 
-/// A response with a body of that kind. No cache may keep it: it is an answer to a command.
+/// A response with the content type `kind`. Caching is disabled, because the body is the reply to a command.
 pub(crate) fn response(status: StatusCode, kind: HeaderValue, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
@@ -51,7 +51,8 @@ pub(crate) fn response(status: StatusCode, kind: HeaderValue, body: Body) -> Res
     response
 }
 
-/// Results as JSON. Long ones are written as fast as the client takes them, so that only the replies are held.
+/// A JSON response with the results of commands. Large results are converted as the client reads them, so that only
+/// the RESP replies are held in memory.
 pub(crate) fn results(status: StatusCode, mut results: JsonResults) -> Response<Body> {
     let length = results.bytes_left();
     if length <= LONG {
@@ -68,7 +69,7 @@ pub(crate) fn results(status: StatusCode, mut results: JsonResults) -> Response<
         let mut text = Vec::with_capacity(PIECE);
         Some(match results.write(&mut text, PIECE) {
             Ok(more) => (Ok(Frame::data(Bytes::from(text))), more.then_some(results)),
-            // The connection is broken off: the client must not take what it has for the whole.
+            // Abort the response, so that the client cannot mistake the partial body for a complete one.
             Err(malformed) => (Err(malformed), None),
         })
     });
@@ -76,12 +77,12 @@ pub(crate) fn results(status: StatusCode, mut results: JsonResults) -> Response<
     response(status, HeaderValue::from_static("application/json"), body)
 }
 
-/// JSON that is written already.
+/// A response whose body is already serialized JSON.
 pub(crate) fn json(status: StatusCode, text: Vec<u8>) -> Response<Body> {
     response(status, HeaderValue::from_static("application/json"), whole(text))
 }
 
-/// Bytes as they are.
+/// A response with a raw binary body.
 pub(crate) fn binary(status: StatusCode, bytes: Vec<u8>) -> Response<Body> {
     response(status, HeaderValue::from_static("application/octet-stream"), whole(bytes))
 }
@@ -90,12 +91,12 @@ fn whole(bytes: Vec<u8>) -> Body {
     Either::Left(Full::new(Bytes::from(bytes)))
 }
 
-/// `{"error":…}` with the status that fits the error.
+/// An `{"error":…}` response whose status is derived from the error line.
 pub(crate) fn error(line: &[u8]) -> Response<Body> {
     with_retry_after(error_as(status(line), line), line)
 }
 
-/// `{"error":…}` with a status.
+/// An `{"error":…}` response with the given status.
 pub(crate) fn error_as(status: StatusCode, line: &[u8]) -> Response<Body> {
     let mut text = Vec::new();
     json::error(line, &mut text);
@@ -112,12 +113,12 @@ pub(crate) fn error_as(status: StatusCode, line: &[u8]) -> Response<Body> {
     response
 }
 
-/// The answer to a request whose body does not come.
+/// The response to a request whose body has stalled.
 pub(crate) fn stalled() -> Response<Body> {
     error_as(StatusCode::REQUEST_TIMEOUT, b"ERR the body of the request has stopped arriving")
 }
 
-/// Tells the client of a database with a limit of commands how much of it is left.
+/// Adds the `x-ratelimit-*` headers, which tell the client how much of its database's command quota is left.
 pub(crate) fn allowing(
     headers: &mut HeaderMap,
     QuotaAllowance { limit, remaining, reset_seconds }: QuotaAllowance,
@@ -130,7 +131,8 @@ pub(crate) fn allowing(
     headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
 }
 
-/// Hands a long body over in pieces, so that the connection knows whether its client takes them. `lease` ends with it.
+/// Streams a large body in chunks, so that the connection can detect a client that has stopped reading. `lease` is
+/// held until such a body is dropped.
 pub(crate) fn watched(
     mut response: Response<Body>,
     peer: &Arc<HttpConnection>,
@@ -159,7 +161,7 @@ pub(crate) fn watched(
     })
 }
 
-/// After how many seconds it is worth trying again, where a limit is used up.
+/// The `Retry-After` delay in seconds for an error that reports an exhausted limit; `None` for other errors.
 pub(crate) fn retry_after_seconds(line: &[u8]) -> Option<u64> {
     const DAY_SECONDS: u64 = 24 * 60 * 60;
     /// A guess: memory is freed only when keys expire or are deleted.
@@ -172,7 +174,7 @@ pub(crate) fn retry_after_seconds(line: &[u8]) -> Option<u64> {
     }
 }
 
-/// Says when to try again, where that is known.
+/// Adds `Retry-After` if the error reports an exhausted limit.
 pub(crate) fn with_retry_after(mut response: Response<Body>, line: &[u8]) -> Response<Body> {
     if let Some(seconds) = retry_after_seconds(line) {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
@@ -180,8 +182,10 @@ pub(crate) fn with_retry_after(mut response: Response<Body>, line: &[u8]) -> Res
     response
 }
 
-/// What an error means to an HTTP client. By the first word: nothing was applied and it may be tried again; or nobody knows
-/// whether it was. Everything else is about the request.
+/// Maps an error line to an HTTP status.
+///
+/// 503 means that nothing was applied and a retry is safe, and 504 that the outcome is unknown. All other errors are
+/// client errors (4xx).
 pub(crate) fn status(line: &[u8]) -> StatusCode {
     match line.split(|byte| *byte == b' ').next() {
         Some(b"CLUSTERDOWN" | b"TRYAGAIN") => StatusCode::SERVICE_UNAVAILABLE,
@@ -193,7 +197,7 @@ pub(crate) fn status(line: &[u8]) -> StatusCode {
     }
 }
 
-/// The answer to a browser that asks whether a page may send a request.
+/// The response to a CORS preflight request.
 pub(crate) fn preflight(request: &HeaderMap) -> Response<Body> {
     let mut response = Response::new(whole(Vec::new()));
     *response.status_mut() = StatusCode::NO_CONTENT;

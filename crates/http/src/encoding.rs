@@ -1,4 +1,4 @@
-//! The encodings of request bodies: gzip, and the byte order mark before JSON.
+//! Decodes request bodies: decompresses gzip, and strips a byte order mark before JSON.
 
 use std::io::Read;
 
@@ -16,10 +16,12 @@ use crate::answer::{self, Body};
 /// Bytes that are decompressed between two checks of the limits.
 const STEP: u64 = 256 << 10;
 
-/// Undoes the `Content-Encoding` of a body. `reserve` is told the size in bytes as the result grows, and may refuse it.
+/// Decodes a body according to its `Content-Encoding`. As the output grows, `reserve` is called with the bytes held so
+/// far, and may reject the request.
 ///
 /// # Errors
-/// The response: 415 for another encoding than gzip, 413 beyond `limit` bytes, 400 for damaged data.
+/// Returns the error response: 415 for an encoding other than gzip, 413 beyond `limit` bytes, 400 for corrupt data, or
+/// the one for `reserve`'s error.
 pub(crate) fn decoded(
     body: Bytes,
     headers: &HeaderMap,
@@ -35,7 +37,7 @@ pub(crate) fn decoded(
     match (codings.next(), codings.next()) {
         (None, _) => Ok(body),
         _ if body.is_empty() => Ok(body),
-        // A short body may expand a thousandfold.
+        // Even a short body may expand a thousandfold, so decompression always counts as blocking work.
         (Some(coding), None) if is_gzip(coding) => blocking::in_place(|| gunzip(&body, limit, reserve)),
         _ => {
             let line = b"ERR Content-Encoding must be gzip, or left out";
@@ -69,7 +71,7 @@ fn gunzip(
     }
 }
 
-/// JSON without the byte order mark that some programs on Windows put in front.
+/// Strips the byte order mark that some Windows programs put before JSON.
 pub(crate) fn without_bom(json: &[u8]) -> &[u8] {
     json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
 }

@@ -1,4 +1,4 @@
-//! Channels and MONITOR as server-sent events.
+//! Streams Pub/Sub messages and MONITOR output as server-sent events.
 
 use std::time::Duration;
 
@@ -17,24 +17,25 @@ use crate::{
     peer::RequestInFlight,
 };
 
-/// How often a silent stream says that it is there: proxies between close what is silent, and a client that has gone is
-/// noticed only when something is sent to it.
+/// The interval between heartbeats on an idle stream. Intermediate proxies close idle connections, and a dead client
+/// is detected only by writing to it.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Either of them ends a line of a stream of events.
+/// The characters that end a line in an event stream.
 const LINE_BREAKS: [char; 2] = ['\n', '\r'];
 
 /// How a client parses events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EventFraming {
-    /// As the standard says: the `data:` lines up to an empty line are one event.
+    /// As the standard specifies: the `data:` lines up to an empty line form one event.
     Standard,
     /// As `@upstash/redis` does: every `data:` line is an event, and its message is JSON if it parses as such.
     SingleLine,
 }
 
 impl EventFraming {
-    /// The SDK's telemetry header can be turned off, but it always posts JSON, which `EventSource` cannot do.
+    /// Detects the framing from a request. The SDK's telemetry header can be turned off, but the SDK always posts
+    /// JSON, which `EventSource` cannot do.
     pub(crate) fn of(head: &Parts) -> EventFraming {
         let is_json = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/json");
         let posts_json = head.method == Method::POST && head.headers.get(CONTENT_TYPE).is_some_and(is_json);
@@ -43,8 +44,8 @@ impl EventFraming {
     }
 }
 
-/// A stream of what the caller hears, from the replies to the command with which it began. The request is under way until
-/// it ends.
+/// A response that streams `replies`, the replies to the subscribing command, and then every message that `caller`
+/// receives. The request stays in flight until the stream ends.
 pub(crate) fn events(
     caller: Box<Caller>,
     replies: Vec<u8>,
@@ -66,19 +67,19 @@ pub(crate) fn events(
     });
     let body = Either::Right(BodyExt::boxed_unsync(StreamBody::new(stream)));
     let mut response = response(StatusCode::OK, HeaderValue::from_static("text/event-stream"), body);
-    // nginx and its like would gather events otherwise.
+    // Without this header, nginx and similar proxies would buffer the events.
     let unbuffered = HeaderName::from_static("x-accel-buffering");
     response.headers_mut().insert(unbuffered, HeaderValue::from_static("no"));
     response
 }
 
-/// Messages as events. What is malformed ends them: nothing behind it could be understood.
+/// Formats RESP messages as events. Stops at a malformed message, because the rest cannot be parsed.
 fn written(messages: &Bytes, framing: EventFraming) -> String {
     let mut text = String::new();
     let mut rest = messages.clone();
     while let Ok(Some((message, length))) = decode(&rest) {
         let line = match &message {
-            // What MONITOR answers itself.
+            // The reply to MONITOR itself.
             Value::Simple(status) if &status[..] == b"OK" => "\"OK\"".to_owned(),
             Value::Array(parts) => joined(parts, framing),
             other => part(other),
@@ -99,19 +100,20 @@ fn joined(parts: &[Value], framing: EventFraming) -> String {
     let texts = parts.iter().map(part).enumerate().map(|(at, text)| match (framing, at + 1 == parts.len()) {
         (EventFraming::Standard, true) => text,
         (EventFraming::SingleLine, true) => single_line(text),
-        // The subscriber has chosen the first name, and knows where it ends. The publisher has chosen the second.
+        // The subscriber chose the first name and knows where it ends, so it needs no escaping. The publisher chose
+        // the second.
         (EventFraming::Standard, false) if at < 2 => text,
         (_, false) => escaped_name(&text),
     });
     texts.collect::<Vec<_>>().join(",")
 }
 
-/// Percent-encodes the separators in a name, with which it could pose as another channel.
+/// Percent-encodes the separators in a name, so that it cannot be used to spoof another channel.
 fn escaped_name(name: &str) -> String {
     name.replace(',', "%2C").replace('\n', "%0A").replace('\r', "%0D")
 }
 
-/// A text without line breaks, of which the SDK makes the same value as it would of the message.
+/// Rewrites a message without line breaks, such that the SDK parses it to the same value.
 fn single_line(message: String) -> String {
     if !message.contains(LINE_BREAKS) {
         message

@@ -1,4 +1,4 @@
-//! The two conversions that handle untrusted bytes, without a server around them, for the fuzz targets.
+//! Exposes the two conversions that handle untrusted bytes to the fuzz targets, without a server.
 
 use bytes::Bytes;
 use meridian_proxy::Calls;

@@ -1,7 +1,8 @@
-//! Notices that the client of an HTTP/1 event stream has gone.
+//! Detects that the client of an HTTP/1 event stream has disconnected.
 //!
-//! A client may close its sending side behind a request and still gets the answer, so hyper does not read while it answers. An
-//! event stream has no end, though: its subscription would last until a write fails.
+//! A client may half-close its connection after a request and still get the response, so hyper does not read while it
+//! responds. An event stream never ends, however, so without this check its subscription would last until a write
+//! fails.
 
 use std::{
     io::{self, IoSlice},
@@ -18,7 +19,7 @@ use crate::peer::HttpConnection;
 pub(crate) struct HangupDetector<S> {
     stream: S,
     peer: Arc<HttpConnection>,
-    /// The first byte of a pipelined request, read while looking for the end.
+    /// The first byte of a pipelined request, read while probing for end of file.
     ahead: Option<u8>,
 }
 

@@ -1,4 +1,4 @@
-//! `/healthz` and `/readyz`: whether a process lives, and whether it can serve clients. Nobody needs a token to ask.
+//! The liveness and readiness probes, `/healthz` and `/readyz`. They need no token.
 
 use bytes::Bytes;
 use http::{
@@ -7,17 +7,17 @@ use http::{
 };
 use http_body_util::Full;
 
-/// What may be asked.
+/// A kind of health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HealthProbe {
-    /// Whether the process lives.
+    /// Liveness: whether the process is running.
     Lives,
-    /// Whether clients can be served.
+    /// Readiness: whether the process can serve clients.
     Ready,
 }
 
 impl HealthProbe {
-    /// What a request asks, if it is one of these questions. With a body it would be a command.
+    /// The probe that a request asks for, if any. Only GET and HEAD count: a POST or PUT to these paths is a command.
     pub(crate) fn of(method: &Method, path: &str) -> Option<HealthProbe> {
         match path {
             _ if !matches!(*method, Method::GET | Method::HEAD) => None,
@@ -27,7 +27,8 @@ impl HealthProbe {
         }
     }
 
-    /// The answer. `ready` says why clients cannot be served; it is awaited only if that is asked.
+    /// Answers the probe. `ready` fails with the reason why clients cannot be served, and is awaited only for a
+    /// readiness probe.
     pub(crate) async fn answer(
         self,
         ready: impl Future<Output = Result<(), String>>,
@@ -43,7 +44,7 @@ impl HealthProbe {
     }
 }
 
-/// A text for people. No cache may keep it.
+/// A plain-text response with caching disabled.
 pub(crate) fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;

@@ -1,7 +1,7 @@
-//! Replies as JSON.
+//! Converts RESP replies to JSON.
 //!
-//! Clients over HTTP get what RESP 2 has: a map is a flat array, a floating-point number is a string. [`JsonResults`] writes them
-//! piece by piece, so that a large reply is never there twice.
+//! HTTP clients get the types of RESP2: a map is a flat array, and a floating-point number is a string.
+//! [`JsonResults`] converts incrementally, so that a large reply is never in memory twice.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -10,20 +10,21 @@ use bytes::Bytes;
 
 use crate::limits::LocalReply;
 
-/// How strings are written.
+/// The encoding of strings in JSON results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum StringEncoding {
-    /// As text; what is no UTF-8 becomes U+FFFD.
+    /// As text, with invalid UTF-8 replaced by U+FFFD.
     #[default]
     Text,
     /// In base64, except the status `OK` of a command.
     Base64,
 }
 
-/// Bytes of a string that are written at once. Three bytes become four in base64.
+/// The number of bytes of a string that are converted in one step. A multiple of three, so that base64 chunks need no
+/// padding.
 const STRING_BYTES: usize = 3 << 14;
 
-/// Writes a text as a JSON string.
+/// Writes `text` as a JSON string, replacing invalid UTF-8.
 pub(crate) fn string(text: &[u8], out: &mut Vec<u8>) {
     let text = String::from_utf8_lossy(text);
     serde_json::to_writer(out, &*text).expect("a buffer takes everything");
@@ -36,62 +37,63 @@ pub(crate) fn error(line: &[u8], out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// The first line, and what is behind it.
+/// Splits at the first CRLF into the line and the rest.
 pub(crate) fn line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.windows(2).position(|two| two == b"\r\n")?;
     Some((&bytes[..end], &bytes[end + 2..]))
 }
 
-/// A reply is none, or only half of one.
+/// A reply is not valid RESP, or is truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a shard has answered with something that is no reply")]
+#[error("a shard returned a malformed reply")]
 pub(crate) struct MalformedReply;
 
-/// What an array has for commands of which no shard has heard, and for those that were not executed.
+/// The results for the commands of a pipeline or transaction that have no reply from the proxy.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyPlaceholders {
-    /// By their place among all.
+    /// The replies produced by this crate, by the command's position in the request.
     pub(crate) answered: BTreeMap<usize, LocalReply>,
-    /// The error for a command behind the last reply.
+    /// The error line for commands after the last reply, which were not executed.
     pub(crate) unanswered: &'static [u8],
 }
 
-/// Replies on their way to JSON: `{"result":…}` or `{"error":…}`, one or an array of them.
+/// An incremental converter from RESP replies to JSON: one `{"result":…}` or `{"error":…}` object, or an array of
+/// them.
 #[derive(Debug)]
 pub(crate) struct JsonResults {
     replies: Bytes,
-    /// How much of them is written.
+    /// The offset of the first unconverted byte in `replies`.
     at: usize,
     strings: StringEncoding,
-    /// How many there are in the array; none for one result alone.
+    /// The number of results in the array; `None` for a single result without an array.
     count: Option<usize>,
     others: ReplyPlaceholders,
-    /// How many are begun.
+    /// The number of results started so far.
     begun: usize,
     next: JsonWriteStep,
-    /// How many elements are left of every array inside the result that is being written.
+    /// The number of remaining elements in each open array of the current result, outermost first.
     open: Vec<usize>,
 }
 
-/// What is written next.
+/// The next step of the conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JsonWriteStep {
-    /// A result, or the end.
+    /// Start the next result, or finish the output.
     Result,
-    /// A value inside a result.
+    /// Write a value inside a result.
     Value,
-    /// So many bytes of a string whose beginning is written.
+    /// Continue a long string, of which this many bytes remain.
     String(usize),
     Nothing,
 }
 
 impl JsonResults {
-    /// The first of some replies.
+    /// Converts only the first reply, to a single object.
     pub(crate) fn one(replies: Bytes, strings: StringEncoding) -> JsonResults {
         JsonResults::new(replies, strings, None, ReplyPlaceholders::default())
     }
 
-    /// An array of so many.
+    /// Converts to an array of `count` results, taken from `replies` and `others`.
     pub(crate) fn many(
         replies: Bytes,
         strings: StringEncoding,
@@ -119,7 +121,7 @@ impl JsonResults {
         }
     }
 
-    /// Bytes of replies that are not written yet.
+    /// The number of reply bytes that are not converted yet.
     pub(crate) fn bytes_left(&self) -> usize {
         self.rest().len()
     }
@@ -128,10 +130,10 @@ impl JsonResults {
         &self.replies[self.at..]
     }
 
-    /// Appends to `out` until it has about so many bytes; whether there is more to write.
+    /// Appends JSON to `out` until it holds about `bytes` bytes. Returns whether more remains.
     ///
     /// # Errors
-    /// If a reply is none. What was written until then is no JSON.
+    /// Fails if a reply is malformed. The output so far is then not valid JSON.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<bool, MalformedReply> {
         while self.next != JsonWriteStep::Nothing && out.len() < bytes {
             match self.next {
@@ -144,7 +146,7 @@ impl JsonResults {
         Ok(self.next != JsonWriteStep::Nothing)
     }
 
-    /// Begins the next result, or ends all.
+    /// Starts the next result, or finishes the output after the last.
     fn result(&mut self, out: &mut Vec<u8>) -> Result<(), MalformedReply> {
         let place = self.begun;
         match self.count {
@@ -182,7 +184,7 @@ impl JsonResults {
         Ok(())
     }
 
-    /// Goes behind the next line; where it stands.
+    /// Consumes the next line, and returns its range in `replies` without the CRLF.
     fn take_line(&mut self) -> Result<Range<usize>, MalformedReply> {
         let length = line(self.rest()).ok_or(MalformedReply)?.0.len();
         let line = self.take(length);
@@ -190,14 +192,14 @@ impl JsonResults {
         Ok(line)
     }
 
-    /// Goes behind the next bytes; where they stand.
+    /// Consumes `length` bytes, and returns their range in `replies`.
     fn take(&mut self, length: usize) -> Range<usize> {
         let start = self.at;
         self.at += length;
         start..self.at
     }
 
-    /// Writes a value, or the beginning of one.
+    /// Writes a value, or the start of an array or a long string.
     fn value(&mut self, out: &mut Vec<u8>) -> Result<(), MalformedReply> {
         let whole = self.take_line()?;
         let (kind, head) = self.replies[whole].split_first().ok_or(MalformedReply)?;
@@ -206,7 +208,7 @@ impl JsonResults {
         match kind {
             b'+' if self.open.is_empty() && head == b"OK" => out.extend_from_slice(b"\"OK\""),
             b'+' => self.text(head, out),
-            // In an array, where no client looks for errors.
+            // An error nested in an array becomes a plain string, because no client looks for errors there.
             b'-' => string(head, out),
             b':' => out.extend_from_slice(head),
             b'$' | b'*' if head == b"-1" => out.extend_from_slice(b"null"),
@@ -250,7 +252,7 @@ impl JsonResults {
         }
     }
 
-    /// Writes a part of a long string.
+    /// Writes the next chunk of a long string, of which `left` bytes remain.
     fn string(&mut self, left: usize, out: &mut Vec<u8>) -> Result<(), MalformedReply> {
         let length = match self.strings {
             _ if left <= STRING_BYTES => left,
@@ -263,7 +265,7 @@ impl JsonResults {
             StringEncoding::Text => {
                 let start = out.len();
                 string(part, out);
-                // Its quotation marks are not those of the whole.
+                // Remove the quotes around this chunk: it is only a part of the string.
                 out.pop();
                 out.remove(start);
             }
@@ -283,7 +285,7 @@ impl JsonResults {
         if self.replies[end] == *b"\r\n" { Ok(()) } else { Err(MalformedReply) }
     }
 
-    /// A value is written: ends the arrays that end with it, and perhaps the result.
+    /// Finishes a value: closes the arrays whose last element it was, and the result if no array remains open.
     fn end_value(&mut self, out: &mut Vec<u8>) {
         self.next = JsonWriteStep::Value;
         while let Some(left) = self.open.last_mut() {
@@ -299,8 +301,8 @@ impl JsonResults {
     }
 }
 
-/// How much of a text can be written without its rest: up to where a character may begin. What is no UTF-8 is replaced in the
-/// same way, in parts or as a whole.
+/// The length of a prefix of `text` that does not split a UTF-8 character. Cutting there also replaces invalid UTF-8
+/// exactly as converting the whole string would.
 fn whole_characters(text: &[u8]) -> usize {
     let begins = |byte: &u8| *byte & 0b1100_0000 != 0b1000_0000;
     let last = text.iter().rev().take(4).position(begins);
@@ -387,7 +389,7 @@ mod tests {
         assert_eq!(all(results), Ok(expected));
     }
 
-    /// Whatever it is cut into, a long string is the same; so is one with half characters at the cuts.
+    /// Chunking does not change the JSON of a long string, even if a chunk boundary falls inside a character.
     #[test]
     fn a_long_reply_is_the_same_in_pieces() {
         let texts: [&[u8]; 5] =

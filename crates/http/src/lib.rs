@@ -1,7 +1,7 @@
-//! What clients speak to that know HTTP and no RESP: the REST protocol of Upstash Redis and Vercel KV.
+//! The HTTP listener: serves the REST protocol of Upstash Redis and Vercel KV to clients that do not speak RESP.
 //!
-//! A request is read ([`request`]), its commands are executed by the proxy as those of any other client
-//! ([`meridian_proxy::Caller`]), and their replies are written as JSON ([`json`]). The protocol is described in
+//! A request is parsed into commands ([`request`]), the proxy executes them like those of any other client
+//! ([`meridian_proxy::Caller`]), and their replies are converted to JSON ([`json`]). The protocol is described in
 //! `docs/reference/http-api.md`.
 
 mod answer;
@@ -19,5 +19,5 @@ mod request;
 mod server;
 mod service;
 
-pub use operators::{MonitoredProcess, serve_operators};
+pub use operators::{MonitoredProcess, serve_monitoring};
 pub use server::Server;

@@ -1,6 +1,8 @@
-//! What a request may not do because it has no connection of its own, or must not keep one for ever; and what programs for
-//! Upstash write in other ways than Redis takes it. What of that depends on data is up to the shards
-//! ([`ExecutionMode::lenient`](meridian_command::wire::ExecutionMode::lenient)).
+//! Restricts and adapts commands for HTTP.
+//!
+//! Commands that need a connection of their own, or could hold one indefinitely, are rejected or given a shorter
+//! timeout. Arguments that Upstash treats differently from Redis are rewritten. The shards handle the differences that
+//! depend on data ([`ExecutionMode::lenient`](meridian_command::wire::ExecutionMode::lenient)).
 
 use std::{borrow::Cow, time::Duration};
 
@@ -8,22 +10,24 @@ use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Group, ProxyCommand, ReplyError, number::parse_i64, resolve};
 use smallvec::SmallVec;
 
-/// For how long a request may wait for entries of a stream (`XREAD BLOCK`). Then the answer is that there are none.
+/// The longest time that a request may block for stream entries (`XREAD BLOCK`). After that it gets the empty reply of
+/// a timeout.
 const BLOCK_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// The last second at which a field of a hash can expire: in the year 4199.
+/// The latest expiry time of a hash field, in seconds since 1970. It is in the year 4199.
 const LAST_EXPIRY: i64 = ((1 << 46) - 1) / 1000;
 
-/// Lets a command through, perhaps in other words, or answers it. What is no command at all is let through: the proxy has the
-/// right words for that.
+/// Admits a command, possibly rewriting its arguments, or returns a local reply instead. Unknown and malformed
+/// commands are admitted, because the proxy has the right errors for them. `largest_word` is the maximum size of an
+/// argument, in bytes.
 pub(crate) fn admit(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), LocalReply> {
-    // An empty list is no mistake for Upstash.
+    // Upstash accepts UNLINK without keys.
     if matches!(&*words, [name] if name.eq_ignore_ascii_case(b"UNLINK")) {
         return Err(LocalReply::NOTHING_DONE);
     }
     check(words, largest_word).map_err(|error| LocalReply::of(&error))
 }
 
-/// The reply to a command of which no shard hears.
+/// A reply that this crate produces itself, without passing the command to the proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LocalReply(Bytes);
 
@@ -36,12 +40,12 @@ impl LocalReply {
         LocalReply(reply.into())
     }
 
-    /// As RESP.
+    /// The reply, encoded as RESP.
     pub(crate) fn reply(&self) -> &Bytes {
         &self.0
     }
 
-    /// The line of the error, if it is one.
+    /// The error line, if the reply is an error.
     pub(crate) fn error(&self) -> Option<&[u8]> {
         self.0.strip_prefix(b"-")?.strip_suffix(b"\r\n")
     }
@@ -68,7 +72,7 @@ fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), ReplyErro
         && let Some(time) = words.get_mut(2)
         && parse_i64(time).is_some_and(|time| time > LAST_EXPIRY)
     {
-        // Programs for Upstash may give milliseconds here, and their fields stay.
+        // Programs written for Upstash may pass milliseconds here. Clamp the time, so that their fields are kept.
         *time = Cow::Owned(LAST_EXPIRY.to_string().into_bytes());
     }
     if matches!(command, Command::Engine(EngineCommand::Xadd | EngineCommand::Xtrim)) {
@@ -82,7 +86,8 @@ fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), ReplyErro
     Ok(())
 }
 
-/// Has XADD and XTRIM keep as many entries as they say. With `~` Redis may keep a hundred more, and Upstash hardly any.
+/// Makes XADD and XTRIM trim exactly. With `~`, Redis may keep a hundred extra entries, whereas Upstash keeps hardly
+/// any.
 fn trim_exactly(words: &mut [Cow<'_, [u8]>]) {
     let is_one_of =
         |word: &Cow<'_, [u8]>, names: &[&[u8]]| names.iter().any(|name| word.eq_ignore_ascii_case(name));
@@ -91,14 +96,14 @@ fn trim_exactly(words: &mut [Cow<'_, [u8]>]) {
     if let Some([strategy, how, _, rest @ ..]) = words.get_mut(at + 2..)
         && is_one_of(strategy, &[b"MAXLEN", b"MINID"])
         && **how == *b"~"
-        // Redis knows a LIMIT only with `~`.
+        // Redis accepts LIMIT only with `~`.
         && !rest.first().is_some_and(|option| is_one_of(option, &[b"LIMIT"]))
     {
         *how = Cow::Borrowed(b"=");
     }
 }
 
-/// Whether a command begins, ends or changes what a connection keeps between commands.
+/// Whether a command sets or depends on connection state that outlives it.
 fn needs_connection(command: Command) -> bool {
     use ProxyCommand as C;
     matches!(
@@ -132,10 +137,10 @@ fn needs_connection(command: Command) -> bool {
     )
 }
 
-/// Has a command wait for no longer than a request may. `time` is the word behind `BLOCK`.
+/// Caps a blocking timeout at the maximum for HTTP requests. `time` is the argument after `BLOCK`, in milliseconds.
 fn shorten(time: &mut Cow<'_, [u8]>) {
     let longest = BLOCK_TIMEOUT_MAX.as_millis() as i64;
-    // What is no time is refused by the command itself; 0 is for ever.
+    // 0 means no timeout. The command itself rejects an invalid value.
     if parse_i64(time).is_some_and(|time| time == 0 || time > longest) {
         *time = Cow::Owned(longest.to_string().into_bytes());
     }

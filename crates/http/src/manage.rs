@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use meridian_admin::spec::requested_name;
 use meridian_audit::Event;
@@ -54,19 +54,27 @@ pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming
         let names =
             matched.iter().flat_map(|matched| &matched.parameters).map(|name| shortened(name)).collect();
         process.audit().conclude(Event { command: shortened(&command), names, ..event }.denied());
-        let line = b"NOPERM databases are managed by users of the database default that may change users";
+        let line =
+            b"NOPERM managing databases requires a user of the default database who may run ACL SETUSER";
         return answer::error_as(StatusCode::FORBIDDEN, line);
     }
     let Some(matched) = matched else {
         let (status, line) = match is_known_path {
-            false => (StatusCode::NOT_FOUND, "ERR there is no such path, /v1/openapi.json lists all"),
-            true => (StatusCode::METHOD_NOT_ALLOWED, "ERR the path has no such method, see /v1/openapi.json"),
+            false => (StatusCode::NOT_FOUND, "ERR there is no such path, see /v1/openapi.json"),
+            true => {
+                (StatusCode::METHOD_NOT_ALLOWED, "ERR method not allowed for this path, see /v1/openapi.json")
+            }
         };
         return answer::error_as(status, line.as_bytes());
     };
     let body = match timeout(STALL_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await {
         Ok(Ok(body)) => body.to_bytes(),
-        Ok(Err(_)) => return answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large"),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => {
+            return answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large");
+        }
+        Ok(Err(_)) => {
+            return answer::error_as(StatusCode::BAD_REQUEST, b"ERR the body is incomplete or malformed");
+        }
         Err(_) => return answer::stalled(),
     };
     let body = match decoded(body, &head.headers, BODY_MAX as u64, |_| Ok(())) {

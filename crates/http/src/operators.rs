@@ -1,4 +1,4 @@
-//! The listener for operators: `/metrics`, `/healthz` and `/readyz`. Nobody needs a token here.
+//! The monitoring listener: serves `/metrics`, `/healthz` and `/readyz`, without authentication.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -20,31 +20,32 @@ use tokio_util::task::TaskTracker;
 
 use crate::health::{HealthProbe, text};
 
-/// More connections at a time are closed at once: they shall not take the descriptors that clients need.
+/// The maximum number of concurrent connections. Further ones are closed at once, to leave the file descriptors to
+/// clients.
 const CONNECTIONS_MAX: usize = 64;
-/// How long one may last. It is for one request.
+/// The maximum lifetime of a connection, which serves a single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause after a failed accept: out of file descriptors, accepting at once would only spin.
+/// The backoff after a failed accept. Without it, the loop would spin when file descriptors run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What operators may ask of a process.
+/// The source of the metrics and the readiness of a process.
 pub trait MonitoredProcess: Send + Sync + 'static {
-    /// All metrics, and the type of their text. May take milliseconds.
+    /// Renders all metrics, and returns the content type and the text. May block for milliseconds.
     fn metrics(&self) -> (&'static str, String);
 
     /// Whether clients can be served; the error says why not.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// Answers operators for as long as the runtime lives.
-pub async fn serve_operators(listener: TcpListener, operated: Arc<dyn MonitoredProcess>) {
+/// Serves metrics and health checks on `listener` until the runtime shuts down.
+pub async fn serve_monitoring(listener: TcpListener, operated: Arc<dyn MonitoredProcess>) {
     let connections = TaskTracker::new();
     loop {
         match listener.accept().await {
             Ok((stream, _)) if connections.len() < CONNECTIONS_MAX => {
                 connections.spawn(serve(stream, Arc::clone(&operated)));
             }
-            Ok((_, address)) => tracing::info!(%address, "too many connections for metrics: closed"),
+            Ok((_, address)) => tracing::info!(%address, "too many metrics connections: closing the new one"),
             Err(error) => {
                 tracing::info!(%error, "accept failed");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -59,8 +60,8 @@ async fn serve(stream: TcpStream, operated: Arc<dyn MonitoredProcess>) {
     let service = service_fn(move |request| answer(Arc::clone(&operated), request).boxed());
     match timeout(CONNECTION_TIMEOUT, builder.serve_connection(TokioIo::new(stream), service)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "a connection for metrics has ended early"),
-        Err(_) => tracing::debug!("a connection for metrics has taken too long"),
+        Ok(Err(error)) => tracing::debug!(%error, "a metrics connection ended early"),
+        Err(_) => tracing::debug!("a metrics connection timed out"),
     }
 }
 
@@ -81,8 +82,8 @@ async fn answer(
             response
         }
         "/metrics" | "/healthz" | "/readyz" => {
-            text(StatusCode::METHOD_NOT_ALLOWED, "the method is GET or HEAD\n".to_owned())
+            text(StatusCode::METHOD_NOT_ALLOWED, "the method must be GET or HEAD\n".to_owned())
         }
-        _ => text(StatusCode::NOT_FOUND, "there are /metrics, /healthz and /readyz\n".to_owned()),
+        _ => text(StatusCode::NOT_FOUND, "not found: use /metrics, /healthz or /readyz\n".to_owned()),
     })
 }

@@ -1,4 +1,4 @@
-//! One connection of a client, and when it is to end.
+//! Tracks the state of an HTTP connection, and decides when to close it.
 
 use std::{
     net::SocketAddr,
@@ -11,63 +11,62 @@ use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// A connection without a request for so long is closed: longer than load balancers keep theirs, so that it is they who
-/// close them, and not while a request is on its way.
+/// The idle timeout of a connection. It is longer than those of load balancers, so that they close first and the close
+/// cannot race with a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a new connection may take to send the head of a request.
+/// How long a new connection may take to send the head of its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a body may make no progress, in either direction.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One connection of a client. Its requests use the same [`Caller`] one after the other; with HTTP/2 there may be several
-/// at a time.
+/// An HTTP connection. Consecutive requests reuse one [`Caller`]; concurrent HTTP/2 requests each have their own.
 pub(crate) struct HttpConnection {
     pub(crate) db: Arc<DatabaseState>,
     pub(crate) address: SocketAddr,
     pub(crate) local: SocketAddr,
-    /// Those that serve no request.
+    /// The callers that are not serving a request.
     #[expect(
         clippy::vec_box,
-        reason = "a connection that only listens to events keeps the list, and nothing in it"
+        reason = "an event stream keeps the empty list allocated, so its slots should be small"
     )]
     pub(crate) idle: Mutex<Vec<Box<Caller>>>,
     requests: Mutex<RequestActivity>,
-    /// Cancelled when the connection is to be closed, after the requests that are under way: at the end of the server too.
+    /// Cancelled to close the connection gracefully, after its requests in flight. Server shutdown cancels it too.
     pub(crate) leaves: CancellationToken,
-    /// Cancelled when it is to be closed at once.
+    /// Cancelled to close the connection immediately.
     pub(crate) is_cut: CancellationToken,
-    /// The answer at hand is an event stream over HTTP/1.
+    /// Whether the current response is an event stream over HTTP/1.
     pub(crate) streams_events: AtomicBool,
-    /// For every long reply that is being sent, when its client last took a piece.
+    /// For each large response in flight, the time at which the client last accepted a chunk.
     sending: Mutex<Vec<Weak<Mutex<Instant>>>>,
 }
 
-/// A long reply that is being sent.
+/// Tracks the progress of a large response while it is being sent.
 pub(crate) struct StreamedReply {
     advanced: Arc<Mutex<Instant>>,
     _in_flight: RequestInFlight,
 }
 
 impl StreamedReply {
-    /// The client has room for another piece.
+    /// Records that the client is ready for another chunk.
     pub(crate) fn advance(&self) {
         *self.advanced.lock() = Instant::now();
     }
 }
 
-/// What is known of a connection's requests.
+/// The request activity of a connection, for its idle timeout.
 #[derive(Clone, Copy, Debug)]
 struct RequestActivity {
-    /// Whether there was any.
+    /// Whether the connection has had a request.
     any: bool,
     in_flight: usize,
-    /// When the last one ended, or the connection began.
+    /// When the last request ended, or the connection was opened.
     quiet_since: Instant,
 }
 
 impl RequestActivity {
-    /// Whether the client has had its time.
-    fn are_over(&self, now: Instant) -> bool {
+    /// Whether the idle timeout, or the timeout for the first request, has expired.
+    fn is_timed_out(&self, now: Instant) -> bool {
         let timeout = if self.any { IDLE_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
         self.in_flight == 0 && now.saturating_duration_since(self.quiet_since) >= timeout
     }
@@ -94,7 +93,7 @@ impl HttpConnection {
         })
     }
 
-    /// Notes a request, until the result is dropped.
+    /// Counts a request as in flight until the returned guard is dropped.
     pub(crate) fn begin(self: &Arc<HttpConnection>) -> RequestInFlight {
         let mut requests = self.requests.lock();
         requests.any = true;
@@ -102,33 +101,34 @@ impl HttpConnection {
         RequestInFlight(Arc::clone(self))
     }
 
-    /// Notes a long reply, until the result is dropped.
+    /// Watches a large response for stalls until the returned guard is dropped.
     pub(crate) fn begin_sending(self: &Arc<HttpConnection>) -> StreamedReply {
         let advanced = Arc::new(Mutex::new(Instant::now()));
         self.sending.lock().push(Arc::downgrade(&advanced));
         StreamedReply { advanced, _in_flight: self.begin() }
     }
 
-    /// Whether there was a request.
-    pub(crate) fn has_asked(&self) -> bool {
+    /// Whether the connection has had a request.
+    pub(crate) fn has_had_request(&self) -> bool {
         self.requests.lock().any
     }
 
-    /// Lets go of the clients that were killed, and of all idle ones but one, so that others have their places. Has the
-    /// connection closed if none is left, there was no request for long, or its client does not take a reply.
+    /// Performs the periodic cleanup. Drops the killed callers and all idle ones but one, which frees their client
+    /// slots. Closes the connection if its last caller was killed, it has timed out, or the client has stopped reading
+    /// a response.
     pub(crate) fn tidy(&self, now: Instant) {
         let killed: Vec<Box<Caller>> = self.idle.lock().extract_if(.., |caller| !caller.is_open()).collect();
         let requests = *self.requests.lock();
         let was_killed = !killed.is_empty() && requests.in_flight == 0 && self.idle.lock().is_empty();
-        if was_killed || requests.are_over(now) {
+        if was_killed || requests.is_timed_out(now) {
             self.leaves.cancel();
         }
         self.idle.lock().truncate(1);
         let mut sending = self.sending.lock();
         sending.retain(|advanced| advanced.strong_count() > 0);
         let is_stalled = |since: Instant| now.saturating_duration_since(since) >= STALL_TIMEOUT;
-        // Short replies wait in the buffers of the library, which would never end the connection.
-        let does_not_leave = requests.are_over(now) && is_stalled(requests.quiet_since + IDLE_TIMEOUT);
+        // Unread short responses sit in hyper's buffers, where they would block a graceful close forever.
+        let does_not_leave = requests.is_timed_out(now) && is_stalled(requests.quiet_since + IDLE_TIMEOUT);
         if does_not_leave
             || sending.iter().filter_map(Weak::upgrade).any(|advanced| is_stalled(*advanced.lock()))
         {
@@ -137,7 +137,7 @@ impl HttpConnection {
     }
 }
 
-/// A request that is being answered.
+/// A guard that counts a request as in flight.
 pub(crate) struct RequestInFlight(Arc<HttpConnection>);
 
 impl Drop for RequestInFlight {
@@ -158,7 +158,7 @@ mod tests {
         let new = RequestActivity { any: false, in_flight: 0, quiet_since: begun };
         let used = RequestActivity { any: true, ..new };
         let busy = RequestActivity { in_flight: 1, ..used };
-        let over = |after: Duration| [new, used, busy].map(|requests| requests.are_over(begun + after));
+        let over = |after: Duration| [new, used, busy].map(|requests| requests.is_timed_out(begun + after));
         assert_eq!(over(FIRST_REQUEST_TIMEOUT / 2), [false, false, false]);
         assert_eq!(over(FIRST_REQUEST_TIMEOUT), [true, false, false]);
         assert_eq!(over(IDLE_TIMEOUT), [true, true, false]);

@@ -1,4 +1,4 @@
-//! What a request asks for: its path, its query and its body as commands.
+//! Parses the path, query and body of a REST request into commands.
 
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
@@ -12,21 +12,21 @@ use crate::{
     limits::{LocalReply, admit},
 };
 
-/// What the first segment of a path chooses.
+/// The endpoint that the first segment of a path selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RestEndpoint {
-    /// One command, in the path or in the body.
+    /// A single command: the words of the path, or the body if the path has none.
     Command(Vec<Vec<u8>>),
-    /// Commands, one after the other.
+    /// `/pipeline`: commands that are executed in order, but not atomically.
     Pipeline,
-    /// Commands, all at once.
+    /// `/multi-exec`: commands that are executed atomically.
     Transaction,
-    /// Events: this command begins them.
+    /// An event stream, with the command that starts it.
     Events(Vec<Vec<u8>>),
 }
 
 impl RestEndpoint {
-    /// That of a path.
+    /// Parses a request path.
     pub(crate) fn of(path: &str) -> RestEndpoint {
         let path = path.strip_prefix('/').unwrap_or(path);
         let path = path.strip_prefix('/').unwrap_or(path);
@@ -44,7 +44,7 @@ impl RestEndpoint {
     }
 }
 
-/// The parameters of a query, in their order. A parameter without a value is a word alone.
+/// The decoded parameters of a query, in order. A missing or empty value is `None`.
 pub(crate) fn parameters(query: &str) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> {
     let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
     query.split('&').filter(|pair| !pair.is_empty()).map(move |pair| match pair.split_once('=') {
@@ -54,7 +54,7 @@ pub(crate) fn parameters(query: &str) -> impl Iterator<Item = (Vec<u8>, Option<V
     })
 }
 
-/// The token that a query has for clients that cannot send headers. A `+` is part of it.
+/// The `_token` query parameter, for clients that cannot send headers. A `+` in it is not decoded as a space.
 pub(crate) fn token(query: &str) -> Option<Vec<u8>> {
     let value = query.split('&').find_map(|pair| pair.strip_prefix("_token="))?;
     Some(percent_decode_str(value).collect())
@@ -63,13 +63,13 @@ pub(crate) fn token(query: &str) -> Option<Vec<u8>> {
 /// The commands of a request.
 #[derive(Debug, Default)]
 pub(crate) struct RequestCommands {
-    /// Those that are executed.
+    /// The commands that the proxy executes.
     pub(crate) calls: Calls,
-    /// The others, by their place among all.
+    /// The replies to the commands that this crate answers itself, by their position in the request.
     pub(crate) answered: BTreeMap<usize, LocalReply>,
 }
 
-/// Why a body holds no commands.
+/// The error line for a body that cannot be parsed into commands.
 #[derive(Debug)]
 pub(crate) struct Malformed(String);
 
@@ -89,15 +89,15 @@ const ONE: &str = r#"["SET","key","value"]"#;
 const MANY: &str = r#"[["SET","key","value"],["GET","key"]]"#;
 
 impl RequestCommands {
-    /// How many there are.
+    /// The number of commands, including those answered locally.
     pub(crate) fn len(&self) -> usize {
         self.calls.len() + self.answered.len()
     }
 
-    /// Has every command executed once, however often the request is sent with this idempotency key.
+    /// Makes each command execute only once, however often the request is retried with this idempotency key.
     ///
     /// # Errors
-    /// If it is none.
+    /// Fails if the key is empty or too long.
     pub(crate) fn set_idempotency_key(&mut self, key: &[u8]) -> Result<(), ReplyError> {
         let places = (0..self.len()).filter(|place| !self.answered.contains_key(place));
         self.calls.set_idempotency_key(key, places.filter_map(|place| u32::try_from(place).ok()))
@@ -116,7 +116,7 @@ impl RequestCommands {
         }
     }
 
-    /// The commands that a request for `endpoint` holds. For a stream of events, the command that begins it.
+    /// Parses the commands of a request to `endpoint`. For an event stream, that is the command that starts it.
     pub(crate) fn of(
         endpoint: RestEndpoint,
         query: &str,
@@ -140,7 +140,7 @@ impl RequestCommands {
         }
     }
 
-    /// One command of a path, a body that is its next argument, and options from the query.
+    /// Builds one command from the words of the path, then the body as one argument, then the options in the query.
     fn in_path(words: Vec<Vec<u8>>, query: &str, body: &[u8], largest_word: u64) -> RequestCommands {
         let mut words: Vec<Cow<'_, [u8]>> = words.into_iter().map(Cow::Owned).collect();
         if !body.is_empty() {
@@ -155,7 +155,7 @@ impl RequestCommands {
         commands
     }
 
-    /// One command: a JSON array.
+    /// Parses one command from a JSON array.
     fn one(body: &[u8], largest_word: u64) -> Result<RequestCommands, Malformed> {
         let words: Vec<&RawValue> =
             serde_json::from_slice(body).map_err(|error| Malformed::new(error, ONE))?;
@@ -167,7 +167,7 @@ impl RequestCommands {
         Ok(commands)
     }
 
-    /// Several commands: a JSON array of such arrays.
+    /// Parses several commands from a JSON array of arrays.
     fn many(body: &[u8], largest_word: u64) -> Result<RequestCommands, Malformed> {
         let all: Vec<Vec<&RawValue>> =
             serde_json::from_slice(body).map_err(|error| Malformed::new(error, MANY))?;
@@ -184,8 +184,8 @@ impl RequestCommands {
         Ok(commands)
     }
 
-    /// Adds a command. One with a word that is none is refused by itself: the SDKs put commands into one request that have
-    /// nothing to do with each other.
+    /// Adds a command. An invalid argument fails only this command and not the request, because the SDKs batch
+    /// unrelated commands into one request.
     fn read(&mut self, words: &[&RawValue], largest_word: u64) {
         match arguments(words) {
             Ok(mut read) => self.add(&mut read, largest_word),
@@ -228,7 +228,8 @@ fn is_time_of_xclaim(read: &[Cow<'_, [u8]>]) -> bool {
     is(read.first(), b"XCLAIM") && is(read.last(), b"TIME")
 }
 
-/// The bytes that a JSON value stands for. A number stays as it is written: nothing is rounded.
+/// Converts a JSON value to an argument; `None` for null, an array or an object. A number keeps its exact text, so
+/// nothing is rounded.
 fn word(json: &str) -> Option<Cow<'_, [u8]>> {
     match json.as_bytes().first()? {
         b'"' if !json.contains('\\') => Some(Cow::Borrowed(&json.as_bytes()[1..json.len() - 1])),
@@ -238,7 +239,7 @@ fn word(json: &str) -> Option<Cow<'_, [u8]>> {
     }
 }
 
-/// A string with escapes. Half a surrogate pair becomes U+FFFD.
+/// Decodes a JSON string that contains escapes. A lone surrogate becomes U+FFFD.
 fn unescape(json: &str) -> Option<Vec<u8>> {
     struct Text;
 
@@ -256,7 +257,7 @@ fn unescape(json: &str) -> Option<Vec<u8>> {
 
     let mut deserializer = serde_json::Deserializer::from_str(json);
     let mut bytes = serde::Deserializer::deserialize_bytes(&mut deserializer, Text).ok()?;
-    // Half a pair is encoded as if it were a character, in three bytes that no other character has.
+    // serde_json encodes a lone surrogate like a character, in three bytes that valid UTF-8 never contains.
     for at in 0..bytes.len().saturating_sub(2) {
         if bytes[at] == 0xed && bytes[at + 1] >= 0xa0 {
             bytes[at..at + 3].copy_from_slice("\u{fffd}".as_bytes());

@@ -1,4 +1,4 @@
-//! The listener: accepts connections, refuses those beyond the limit, and lets them finish at the end.
+//! The HTTP accept loop: serves connections, rejects those beyond `maxclients`, and drains them at shutdown.
 
 use std::{
     io,
@@ -31,31 +31,31 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{hangup::HangupDetector, json, peer::HttpConnection};
 
-/// How often killed clients and idle connections are looked for.
+/// The interval between checks for killed clients and idle connections.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// How often HTTP/2 clients are asked whether they are there.
+/// The interval between keep-alive pings to HTTP/2 clients.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause after a failed accept: out of file descriptors, accepting at once would only spin.
+/// The backoff after a failed accept. Without it, the loop would spin when file descriptors run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a refused connection may take to receive the reason.
+/// How long a rejected connection may take to receive its error response.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// What a client without TLS is told where only TLS is spoken.
+/// The error for a plaintext request to a TLS port.
 const USE_TLS: &[u8] = b"ERR this port speaks TLS only: use https://";
 
-/// Listeners for HTTP clients.
+/// The server for the HTTP listeners of a proxy.
 pub struct Server {
     listeners: Vec<Listener>,
     db: Arc<DatabaseState>,
 }
 
 impl Server {
-    /// Serves the clients of these listeners, who belong to the proxy that `shared` is of.
+    /// Creates a server for `listeners`. `db` is the default database of the proxy that executes the commands.
     pub fn new(listeners: Vec<Listener>, db: Arc<DatabaseState>) -> Server {
         Server { listeners, db }
     }
 
-    /// Serves until `drain` is cancelled. Then nobody new is accepted, requests under way are answered, and who is not done
-    /// after `shutdown-timeout` is cut off.
+    /// Serves until `drain` is cancelled. Then stops accepting, and waits up to `shutdown-timeout` for the requests in
+    /// flight to complete.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
             let Server { listeners, db } = self;
@@ -100,14 +100,14 @@ impl Server {
             connections.close();
             let drain_timeout = Duration::from_secs(db.process().settings().shutdown_timeout_seconds);
             if timeout(drain_timeout, connections.wait()).await.is_err() {
-                tracing::info!(connections = connections.len(), "HTTP clients are cut off: not done in time");
+                tracing::info!(connections = connections.len(), "timed out draining HTTP clients");
             }
         }
         .boxed()
     }
 }
 
-/// Sets up a connection that has come from `address`.
+/// Configures the socket of a connection accepted from `address`, and creates the connection's state.
 fn enter(
     accepted: &Accepted,
     address: SocketAddr,
@@ -119,7 +119,7 @@ fn enter(
     Ok(HttpConnection::new(Arc::clone(db), address, socket.local_addr()?, drain.child_token()))
 }
 
-/// The answer to whatever is asked on a connection that is not served.
+/// A raw HTTP/1.1 error response for a rejected connection, sent regardless of its request.
 fn refusal(status: &str, error: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     json::error(error, &mut body);
@@ -130,24 +130,24 @@ fn refusal(status: &str, error: &[u8]) -> Vec<u8> {
     [head.as_bytes(), &body].concat()
 }
 
-/// The connection, once it can be used.
+/// Completes the TLS handshake, if the listener uses TLS. `None` if it fails.
 async fn open(accepted: Accepted, protocol: Protocol) -> Option<MaybeTls<TcpStream>> {
     let advice = if accepted.is_tls() { refusal("400 Bad Request", USE_TLS) } else { Vec::new() };
     accepted.open(protocol, &advice).await
 }
 
-/// Tells a client that there are too many.
+/// Rejects a connection beyond `maxclients` with a 503 response.
 async fn refuse(accepted: Accepted) {
     let answer = refusal("503 Service Unavailable", ReplyError::MAX_CLIENTS.line());
     let told = async {
         let mut stream = open(accepted, Protocol::Http1).await.ok_or(io::ErrorKind::ConnectionAborted)?;
         stream.write_all(&answer).await?;
         stream.shutdown().await?;
-        // With a request unread the system would reset the connection, and the client might not see the answer.
+        // Closing with unread data would reset the connection, and the client might lose the response.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
     if !matches!(timeout(REFUSE_TIMEOUT, told).await, Ok(Ok(_))) {
-        tracing::debug!("a refused HTTP connection did not take the reason");
+        tracing::debug!("could not send the error to a rejected HTTP connection");
     }
 }
 
@@ -161,11 +161,13 @@ async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: Cancellatio
     };
     let Some(stream) = opened else { return };
     let mut builder = Builder::new(TokioExecutor::new());
-    // [`HttpConnection::tidy`] sees to the time that a client has for a request, for all at once: hyper would set a timer for each.
+    // [`HttpConnection::tidy`] enforces the request timeouts in one sweep over all connections, whereas hyper would
+    // set a timer for each request.
     builder.http1().header_read_timeout(None).half_close(true);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL);
     let asked = Arc::clone(&peer);
-    // Boxed for the time of the request: hyper keeps room for the future as long as the connection lasts.
+    // Box the future, so that it takes memory only during a request: hyper reserves its size for the life of the
+    // connection.
     let service = service_fn(move |request| Arc::clone(&asked).answer(request).boxed());
     let mut connection =
         pin!(builder.serve_connection(TokioIo::new(HangupDetector::new(stream, Arc::clone(&peer))), service));
@@ -173,8 +175,8 @@ async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: Cancellatio
         biased;
         ended = connection.as_mut() => ended,
         () = leaves.cancelled() => {
-            // At the end of the server its first request may be on its way.
-            if !peer.has_asked() && !drain.is_cancelled() {
+            // Close an unused connection at once, except at server shutdown, when its first request may be in transit.
+            if !peer.has_had_request() && !drain.is_cancelled() {
                 tracing::debug!(%address, "an HTTP connection has ended without a request");
                 return;
             }

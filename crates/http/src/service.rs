@@ -1,4 +1,4 @@
-//! What becomes of one request.
+//! Handles one HTTP request: authenticates it, reads its body, executes its commands and builds the response.
 
 use std::{
     convert::Infallible,
@@ -33,23 +33,25 @@ use crate::{
 };
 
 const WRONG_TOKEN: &[u8] = b"WRONGPASS invalid or missing auth token";
-/// For a command without a reply. If the user of the token is gone, the next try says so.
+/// The error for a command that got no reply. If the token's user was deleted, the retry reports that.
 const NOT_EXECUTED: &[u8] =
     b"ERR not executed, try again: the server is stopping, or the user of the token was changed";
-/// The header under which a write is executed once, however often it is sent.
+/// The header that makes a write idempotent: it is executed once, however often the request is retried.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// How much of a request that is too large is read all the same, so that the client gets to read the answer.
-const DISCARDED: u64 = 1 << 30;
+/// The number of bytes of an oversized request that are read and discarded, so that the client gets to read the error
+/// response.
+const DISCARD_BYTES_MAX: u64 = 1 << 30;
 
-/// To read or write so many bytes of JSON may take milliseconds.
+/// The size in bytes from which parsing or encoding may take milliseconds.
 const LONG: usize = 256 << 10;
 
-/// Does what takes as long as it takes to read or write so many bytes. Other tasks of the thread do not wait for it.
+/// Runs `work`, whose cost is proportional to `bytes`. Large inputs run as blocking work, so that they do not delay
+/// the thread's other tasks.
 fn work<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if bytes < LONG { work() } else { blocking::in_place(work) }
 }
 
-/// How a client wants its replies.
+/// The response format that a client requests in its headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReplyFormat {
     Json(StringEncoding),
@@ -72,7 +74,7 @@ impl ReplyFormat {
             (true, StringEncoding::Base64) => {
                 Err(b"ERR Upstash-Encoding is for JSON: leave it out with Upstash-Response-Format: resp2")
             }
-            (false, _) => Err(b"ERR Upstash-Response-Format is json or resp2"),
+            (false, _) => Err(b"ERR Upstash-Response-Format must be json or resp2"),
         }
     }
 }
@@ -97,9 +99,10 @@ impl HttpConnection {
             Method::GET | Method::HEAD | Method::POST | Method::PUT => {
                 self.execute(request, in_flight).await.unwrap_or_else(|refused| *refused)
             }
-            _ => {
-                answer::error_as(StatusCode::METHOD_NOT_ALLOWED, b"ERR the method is GET, HEAD, POST or PUT")
-            }
+            _ => answer::error_as(
+                StatusCode::METHOD_NOT_ALLOWED,
+                b"ERR the method must be GET, HEAD, POST or PUT",
+            ),
         })
     }
 
@@ -111,7 +114,7 @@ impl HttpConnection {
         let (head, body) = request.into_parts();
         let mut caller = self.let_in(&head.headers, head.uri.query().unwrap_or_default()).await?;
         if let Some(token) = head.headers.get(SYNC_TOKEN) {
-            // What is no token is one that says nothing: clients let their users set it.
+            // An invalid session token is ignored, because client libraries let their users set it.
             caller.follow(&URL_SAFE_NO_PAD.decode(token).unwrap_or_default());
         }
         let level = head
@@ -149,14 +152,15 @@ impl HttpConnection {
         Ok(answer::watched(response, self, lease))
     }
 
-    /// Keeps a client for the next request, unless it was closed.
+    /// Keeps a caller for the next request, unless it was closed.
     fn keep(&self, caller: Box<Caller>) {
         if caller.is_open() {
             self.idle.lock().push(caller);
         }
     }
 
-    /// The client as the user that its token stands for.
+    /// Authenticates a request, and returns a caller that is logged in as the token's user. The error is the response
+    /// to send.
     pub(crate) async fn let_in(
         &self,
         headers: &HeaderMap,
@@ -164,7 +168,7 @@ impl HttpConnection {
     ) -> Result<Box<Caller>, Box<Response<Body>>> {
         let wrong = || {
             Box::new(match self.db.lacks_passwords(self.address.ip(), self.local.ip()) {
-                // No token would do.
+                // Protected mode applies and no user has a password, so no token could succeed.
                 true => answer::error_as(StatusCode::FORBIDDEN, ReplyError::PROTECTED.line()),
                 false => answer::error_as(StatusCode::UNAUTHORIZED, WRONG_TOKEN),
             })
@@ -194,17 +198,18 @@ impl HttpConnection {
                 Ok(LoginOutcome::Wrong) => return Err(wrong()),
                 Ok(LoginOutcome::Refused(reason)) => return Err(refuse(reason.line())),
                 Err(_) if is_new => return Err(Box::new(not_executed())),
-                // It was closed with the user of the request before. That says nothing about this token.
+                // The idle caller was closed because of the previous request's user, which says nothing about this
+                // token. Retry with another.
                 Err(_) => {}
             }
         }
     }
 }
 
-/// What comes of a request whose client was let in.
+/// The outcome of an authenticated request.
 enum RequestOutcome {
     Response(Response<Body>),
-    /// A stream of events, which begins with these replies.
+    /// An event stream that starts with these replies.
     Events(Vec<u8>),
 }
 
@@ -244,7 +249,7 @@ async fn respond(
         RestEndpoint::Pipeline | RestEndpoint::Transaction if !has_body => {
             return Err(Box::new(answer::error_as(
                 StatusCode::METHOD_NOT_ALLOWED,
-                b"ERR commands for /pipeline and /multi-exec are sent with POST",
+                b"ERR commands for /pipeline and /multi-exec must be sent with POST",
             )));
         }
         RestEndpoint::Pipeline => {
@@ -254,7 +259,7 @@ async fn respond(
         }
         RestEndpoint::Transaction => {
             let commands = parse(endpoint)?;
-            // It is answered in JSON whatever was asked for.
+            // Transactions are always answered in JSON, even if RESP was requested.
             let strings =
                 if let ReplyFormat::Json(strings) = format { strings } else { StringEncoding::Text };
             transaction(caller, commands, key, strings).await
@@ -276,12 +281,13 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.trim_ascii())
 }
 
-/// How large a body may be: JSON takes up to twice as much as the largest value has.
+/// The maximum size of a body in bytes: twice the largest value, to allow for JSON escapes, but at most the query
+/// buffer limit.
 fn request_limit(settings: &Settings) -> u64 {
     settings.max_bulk.saturating_mul(2).min(settings.query_buffer_limit)
 }
 
-/// Reads a body.
+/// Reads a body of at most `limit` bytes, and charges its memory to `lease`. The error is the response to send.
 async fn read(
     mut body: Incoming,
     headers: &HeaderMap,
@@ -294,7 +300,7 @@ async fn read(
         Box::new(answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, line.as_bytes()))
     };
     if let Some(length) = announced.filter(|length| *length > limit && headers.contains_key(EXPECT)) {
-        // The client asks before it sends.
+        // With `Expect`, the client waits before it sends the body, so there is nothing to discard.
         return Err(too_large(length));
     }
     let mut length = 0;
@@ -304,10 +310,10 @@ async fn read(
         timeout(STALL_TIMEOUT, body.frame()).await.map_err(|_| Box::new(answer::stalled()))?
     {
         let frame =
-            frame.map_err(|error| refuse(format!("ERR the body was not sent: {error}").as_bytes()))?;
+            frame.map_err(|error| refuse(format!("ERR cannot read the request body: {error}").as_bytes()))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len() as u64;
-        if length > DISCARDED {
+        if length > DISCARD_BYTES_MAX {
             break;
         }
         if length.max(announced.unwrap_or(0)) > limit {
@@ -327,12 +333,12 @@ async fn read(
     Ok(if parts.is_empty() { whole } else { parts.freeze() })
 }
 
-/// What a client is told whose command has no reply.
+/// The response for a command that was not executed and can be retried.
 fn not_executed() -> Response<Body> {
     answer::error_as(StatusCode::SERVICE_UNAVAILABLE, NOT_EXECUTED)
 }
 
-/// What a client is told that gets no replies.
+/// The response for a call that failed without any replies.
 fn unanswered(reason: CallError) -> Response<Body> {
     let status = match reason {
         CallError::TooLarge { .. } => StatusCode::BAD_REQUEST,
@@ -367,14 +373,14 @@ async fn one(caller: &mut Caller, commands: &mut RequestCommands, format: ReplyF
     }
 }
 
-/// Executes commands one after the other; each has its own result or error.
+/// Executes commands in order. Each has its own result or error.
 async fn pipeline(caller: &mut Caller, mut commands: RequestCommands, format: ReplyFormat) -> Response<Body> {
     let replies = match caller.call(&mut commands.calls).await {
         Ok(replies) => replies,
         Err(reason) => return unanswered(reason),
     };
     if commands.answered.is_empty()
-        && let Some(line) = used_up(&replies, commands.calls.len())
+        && let Some(line) = longest_limit_error(&replies, commands.calls.len())
     {
         let status = answer::status(line);
         let response = match format {
@@ -385,14 +391,17 @@ async fn pipeline(caller: &mut Caller, mut commands: RequestCommands, format: Re
     }
     let count = commands.len();
     let ReplyFormat::Json(strings) = format else {
-        return answer::binary(StatusCode::OK, work(replies.len(), || in_places(replies, &commands)));
+        return answer::binary(
+            StatusCode::OK,
+            work(replies.len(), || merge_local_replies(replies, &commands)),
+        );
     };
     let others = ReplyPlaceholders { answered: commands.answered, unanswered: NOT_EXECUTED };
     answer::results(StatusCode::OK, JsonResults::many(Bytes::from(replies), strings, count, others))
 }
 
-/// Where every one of `count` commands was refused because a limit is used up: the error that has to be waited out longest.
-fn used_up(replies: &[u8], count: usize) -> Option<&[u8]> {
+/// If all `count` commands were rejected by exhausted limits, returns the error with the longest `Retry-After`.
+fn longest_limit_error(replies: &[u8], count: usize) -> Option<&[u8]> {
     let (mut rest, mut longest) = (replies, None);
     for _ in 0..count {
         let (line, behind) = json::line(rest.strip_prefix(b"-")?)?;
@@ -402,8 +411,9 @@ fn used_up(replies: &[u8], count: usize) -> Option<&[u8]> {
     longest.map(|(_, line)| line)
 }
 
-/// The replies to a pipeline, with those of commands that no shard has heard of, and an error for every command without any.
-fn in_places(replies: Vec<u8>, commands: &RequestCommands) -> Vec<u8> {
+/// Completes the RESP replies of a pipeline: inserts the local replies at their positions, and an error for each
+/// command without a reply.
+fn merge_local_replies(replies: Vec<u8>, commands: &RequestCommands) -> Vec<u8> {
     let mut others = Vec::new();
     let mut at = 0;
     for place in 0..commands.len() {
@@ -429,7 +439,7 @@ fn in_places(replies: Vec<u8>, commands: &RequestCommands) -> Vec<u8> {
     whole
 }
 
-/// Executes commands all at once, or none of them.
+/// Executes commands atomically, between MULTI and EXEC.
 async fn transaction(
     caller: &mut Caller,
     commands: RequestCommands,
@@ -439,7 +449,7 @@ async fn transaction(
     if let Some(line) = commands.answered.values().find_map(LocalReply::error) {
         return answer::error(line);
     }
-    // By itself: were it refused, the commands behind it would be executed one by one.
+    // Send MULTI alone: if it were rejected in a pipeline, the commands after it would run outside a transaction.
     let mut begin = Calls::default();
     begin.add(&[b"MULTI"]);
     if let Some(key) = key
@@ -453,7 +463,7 @@ async fn transaction(
             let refused = reply.strip_prefix(b"-").and_then(json::line);
             return refused.map_or_else(not_executed, |(line, _)| answer::error(line));
         }
-        // Nothing was sent that could be applied.
+        // No command of the transaction was sent, so nothing was applied.
         Err(_) => return not_executed(),
     }
     let mut calls = Calls::default();
@@ -468,10 +478,10 @@ async fn transaction(
     }
 }
 
-/// What has come of a transaction, from the replies to its commands and to EXEC.
+/// Builds the response to a transaction from the replies to its queued commands and to EXEC.
 fn outcome(replies: &Bytes, commands: RequestCommands, strings: StringEncoding) -> Response<Body> {
     let mut rest = &replies[..];
-    // The first that was not queued says more than EXEC, which refuses for its sake.
+    // Report the first command that failed to queue: its error is more specific than the EXECABORT that it causes.
     for _ in 0..commands.calls.len() {
         match (rest.first(), json::line(rest)) {
             (Some(b'-'), Some((line, _))) => return answer::error(&line[1..]),
@@ -493,7 +503,7 @@ fn outcome(replies: &Bytes, commands: RequestCommands, strings: StringEncoding) 
     }
 }
 
-/// Executes the command that begins a stream of events; its replies.
+/// Executes the command that starts an event stream, and returns its replies.
 async fn begin_events(caller: &mut Caller, mut calls: Calls) -> Result<Vec<u8>, Box<Response<Body>>> {
     let replies = caller.call(&mut calls).await.map_err(|reason| Box::new(unanswered(reason)))?;
     match replies.strip_prefix(b"-").and_then(json::line) {

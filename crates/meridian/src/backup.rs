@@ -1,6 +1,6 @@
-//! `meridian backup`: the arguments and output of the crate `backup`.
+//! `meridian backup`: argument parsing and output for the `backup` crate.
 //!
-//! The command runs a router of its own ([`cluster`]), so it needs no Redis client and no password.
+//! The command runs its own router ([`cluster`]), so it needs neither a Redis client nor a Redis password.
 
 pub(crate) mod cluster;
 mod create;
@@ -31,24 +31,25 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum BackupVerb {
-    /// Back up all databases while clients go on
+    /// Back up all databases without interrupting clients
     Create(create::Arguments),
-    /// List backups, with those that were never finished
+    /// List backups, including incomplete ones
     List(list::Arguments),
-    /// Read a whole backup and check it
+    /// Read a backup in full and check its integrity
     Verify(verify::Arguments),
-    /// Bring databases back from a backup
+    /// Restore databases from a backup
     Restore(restore::Arguments),
 }
 
-/// The destination of backups.
+/// The location of backups, and the retry timeout for accessing it.
 #[derive(Debug, clap::Args)]
 struct StoreArguments {
-    /// Folder, or s3://BUCKET/PREFIX with the credentials of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the region of
-    /// AWS_REGION and, for other services than Amazon's, the URL of AWS_ENDPOINT_URL
+    /// Backup location: a directory, or s3://BUCKET/PREFIX. S3 takes its credentials from AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY, its region from AWS_REGION and, for providers other than Amazon, its endpoint from
+    /// AWS_ENDPOINT_URL
     #[arg(value_parser = crate::config::expanded)]
     destination: String,
-    /// How long a request to S3 is retried while it fails or hangs, up to 14min [default: 10min, and 20s for `list`]
+    /// How long to retry an S3 request that fails or hangs, at most 14min [default: 10min; 20s for `list`]
     #[arg(long, value_name = "DURATION", value_parser = retry_timeout)]
     retry_timeout: Option<Duration>,
 }
@@ -64,14 +65,16 @@ fn retry_timeout(text: &str) -> Result<Duration, String> {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    // A backup holds all data, so only its owner may read it.
+    // A backup contains all data, so its files must be readable only by their owner.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let progress = Arc::new(Progress::new());
     let reporter = reporter(Arc::clone(&progress));
     let outcome = process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
         match &arguments.verb {
-            BackupVerb::Create(arguments) => create::run(arguments, reporter, &progress, &stop).await,
+            BackupVerb::Create(arguments) => {
+                Box::pin(create::run(arguments, reporter, &progress, &stop)).await
+            }
             BackupVerb::List(arguments) => interruptible(&stop, list::run(arguments, reporter)).await,
             BackupVerb::Verify(arguments) => {
                 interruptible(&stop, verify::run(arguments, reporter, &progress)).await
@@ -83,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     outcome
 }
 
-/// Shows the events of a backup on standard error.
+/// Creates a reporter that shows backup progress and notes on standard error.
 fn reporter(progress: Arc<Progress>) -> BackupReporter {
     let percent = |keys: u64, total: u64| 100 * keys.min(total) / total.max(1);
     BackupReporter::new(move |event| match event {
@@ -100,7 +103,7 @@ fn reporter(progress: Arc<Progress>) -> BackupReporter {
     })
 }
 
-/// The throttle of `--rate`.
+/// Creates the throttle for `--rate`, in bytes per second. Without the flag, the rate is unlimited.
 fn throttle(rate: Option<Size>) -> Throttle {
     Throttle::new(rate.map_or(0, |rate| rate.0))
 }
@@ -114,7 +117,7 @@ impl From<BackupError> for Failure {
     }
 }
 
-/// Runs `work`, or fails when a signal arrives.
+/// Runs `work`, and cancels it with an "interrupted" error if a signal arrives first.
 async fn interruptible<T>(
     stop: &CancellationToken,
     work: impl Future<Output = Result<T, Failure>>,

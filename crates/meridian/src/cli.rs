@@ -1,4 +1,4 @@
-//! The command line.
+//! Parses the command line and dispatches to the subcommands.
 
 use std::path::PathBuf;
 
@@ -16,9 +16,9 @@ use crate::{
     server::{dev, run, start},
 };
 
-/// A Redis-compatible key-value store, replicated over regions by Raft.
+/// A Redis-compatible key-value store, replicated across regions with Raft.
 ///
-/// Try it with `meridian dev`. A real cluster is one `meridian start` on each machine, then `meridian init` once.
+/// Try it with `meridian dev`. For a real cluster, run `meridian start` on each machine, then `meridian init` once.
 #[derive(Debug, Parser)]
 #[command(name = "meridian", version)]
 struct Cli {
@@ -28,49 +28,49 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run a whole cluster in this process, to try it or to develop against it
+    /// Run a complete cluster in one process, for evaluation and development
     Dev(dev::DevArguments),
-    /// Run one node of a cluster, or a proxy
+    /// Run a cluster node or a proxy
     #[command(after_help = AFTER_START)]
     Start(StartArguments),
-    /// Create the cluster, once, after its nodes were started
+    /// Initialize a new cluster. Run it once, after starting the nodes
     Init(init::InitArguments),
-    /// Show nodes, shards, leaders and how far replicas are behind
+    /// Show nodes, shards, leaders and replication lag
     Status(status::StatusArguments),
-    /// Compare the replicas of shards, and repair those that differ
+    /// Check that each shard's replicas are identical, and repair diverged ones
     Check(check::CheckArguments),
-    /// Create databases for applications, limit them, and give out credentials
+    /// Manage databases: their quotas, placement and credentials
     Db(db::DbArguments),
-    /// List nodes, drain them, or remove them from the cluster
+    /// List, drain and remove nodes
     Node(node::NodeArguments),
-    /// Break a cluster on purpose, and measure what its clients notice
+    /// Inject a fault into a cluster and measure the impact on clients
     Drill(drill::Arguments),
-    /// Restore service after the majority of the nodes was lost for good
+    /// Restore service after the permanent loss of a majority of the nodes
     Recover(recover::RecoverArguments),
-    /// Back up all databases to a folder or to S3, check backups, and restore them
+    /// Create, verify and restore backups, in a directory or in S3
     Backup(backup::Arguments),
-    /// Import data from a Redis or Valkey server, a cluster, or a file, and check that it has arrived
+    /// Import data from a Redis or Valkey server, a cluster or a file, and verify the result
     Import(import::Arguments),
-    /// Write a database to a snapshot file of Redis or to JSON Lines
+    /// Export a database to a Redis snapshot file (RDB) or to JSON Lines
     Export(export::Arguments),
-    /// Give administrators tokens with a role, list them, and revoke them
+    /// Create, list and revoke role-based tokens for administrators
     Admin(administrators::AdminArguments),
-    /// Make certificates for TLS: an authority (CA), nodes and administrators
+    /// Create TLS certificates for a certificate authority (CA), nodes and administrators
     Cert(cert::CertArguments),
-    /// Show the settings
+    /// Show the startup settings
     Config(ConfigArguments),
-    /// Check the audit log
+    /// Verify the audit log
     Audit(audit::AuditArguments),
-    /// Print a script that lets a shell complete commands and options
+    /// Print a shell completion script
     Completions(CompletionsArguments),
 }
 
-const AFTER_START: &str = "Every setting can also be a key of the file (client_listen) or an environment variable \
-     (MERIDIAN_CLIENT_LISTEN). A flag overrides the variable, the variable overrides the file.";
+const AFTER_START: &str = "Every setting can also be a key in the configuration file (client_listen) or an environment variable \
+     (MERIDIAN_CLIENT_LISTEN). Flags override variables, and variables override the file.";
 
 #[derive(Debug, clap::Args)]
 struct StartArguments {
-    /// File with settings, in TOML
+    /// Configuration file, in TOML
     #[arg(long, value_name = "FILE", env = "MERIDIAN_CONFIG", hide_env = true)]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -85,18 +85,18 @@ struct ConfigArguments {
 
 #[derive(Debug, Subcommand)]
 enum ConfigVerb {
-    /// Print the settings with which `start` would run, and check them
+    /// Validate and print the settings that `start` would use
     #[command(after_help = AFTER_START)]
     Print(StartArguments),
 }
 
 #[derive(Debug, clap::Args)]
 struct CompletionsArguments {
-    /// The shell that reads the script
+    /// Shell to generate the script for
     shell: clap_complete::Shell,
 }
 
-/// Does what the arguments say.
+/// Parses the process's arguments and runs the selected subcommand.
 pub(crate) fn run() -> Result<(), Failure> {
     let cli = match command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
@@ -107,7 +107,9 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Start(arguments) => {
             run::wait_to_start();
             let config = Config::load(arguments.settings, arguments.config.as_deref())?;
-            if let Some((arguments, variable, secret)) = config::discreetly(&config, std::env::args_os()) {
+            if let Some((arguments, variable, secret)) =
+                config::move_secret_to_environment(&config, std::env::args_os())
+            {
                 return Err(run::replace(arguments, Some((&variable, secret))));
             }
             start::run(&config, arguments.config.as_deref())
@@ -145,7 +147,7 @@ fn command() -> Command {
         .mut_subcommands(with_node_address)
 }
 
-/// Lets the address of a node lack its port wherever a command takes one.
+/// Makes the port optional in the `--address` argument of every subcommand.
 fn with_node_address(command: Command) -> Command {
     let address = |text: &str| match config::node_address(text) {
         Ok(address) if address.is_empty() => Err("write HOST:PORT, like \"127.0.0.1:7400\"".to_owned()),
@@ -156,7 +158,8 @@ fn with_node_address(command: Command) -> Command {
         .mut_subcommands(with_node_address)
 }
 
-/// Help and version are what was asked for; anything else becomes one line.
+/// Handles a clap error. `--help` and `--version` print to standard output and succeed; any other error becomes a
+/// one-line usage failure.
 fn refused(error: &clap::Error) -> Result<(), Failure> {
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return output::print(&error.render().to_string());
@@ -168,11 +171,12 @@ fn refused(error: &clap::Error) -> Result<(), Failure> {
     Err(Failure::usage(complaint::line(error, variable_of)))
 }
 
-/// The environment variable that the value of a flag came from, if it came from one.
+/// Returns the environment variable that supplied the value of `flag`, or `None` if the flag itself was given or the
+/// variable is unset.
 fn variable_of(flag: &str) -> Option<String> {
     let given = std::env::args().any(|arg| arg.split('=').next() == Some(flag));
     let key = flag.trim_start_matches('-').replace('-', "_");
-    let variable = format!("{}{}", config::ENVIRONMENT, key.to_ascii_uppercase());
+    let variable = format!("{}{}", config::ENVIRONMENT_PREFIX, key.to_ascii_uppercase());
     (!given && std::env::var_os(&variable).is_some()).then_some(variable)
 }
 

@@ -1,4 +1,5 @@
-//! The commands that create, inspect and repair a cluster. They hold flags and output; the logic is in `meridian_admin`.
+//! The commands that create, inspect and repair a cluster. These modules hold only flags and output; the logic is in
+//! `meridian_admin`.
 
 pub(crate) mod check;
 pub(crate) mod init;

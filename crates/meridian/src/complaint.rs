@@ -1,9 +1,9 @@
-//! What clap finds wrong with an argument, in one line.
+//! Condenses clap's argument errors into one-line messages.
 
 use clap::error::{ContextKind, ContextValue};
 
-/// What is wrong and what was probably meant, without the usage. `source` may name the place that a flag's value came from
-/// instead of the flag.
+/// Returns the error message and clap's suggestion, without the usage text. `source` maps a flag to the origin of its
+/// value, such as an environment variable, which then replaces the flag in the message.
 pub(crate) fn line(error: &clap::Error, source: impl FnOnce(&str) -> Option<String>) -> String {
     let text = error.render().to_string();
     let said = text.split("\n\nUsage:").next().unwrap_or_default();

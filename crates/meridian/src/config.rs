@@ -1,8 +1,8 @@
-//! Settings of `meridian start`, each declared once.
+//! Declares, loads and validates the settings of `meridian start`.
 //!
-//! A field of [`Settings`] is a key of the file, a flag and an environment variable: `client_listen` is
-//! `--client-listen` and `MERIDIAN_CLIENT_LISTEN`; its comment is the help text. Flags count over the environment, that
-//! over the file, that over the defaults.
+//! Each field of [`Settings`] defines a key of the configuration file, a flag and an environment variable:
+//! `client_listen` is also `--client-listen` and `MERIDIAN_CLIENT_LISTEN`. Its doc comment is the help text. Flags
+//! override the environment, which overrides the file, which overrides the defaults.
 
 mod address;
 mod environment;
@@ -28,10 +28,10 @@ use address::{
 pub(crate) use listener::{CLUSTER, ListenerKind, NamedListener};
 pub(crate) use log_filter::log_filter;
 pub(crate) use paths::{directory, expanded, path};
-pub(crate) use secret::{cluster_secrets, discreetly, read_cluster_secret};
+pub(crate) use secret::{cluster_secrets, move_secret_to_environment, read_cluster_secret};
 pub(crate) use units::{EntryName, Size, Span, count};
 
-/// What a process does.
+/// A role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
@@ -41,40 +41,40 @@ pub(crate) enum Role {
     Proxy,
 }
 
-/// Whether the processes of a cluster speak TLS to each other.
+/// Whether connections between the processes of a cluster require TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NodeTls {
-    /// TLS only
+    /// Accept only TLS
     #[default]
     Require,
-    /// TLS where the other process has it, otherwise without
+    /// Use TLS if the peer supports it, otherwise plaintext
     Prefer,
 }
 
-/// Whether clients of other machines are refused while the user `default` needs no password.
+/// Whether remote clients are rejected while the user `default` has no password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ProtectedMode {
-    /// Refuse them
+    /// Reject remote clients
     #[value(alias = "true")]
     Yes,
-    /// Serve them
+    /// Accept remote clients
     #[value(alias = "false")]
     No,
-    /// Refuse them, unless the cluster was created by a version without protected mode
+    /// Reject remote clients, unless the cluster was created by a version without protected mode
     Auto,
 }
 
-/// What clients of listeners that forward are answered when they ask for the nodes of a cluster.
+/// The topology that forwarding listeners report in reply to `CLUSTER SLOTS`, `SHARDS` and `NODES`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ClientTopology {
-    /// One node has all slots, the others are its replicas
+    /// One node owns all slots, and the others are its replicas
     Single,
-    /// The nodes that lead the shards have their slots
+    /// The leader of each shard owns that shard's slots
     Leaders,
-    /// There is no cluster
+    /// Report that cluster mode is disabled
     None,
 }
 
@@ -82,9 +82,9 @@ pub(crate) enum ClientTopology {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum AuditScope {
-    /// Commands of administrators, and failed logins
+    /// Administration commands and failed logins
     Administration,
-    /// The same, and all commands that may change data
+    /// Administration commands, failed logins, and all commands that may change data
     Writes,
     /// All commands
     All,
@@ -92,32 +92,32 @@ pub(crate) enum AuditScope {
 
 macro_rules! settings {
     ($($(#[doc = $doc:literal])+ $(#[arg($($arg:tt)*)])? $name:ident: $type:ty = $default:expr;)+) => {
-        /// The settings as one source gives them; what it does not mention is `None`.
+        /// The settings from one source. A setting that the source omits is `None`.
         #[derive(Clone, Debug, Default, PartialEq, Args)]
         pub(crate) struct Settings {
             $($(#[doc = $doc])+ #[arg(long, $($($arg)*)?)] pub(crate) $name: Option<$type>,)+
         }
 
-        /// The settings in force.
+        /// The effective settings, after merging all sources and the defaults.
         #[derive(Clone, Debug, PartialEq, Serialize)]
         pub(crate) struct Config {
             $($(#[doc = $doc])+ pub(crate) $name: $type,)+
         }
 
         impl Settings {
-            /// These settings, and from `weaker` what they do not mention.
+            /// Merges two sources: these settings take precedence, and `weaker` fills the gaps.
             fn over(self, weaker: Settings) -> Settings {
                 Settings { $($name: self.$name.or(weaker.$name),)+ }
             }
 
-            /// These settings, and the defaults for what they do not mention.
+            /// Fills unset settings with their defaults.
             fn or_default(self) -> Config {
                 Config { $($name: self.$name.unwrap_or_else(|| $default),)+ }
             }
         }
 
         impl Config {
-            /// The names of the settings that are not as they are by default.
+            /// Returns the names of the settings that differ from their defaults.
             fn changed(&self) -> Vec<&'static str> {
                 let mut changed = Vec::new();
                 $({
@@ -137,57 +137,57 @@ settings! {
     #[arg(value_delimiter = ',', value_name = "ROLE")]
     roles: Vec<Role> = vec![Role::Node, Role::Proxy];
 
-    /// Data directory. It belongs to one node of one cluster for good [default: data]
+    /// Data directory. It is permanently bound to one node of one cluster [default: data]
     #[arg(value_name = "DIR", value_parser = directory)]
     data: PathBuf = PathBuf::from("data");
 
-    /// Listen address for the other nodes and for administration (gRPC) [default: 127.0.0.1:7400]
+    /// Listen address for other nodes and for administration (gRPC) [default: 127.0.0.1:7400]
     #[arg(value_name = "HOST:PORT", value_parser = node_address)]
     listen: String = "127.0.0.1:7400".to_owned();
 
-    /// Address at which other nodes reach this one, if it is not `listen`. If `listen` is 0.0.0.0, the default is the
-    /// address of this machine in `join`
+    /// Address at which other nodes reach this node, if different from `listen`. If `listen` is 0.0.0.0, defaults to
+    /// this machine's address in `join`
     #[arg(value_name = "HOST:PORT", value_parser = advertised_address)]
     advertise: String = String::new();
 
-    /// Listen address for Redis clients; empty if only clients with TLS are served [default: 127.0.0.1:6379]
+    /// Listen address for Redis clients; leave it empty to serve only TLS clients [default: 127.0.0.1:6379]
     #[arg(value_name = "HOST:PORT", value_parser = client_address)]
     client_listen: String = "127.0.0.1:6379".to_owned();
 
-    /// Address at which clients reach this process, if it is not `client_listen`. If `client_listen` is 0.0.0.0, the
-    /// default is the host of `advertise`
+    /// Address at which clients reach this process, if different from `client_listen`. If `client_listen` is 0.0.0.0,
+    /// defaults to the host of `advertise`
     #[arg(value_name = "HOST:PORT", value_parser = advertised_address)]
     client_advertise: String = String::new();
 
-    /// Listen address for Redis clients that know Redis Cluster: each command goes to the node that leads its slot. Without it,
-    /// they are served at `client_listen` alone
+    /// Listen address for Redis Cluster clients, which are redirected to the leader of each slot. If unset, they are
+    /// served only on `client_listen`
     #[arg(value_name = "HOST:PORT", value_parser = cluster_address)]
     cluster_listen: String = String::new();
 
-    /// Address at which clients reach `cluster_listen`, if it is not that. If `cluster_listen` is 0.0.0.0, the default is
-    /// the host of `advertise`
+    /// Address at which clients reach `cluster_listen`, if different from it. If `cluster_listen` is 0.0.0.0, defaults
+    /// to the host of `advertise`
     #[arg(value_name = "HOST:PORT", value_parser = advertised_address)]
     cluster_advertise: String = String::new();
 
-    /// What `client_listen` answers to CLUSTER SLOTS, SHARDS and NODES [default: single]
-    #[arg(value_name = "WHAT")]
+    /// Topology reported on `client_listen` by CLUSTER SLOTS, SHARDS and NODES [default: single]
+    #[arg(value_name = "TOPOLOGY")]
     client_topology: ClientTopology = ClientTopology::Single;
 
-    /// Listen address for HTTP clients, such as @upstash/redis and @vercel/kv. Without it, HTTP is not served
+    /// Listen address for HTTP clients, such as @upstash/redis and @vercel/kv. Disabled if unset
     #[arg(value_name = "HOST:PORT", value_parser = http_address)]
     http_listen: String = String::new();
 
-    /// Listen address for Redis clients with TLS (rediss://). Needs `tls_cert`. Use the same port on all nodes, because
-    /// CLUSTER SLOTS names it for each of them
+    /// Listen address for Redis clients with TLS (rediss://). Requires `tls_cert`. Use the same port on all nodes,
+    /// because CLUSTER SLOTS reports this port for every node
     #[arg(value_name = "HOST:PORT", value_parser = client_tls_address)]
     client_tls_listen: String = String::new();
 
-    /// Listen address for HTTP clients with TLS (https://). Needs `tls_cert`
+    /// Listen address for HTTP clients with TLS (https://). Requires `tls_cert`
     #[arg(value_name = "HOST:PORT", value_parser = https_address)]
     https_listen: String = String::new();
 
-    /// Listen address for Prometheus (/metrics) and health checks (/healthz, /readyz), which need no password. Without it, there
-    /// are no metrics
+    /// Listen address for Prometheus (/metrics) and health checks (/healthz, /readyz), served without authentication.
+    /// Disabled if unset
     #[arg(value_name = "HOST:PORT", value_parser = metrics_address)]
     metrics_listen: String = String::new();
 
@@ -195,12 +195,12 @@ settings! {
     #[arg(value_name = "URL")]
     traces: String = String::new();
 
-    /// Of so many writes, one is traced. Must be the same on all processes [default: 1000]
+    /// Trace one in this many writes. Must be the same on all processes [default: 1000]
     #[arg(value_name = "COUNT", value_parser = count::<u64>)]
     trace_one_in: u64 = 1000;
 
-    /// Certificate for Redis and HTTP clients, a PEM file with any intermediate certificates after it. The default is
-    /// `node_cert`. All files of certificates and keys are reloaded when they change
+    /// Certificate presented to Redis and HTTP clients: a PEM file, with any intermediate certificates appended.
+    /// Defaults to `node_cert`. All certificate and key files are reloaded when they change
     #[arg(value_name = "FILE", value_parser = path)]
     tls_cert: PathBuf = PathBuf::new();
 
@@ -208,13 +208,12 @@ settings! {
     #[arg(value_name = "FILE", value_parser = path)]
     tls_key: PathBuf = PathBuf::new();
 
-    /// Certificates of authorities (CA), a PEM file. If it is set, clients with TLS must have a certificate that one of
-    /// them has signed
+    /// CA certificates, a PEM file. If set, TLS clients must present a certificate signed by one of these CAs
     #[arg(value_name = "FILE", value_parser = path)]
     tls_client_ca: PathBuf = PathBuf::new();
 
-    /// Certificate of this process for the others of the cluster, a PEM file. It turns on TLS between them. It must name
-    /// the host of `advertise`; `meridian cert node` creates one
+    /// Certificate presented to the other processes of the cluster, a PEM file. Setting it enables TLS between
+    /// processes. It must be valid for the host of `advertise`; create one with `meridian cert node`
     #[arg(value_name = "FILE", value_parser = path)]
     node_cert: PathBuf = PathBuf::new();
 
@@ -222,63 +221,67 @@ settings! {
     #[arg(value_name = "FILE", value_parser = path)]
     node_key: PathBuf = PathBuf::new();
 
-    /// Certificate of the authority (CA) of the cluster, a PEM file. Whoever has a certificate that it has signed may
-    /// administer the cluster and read all data
+    /// Certificate of the cluster's CA, a PEM file. The holder of any certificate signed by this CA can administer the
+    /// cluster and read all data
     #[arg(value_name = "FILE", value_parser = path)]
     node_ca: PathBuf = PathBuf::new();
 
-    /// Whether connections between processes must use TLS, if `node_cert` is set. `prefer` is for the time in which a
-    /// cluster moves to TLS [default: require]
+    /// Whether connections between processes must use TLS when `node_cert` is set. Use `prefer` while rolling out TLS
+    /// [default: require]
     #[arg(value_name = "WHEN")]
     node_tls: NodeTls = NodeTls::Require;
 
-    /// Secret of at least 16 characters that all processes of the cluster share. Once all nodes have it, `listen` serves only
-    /// callers with it or with a token of `meridian admin token create`. It is not encrypted on the way without `node_cert`
+    /// Secret of at least 16 characters, shared by all processes of the cluster. Once all nodes have it, `listen`
+    /// accepts only callers with the secret or a token from `meridian admin token create`. Without `node_cert`, it is
+    /// sent unencrypted
     #[arg(value_name = "TEXT", hide_env_values = true)]
     cluster_secret: String = String::new();
-    /// File that holds the cluster secret. Further lines are secrets that are accepted too, while one replaces another
+    /// File that contains the cluster secret. Secrets on additional lines are also accepted, which allows rotation
     #[arg(value_name = "FILE", value_parser = paths::expanded)]
     cluster_secret_file: String = String::new();
-    /// Send the cluster secret, but have no node require it: for the time in which a cluster gives it up [default: false]
+    /// Send the cluster secret, but let no node require it. Use this while removing the secret from a cluster
+    /// [default: false]
     #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
     cluster_secret_optional: bool = false;
-    /// Region of this node. The replicas of a shard are spread over regions first [default: local]
+    /// Region of this node. A shard's replicas are spread across regions first [default: local]
     #[arg(value_name = "NAME")]
     region: String = "local".to_owned();
 
-    /// Availability zone inside the region. Replicas are spread over zones next [default: a]
+    /// Availability zone within the region. Replicas are spread across zones after regions [default: a]
     #[arg(value_name = "NAME")]
     zone: String = "a".to_owned();
 
-    /// Addresses of the nodes of the cluster. The list may be the same on every node and name this one too
+    /// Addresses of the cluster's nodes. The list may include this node, so all nodes can use the same list
     #[arg(value_delimiter = ',', value_name = "HOST:PORT", value_parser = node_address)]
     join: Vec<String> = Vec::new();
 
-    /// Longest usual round-trip time between nodes. Failure detection allows for it [default: 0ms]
+    /// Longest usual round-trip time between nodes. Failure detection timeouts are extended to allow for it [default:
+    /// 0ms]
     #[arg(value_name = "DURATION")]
     round_trip: Span = Span(std::time::Duration::ZERO);
 
-    /// Emulate the distance to the other regions, for labs: `known` for the round-trip times between well-known regions, or others
-    /// as a:b=80ms,… or as a TOML file with lines like "a:b" = "80ms". Not with `node_cert`
+    /// Emulate latency between regions, for labs: `known` for the round-trip times between well-known regions, pairs
+    /// such as a:b=80ms,… or a TOML file with lines like "a:b" = "80ms". Cannot be combined with `node_cert`
     #[arg(value_name = "TABLE")]
     wan: String = String::new();
 
-    /// Log entries to skip because every replica fails on them; the log of the nodes names them. Must be the same on all
-    /// nodes
+    /// Log entries to skip because no replica can apply them; the nodes' error logs identify them. Must be the same on
+    /// all nodes
     #[arg(value_delimiter = ',', value_name = "SHARD:INDEX")]
     skip_entries: Vec<EntryName> = Vec::new();
 
-    /// How long log entries may wait for followers that no majority needs, so that several share a message and a sync. 10ms saves up
-    /// to a quarter of the processor time of single writes; 0 sends everything at once [default: 0ms]
+    /// How long replication to followers that the quorum does not need may be delayed, to batch messages and syncs.
+    /// 10ms saves up to a quarter of the CPU time of unpipelined writes; 0 sends entries immediately [default: 0ms]
     #[arg(value_name = "DURATION")]
     surplus_delay: Span = Span(std::time::Duration::ZERO);
 
-    /// Replace a node that has been silent for this long; 0 turns it off. Must be the same on all nodes [default: 5m]
+    /// Replace a node that has been unresponsive for this long; 0 disables it. Must be the same on all nodes [default:
+    /// 5m]
     #[arg(value_name = "DURATION")]
     replace_after: Span = Span(meridian_node::REPLACE_AFTER);
 
-    /// When a shard has been overloaded for this long, move one of its databases to a shard of its own; 0 turns it off. Must
-    /// be the same on all nodes [default: 5m]
+    /// When a shard has been overloaded for this long, move one of its databases to a dedicated shard; 0 disables it.
+    /// Must be the same on all nodes [default: 5m]
     #[arg(value_name = "DURATION")]
     rebalance_after: Span = Span(meridian_node::REBALANCE_AFTER);
 
@@ -290,12 +293,12 @@ settings! {
     #[arg(value_name = "COUNT", value_parser = count::<u64>)]
     max_clients: u64 = 10_000;
 
-    /// Close connections of clients that have been idle for this long; 0 turns it off [default: 0ms]
+    /// Close client connections that have been idle for this long; 0 disables it [default: 0ms]
     #[arg(value_name = "DURATION")]
     idle_timeout: Span = Span(std::time::Duration::ZERO);
 
-    /// How long idempotency keys are remembered. A write that is sent again with the same key gets the first reply and is
-    /// not executed again [default: 1h]
+    /// How long idempotency keys are remembered. A write that is retried with the same key gets the original reply and
+    /// is not executed again [default: 1h]
     #[arg(value_name = "DURATION")]
     idempotency_window: Span = Span(std::time::Duration::from_secs(3600));
 
@@ -303,28 +306,29 @@ settings! {
     #[arg(value_name = "SIZE")]
     max_value: Size = Size(64 << 20);
 
-    /// Password of the user `default`. Once that user is changed with ACL SETUSER or CONFIG SET requirepass, the cluster
-    /// keeps its password and this setting has no effect
+    /// Initial password of the user `default`. Once that user is changed with ACL SETUSER or CONFIG SET requirepass,
+    /// the cluster stores its password and this setting is ignored
     #[arg(value_name = "TEXT", hide_env_values = true)]
     password: String = String::new();
 
-    /// File that holds the password; - is standard input
+    /// File that contains the password, or - for standard input
     #[arg(value_name = "FILE", value_parser = paths::expanded)]
     password_file: String = String::new();
 
-    /// What to do with clients on other machines while the user `default` has no password [default: auto]
+    /// Whether to reject remote clients while the user `default` has no password [default: auto]
     #[arg(value_name = "YES|NO|AUTO", ignore_case = true)]
     protected_mode: ProtectedMode = ProtectedMode::Auto;
 
-    /// How long clients may take to finish their commands when the process stops [default: 10s]
+    /// How long clients may take to finish their commands at shutdown [default: 10s]
     #[arg(value_name = "DURATION")]
     drain_timeout: Span = Span(std::time::Duration::from_secs(10));
 
-    /// Worker threads; 0 is one for each core but one [default: 0]
+    /// Number of worker threads; 0 means the number of cores minus one [default: 0]
     #[arg(value_name = "COUNT", value_parser = count::<usize>)]
     threads: usize = 0;
 
-    /// Let `meridian drill` break this node on purpose. Whoever reaches `listen` can do that then [default: false]
+    /// Allow `meridian drill` to inject faults into this node. Any caller with access to `listen` can then do so
+    /// [default: false]
     #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
     drills: bool = false;
 
@@ -332,15 +336,15 @@ settings! {
     #[arg(value_name = "SCOPE")]
     audit: AuditScope = AuditScope::Administration;
 
-    /// File of the audit log. The default is audit.log in the data directory
+    /// Path of the audit log. Defaults to audit.log in the data directory
     #[arg(value_name = "FILE", value_parser = paths::expanded)]
     audit_log: String = String::new();
 
-    /// Maximum size of a file of the audit log. A full file is renamed, and a new one begun [default: 64MB]
+    /// Size at which the audit log is rotated: the full file is renamed and a new one is started [default: 64MB]
     #[arg(value_name = "SIZE")]
     audit_log_size: Size = Size(64 << 20);
 
-    /// Log level: error, warn, info, debug, trace or off. A module may have its own, as in info,meridian_raft=debug
+    /// Log level: error, warn, info, debug, trace or off. Can be set per module, as in info,meridian_raft=debug
     /// [default: info]
     #[arg(value_name = "LEVEL", value_parser = log_filter)]
     log: String = "info".to_owned();
@@ -349,16 +353,16 @@ settings! {
     #[arg(value_name = "FORMAT")]
     log_format: LogFormat = LogFormat::Text;
 
-    /// Further listener for Redis clients, as name=NAME,kind=cluster|replica|proxy,listen=HOST:PORT, and if needed
-    /// advertise=HOST:PORT and tls=true. Its clients are told the addresses of the listeners with this name at other nodes.
-    /// A replica listener has the name of a cluster listener, and lets a node that leads be a replica too. Separate several by
-    /// semicolons
+    /// Additional listener for Redis clients: name=NAME,kind=cluster|replica|proxy,listen=HOST:PORT, optionally with
+    /// advertise=HOST:PORT and tls=true. Its redirects and topology replies use the listeners of the same name on
+    /// other nodes. A replica listener takes the name of a cluster listener, and lets a node that leads a shard also
+    /// be listed as a replica. Separate multiple listeners with semicolons
     #[arg(value_delimiter = ';', value_name = "LISTENER")]
     listener: Vec<NamedListener> = Vec::new();
 }
 
-/// Settings that only a process with this role uses.
-const ONLY_FOR: [(Role, &[&str]); 2] = [
+/// The settings that have an effect only in a process with the given role.
+const ROLE_SETTINGS: [(Role, &[&str]); 2] = [
     (
         Role::Node,
         &[
@@ -405,19 +409,19 @@ const ONLY_FOR: [(Role, &[&str]); 2] = [
         ],
     ),
 ];
-/// More threads than this are a mistake.
+/// The maximum of `threads`. A larger value is assumed to be a mistake.
 const THREADS_MAX: usize = 1024;
 
-/// What `max_value` may be.
+/// The allowed range of `max_value`, in bytes.
 const VALUE_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=512 << 20;
 
-/// A smaller file of the audit log would be full at once.
+/// The minimum of `audit_log_size`. A smaller file would be rotated almost immediately.
 const AUDIT_LOG_BYTES_MIN: u64 = 64 << 10;
 
 /// Prefix of the environment variables.
-pub(crate) const ENVIRONMENT: &str = "MERIDIAN_";
+pub(crate) const ENVIRONMENT_PREFIX: &str = "MERIDIAN_";
 
-/// Lets every setting of a command be given by its environment variable too.
+/// Binds each setting among the arguments of `command` to its environment variable.
 pub(crate) fn with_environment(command: Command) -> Command {
     let keys = keys();
     command.mut_args(|arg| {
@@ -425,7 +429,7 @@ pub(crate) fn with_environment(command: Command) -> Command {
         if !keys.contains(&key) {
             return arg;
         }
-        arg.env(format!("{ENVIRONMENT}{}", key.to_ascii_uppercase())).hide_env(true)
+        arg.env(format!("{ENVIRONMENT_PREFIX}{}", key.to_ascii_uppercase())).hide_env(true)
     })
 }
 
@@ -435,20 +439,22 @@ fn keys() -> Vec<String> {
     command.get_arguments().map(|arg| arg.get_id().to_string()).collect()
 }
 
-/// The environment variables that are settings of `start`, but for these.
+/// Returns the names of the environment variables that are set and configure `start`, except for the settings in
+/// `except`.
 pub(crate) fn variables_of_start(except: &[&str]) -> Vec<String> {
     let keys: Vec<String> = keys().into_iter().filter(|key| !except.contains(&key.as_str())).collect();
     environment::settings(environment::names(), &keys)
 }
 
 impl Config {
-    /// Puts together what flags and environment say, the file, and the defaults.
+    /// Merges `given` (flags and environment), the file and the defaults, validates the result, and reads secrets from
+    /// their files.
     pub(crate) fn load(given: Settings, file: Option<&std::path::Path>) -> Result<Config, Failure> {
         environment::check(environment::names(), &keys())?;
         let mut in_file = file.map(|path| file::read(path, &keys())).transpose()?.unwrap_or_default();
         secret::prefer(&given, &mut in_file);
         let mut config = given.over(in_file).or_default();
-        // An empty variable, or a comma at the end.
+        // An empty variable or a trailing comma yields empty addresses.
         config.join.retain(|address| !address.is_empty());
         config.check()?;
         secret::read(&mut config)?;
@@ -459,17 +465,17 @@ impl Config {
         self.roles.contains(&role)
     }
 
-    /// The listeners with names, that of `cluster_listen` among them.
+    /// Returns all named listeners, including the one that `cluster_listen` defines.
     pub(crate) fn named_listeners(&self) -> Vec<NamedListener> {
         let cluster = (!self.cluster_listen.is_empty())
             .then(|| NamedListener::of_cluster(&self.cluster_listen, &self.cluster_advertise));
         cluster.into_iter().chain(self.listener.iter().cloned()).collect()
     }
 
-    /// The settings that were given and change nothing, each with the role that would use it.
+    /// Returns the non-default settings that have no effect because the process lacks a role, each with that role.
     pub(crate) fn without_effect(&self) -> Vec<(&'static str, Role)> {
         let changed = self.changed();
-        let unused = ONLY_FOR.iter().filter(|(role, _)| !self.has_role(*role));
+        let unused = ROLE_SETTINGS.iter().filter(|(role, _)| !self.has_role(*role));
         let names = unused.flat_map(|(role, names)| names.iter().map(move |name| (*name, *role)));
         names.filter(|(name, _)| changed.contains(name)).collect()
     }
@@ -494,7 +500,7 @@ impl Config {
         }
         if !VALUE_BYTES.contains(&self.max_value.0) {
             let bytes = self.max_value.0;
-            return Err(Failure::usage(format!("max_value: {bytes} bytes are not between 1MB and 512MB")));
+            return Err(Failure::usage(format!("max_value: {bytes} bytes is not between 1MB and 512MB")));
         }
         if self.audit_log_size.0 < AUDIT_LOG_BYTES_MIN {
             return refuse("audit_log_size: must be at least 64KB");
@@ -511,7 +517,7 @@ impl Config {
         Ok(())
     }
 
-    /// The settings in force as a file, without its secrets.
+    /// Renders the effective settings as a configuration file, with secrets hidden.
     pub(crate) fn to_toml(&self) -> Result<String, Failure> {
         toml::to_string(&secret::hide(self)).map_err(Failure::running)
     }

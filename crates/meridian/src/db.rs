@@ -1,4 +1,4 @@
-//! `meridian db`: databases for applications, what each may use up, and who may use it.
+//! `meridian db`: manages databases, their quotas, their placement and their credentials.
 
 mod credentials;
 mod explain;
@@ -33,22 +33,21 @@ pub(crate) struct DbArguments {
 enum DbVerb {
     /// Create a database
     Create(ChangeArguments),
-    /// List all databases with what they use
+    /// List all databases with their usage
     List(ListArguments),
-    /// Show one database: its limits and what it uses
+    /// Show a database's limits and usage
     Show(ShowArguments),
-    /// Change limits of a database, where it lives, or how it is read. What is not given stays
+    /// Change a database's limits, placement or read consistency. Omitted options keep their values
     Alter(ChangeArguments),
-    /// Show where a database lives, how long reads and writes take, and what each failure would cost
+    /// Show a database's placement, its expected read and write latency, and the impact of each failure
     Explain(explain::ExplainArguments),
-    /// Delete a database with all of its data, for good
+    /// Permanently delete a database and all of its data
     Drop(DropArguments),
-    /// Serve a database again without the keys that were on shards which have lost all copies
+    /// Put a database back in service without the keys of shards that have lost all replicas
     AcceptLoss(LossArguments),
-    /// Have a database go to another shard while it is used
-    #[command(hide = true)]
+    /// Move a database to another shard while it stays online
     Move(relocate::MoveArguments),
-    /// Print what an application needs to use a database, as environment variables with new credentials
+    /// Create new credentials and print an application's connection settings as environment variables
     Env(credentials::EnvArguments),
     /// Create, list and revoke credentials
     Token(credentials::TokenArguments),
@@ -58,17 +57,18 @@ enum DbVerb {
 
 #[derive(Debug, clap::Args)]
 struct ChangeArguments {
-    /// Name of the database: small letters, digits, - and _
+    /// Name of the database: lowercase letters, digits, - and _
     name: String,
-    /// How its users read unless they say so themselves: linearizable (always the newest), or near the client with session
-    /// (nothing older than they have seen or written), bounded=500ms (at most so old) or eventual
+    /// Default read consistency for the database's clients: linearizable (always the latest data), or follower reads
+    /// near the client with session (never older than the client's own reads and writes), bounded=500ms (at most that
+    /// stale) or eventual
     #[arg(long, value_name = "LEVEL")]
     reads: Option<ReadLevel>,
     #[command(flatten)]
     limits: LimitFlags,
     #[command(flatten)]
     placement: PlacementFlags,
-    /// Change nothing, and show what `meridian db explain` would show afterwards
+    /// Change nothing; show the output that `meridian db explain` would give after the change
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -86,13 +86,13 @@ impl ChangeArguments {
     }
 }
 
-/// Limits as they are given. 0 is no limit.
+/// The flags that set a database's quotas. 0 means no limit.
 #[derive(Debug, clap::Args)]
 struct LimitFlags {
-    /// Maximum memory for the data, such as 512mb. For this and all other limits, 0 means none
+    /// Maximum memory for the data, such as 512mb. For this and all other limits, 0 means unlimited
     #[arg(long, value_name = "SIZE")]
     memory: Option<Size>,
-    /// Eviction policy, as in `maxmemory-policy`: which keys are deleted when the memory is full. For example allkeys-lru
+    /// Eviction policy at the memory limit, as in `maxmemory-policy`, such as allkeys-lru
     #[arg(long, value_name = "POLICY", value_parser = parse_eviction)]
     eviction: Option<String>,
     /// Maximum number of connections
@@ -101,7 +101,7 @@ struct LimitFlags {
     /// Maximum number of commands per second
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     commands_per_second: Option<u64>,
-    /// Maximum number of commands at once, after a pause. The default is that of a second
+    /// Maximum burst of commands after an idle period. Defaults to the value of --commands-per-second
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     burst: Option<u64>,
     /// Maximum size of a command
@@ -110,7 +110,8 @@ struct LimitFlags {
     /// Maximum number of commands per day (UTC)
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     commands_per_day: Option<u64>,
-    /// Serve only clients at these addresses or networks, such as 10.0.0.0/8,2001:db8::/32. Replaces the list; `any` removes it
+    /// Accept clients only from these addresses or networks, such as 10.0.0.0/8,2001:db8::/32. Replaces the current
+    /// list; `any` removes the restriction
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     allow_ip: Vec<String>,
 }
@@ -121,7 +122,7 @@ impl LimitFlags {
             self.allow_ip.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).collect();
         let allowed_ips = match networks[..] {
             _ if self.allow_ip.is_empty() => None,
-            // An unset variable of a script must not open the database.
+            // An empty value, such as an unset variable in a script, must not remove the restriction.
             [] => return Err(Failure::usage("--allow-ip: name networks, or write `any`")),
             [any] if any.eq_ignore_ascii_case("any") => Some(Vec::new()),
             _ => {
@@ -166,7 +167,7 @@ struct ShowArguments {
 struct DropArguments {
     /// Name of the database
     name: String,
-    /// Confirm that all of its data is to be deleted
+    /// Confirm the deletion of all of the database's data
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -216,7 +217,7 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
 async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
     let listed = Client::from(seed.clone()).list_databases(None).await?;
     output::print(&show::all(&listed, arguments.json)?)?;
-    show::warn_of_old_figures(&listed, &seed.survey(RPC_TIMEOUT).await?);
+    show::warn_of_stale_usage(&listed, &seed.survey(RPC_TIMEOUT).await?);
     Ok(())
 }
 
@@ -224,13 +225,13 @@ async fn show_one(seed: &NodeClient, arguments: &ShowArguments) -> Result<(), Fa
     let found = find(seed, &arguments.name).await?;
     let survey = seed.survey(RPC_TIMEOUT).await?;
     output::print(&show::one(&found, &survey, arguments.json)?)?;
-    show::warn_of_old_figures(&[found], &survey);
+    show::warn_of_stale_usage(&[found], &survey);
     Ok(())
 }
 
 async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Failure> {
     let name = &arguments.name;
-    // Checked here too, because a wrong name has the exit code of a usage error.
+    // Also checked here, so that an invalid name exits with the code of a usage error.
     Database::check_name(name).map_err(Failure::usage)?;
     let patch = arguments.patch()?;
     if arguments.dry_run {
@@ -238,7 +239,9 @@ async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fa
     }
     note_unconfirmed(&Client::from(seed.clone()).create_database(name, &patch, Vec::new()).await?);
     placement::settle(seed, name, "the database is created, but").await?;
-    output::print(&format!("created. `meridian db env {name}` prints what an application needs\n"))
+    output::print(&format!(
+        "created. `meridian db env {name}` prints the connection settings for an application\n"
+    ))
 }
 
 async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Failure> {
@@ -254,7 +257,7 @@ async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fai
             "changed\n"
         }
     };
-    // Also without a change: an earlier command may have asked for the same placement, and been blocked.
+    // Wait even if nothing changed: an earlier command may have requested the same placement and been blocked.
     if arguments.placement.is_given() {
         placement::settle(seed, name, "the change is recorded, but").await?;
     }
@@ -267,12 +270,12 @@ async fn accept_loss(seed: &NodeClient, arguments: &LossArguments) -> Result<(),
     let map = seed.survey(RPC_TIMEOUT).await?.map;
     if !shards.into_iter().any(|shard| map.is_abandoned(shard)) {
         return Err(Failure::running(format!(
-            "the database \"{name}\" has no shard that `meridian recover` has found without a copy: nothing was changed"
+            "the database \"{name}\" has no shard that `meridian recover` has declared lost: nothing was changed"
         )));
     }
     apply_change(seed, DatabaseChange::AcceptLoss { name: name.clone() }).await?;
     placement::settle(seed, name, "the loss is accepted, but").await?;
-    output::print("the database serves again, without the lost keys\n")
+    output::print("the database is available again, without the lost keys\n")
 }
 
 async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Failure> {
@@ -280,7 +283,7 @@ async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Fail
     let found = find(seed, name).await?;
     if !arguments.yes {
         return Err(Failure::usage(format!(
-            "this deletes the database \"{name}\" with its {} keys for good: repeat it with --yes",
+            "this deletes the database \"{name}\" with its {} keys permanently: repeat it with --yes",
             found.keys
         )));
     }
@@ -288,7 +291,7 @@ async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Fail
     output::print("dropped\n")
 }
 
-/// Looks up a database. If there is none of that name, the error lists the existing ones.
+/// Looks up a database by name. If it does not exist, the error lists the existing databases.
 async fn find(seed: &NodeClient, name: &str) -> Result<ListedDatabase, Failure> {
     let all: BTreeMap<String, ListedDatabase> = Client::from(seed.clone())
         .list_databases(None)

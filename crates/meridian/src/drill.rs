@@ -1,4 +1,4 @@
-//! `meridian drill`: the arguments and output of the crate `drill`.
+//! `meridian drill`: argument parsing and output for the `drill` crate.
 
 mod expect;
 
@@ -15,45 +15,45 @@ pub(crate) struct Arguments {
     /// The fault to inject
     #[arg(value_name = "DRILL")]
     kind: KindArgument,
-    /// A shard for kill-leader, a node for kill-node, a region for region-loss, a region or a node for partition and slow-disk.
-    /// Without it, the leader of the first shard is hit, or its region
+    /// Target of the fault: a shard for kill-leader, a node for kill-node, a region for region-loss, and a region or a
+    /// node for partition and slow-disk. Defaults to the leader of the first shard, or its region
     target: Option<String>,
     /// Address (`listen`) of any node of the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
     address: String,
     #[command(flatten)]
     access: AdminAccess,
-    /// Exit with 1 if it turns out worse: rto is the longest time without service, rpo how far back writes are lost, errors and
-    /// stale how many commands fail and how many reads are stale
+    /// Exit with code 1 if an objective is missed: rto limits the longest outage, rpo the period of lost writes,
+    /// errors the number of failed commands, and stale the number of stale reads
     #[arg(long, value_name = "rto=3s,rpo=0,…")]
     expect: Option<DrillObjectives>,
-    /// How long the fault lasts [default: 5s; for rolling-restart 0, as each node starts again at once]
+    /// How long the fault lasts [default: 5s; 0 for rolling-restart, which restarts each node immediately]
     #[arg(long = "for", value_name = "DURATION")]
     duration: Option<Span>,
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Do it even if the cluster will not serve meanwhile
+    /// Run the drill even if it makes the cluster unavailable
     #[arg(long)]
     force: bool,
-    /// Redis user whose database gets the traffic. The variable REDISCLI_AUTH has the password
+    /// Redis user whose database receives the test traffic. The password is read from REDISCLI_AUTH
     #[arg(long, value_name = "NAME", default_value = "default")]
     user: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum KindArgument {
-    /// Kill the node that leads a shard, and start it again
+    /// Kill the node that leads a shard, then restart it
     KillLeader,
-    /// Kill a node, and start it again
+    /// Kill a node, then restart it
     KillNode,
-    /// Kill all nodes of a region, and start them again
+    /// Kill all nodes of a region, then restart them
     RegionLoss,
-    /// Cut a region, or a node, off from all others
+    /// Isolate a region or a node from the rest of the cluster
     Partition,
-    /// Let every sync of a node's log, or of all logs in a region, take a quarter of a second longer
+    /// Add 250 ms to every log sync of a node, or of all nodes in a region
     SlowDisk,
-    /// Restart all nodes gracefully, one after the other
+    /// Restart all nodes gracefully, one at a time
     RollingRestart,
 }
 
@@ -96,7 +96,7 @@ async fn run_drill(arguments: &Arguments) -> Result<DrillReport, Failure> {
     Ok(drill.run(login, &|event| show(&progress, event), &stop).await?)
 }
 
-/// A terminal gets one line that changes; a file or pipe gets a line for every step.
+/// Shows a drill event: as one redrawn line on a terminal, or as one line per step in a file or pipe.
 fn show(progress: &Progress, event: DrillEvent<'_>) {
     match event {
         DrillEvent::Note(line) => progress.note(line),

@@ -1,4 +1,4 @@
-//! `meridian export`: one database, as of one moment, in a file for another server or program.
+//! `meridian export`: writes a point-in-time snapshot of one database to a file for another server or program.
 
 use std::{
     io::{self, IsTerminal},
@@ -19,19 +19,19 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// File to write, or - for standard output. A name that ends in .gz is compressed
+    /// Output file, or - for standard output. A name that ends in .gz enables gzip compression
     #[arg(value_name = "FILE")]
     to: String,
-    /// The database
+    /// Database to export
     #[arg(long = "db", value_name = "NAME", default_value = "default")]
     database: String,
-    /// By default jsonl for names with .jsonl, .ndjson or .json, and otherwise rdb
+    /// Output format. Defaults to jsonl for names that end in .jsonl, .ndjson or .json, and to rdb otherwise
     #[arg(long, value_enum)]
     format: Option<FormatArgument>,
-    /// The server that is to load the snapshot file. Keys that it cannot take are left out and named
+    /// Server that will load the snapshot file. Keys that it does not support are skipped and reported
     #[arg(long = "for", value_enum, value_name = "SERVER")]
     reader: Option<ConsumerArgument>,
-    /// The server of --for has a module for JSON documents
+    /// Assume that the --for server has a JSON module
     #[arg(long, requires = "reader")]
     with_json: bool,
     #[command(flatten)]
@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum FormatArgument {
-    /// A snapshot file of Redis
+    /// Redis snapshot file (RDB)
     Rdb,
     /// JSON Lines
     Jsonl,
@@ -81,7 +81,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     if to == "-" && format == FormatArgument::Rdb && io::stdout().is_terminal() {
         return Err(Failure::usage(
-            "a snapshot file is not for a terminal: name a file, or add --format jsonl",
+            "cannot write a snapshot file to a terminal: name a file, or add --format jsonl",
         ));
     }
     let format = match format {

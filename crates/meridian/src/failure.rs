@@ -1,8 +1,8 @@
-//! Why the program fails.
+//! The error type of the binary: a one-line message and an exit code.
 
 use std::{fmt, process::ExitCode};
 
-/// One line for the user, and the exit code.
+/// A fatal error, with a one-line message for the user and an exit code.
 #[derive(Debug)]
 pub(crate) struct Failure {
     line: String,
@@ -15,22 +15,22 @@ enum FailureKind {
     Running,
     /// The cluster cannot reach the desired state by itself.
     Blocked,
-    /// A node has answered, but reaches no meta leader.
+    /// A node answered, but could not reach a meta leader.
     NoLeader,
 }
 
 impl Failure {
-    /// The way in which it was called keeps it from starting.
+    /// Creates a usage error (exit code 2): the arguments, settings or environment prevent the command from starting.
     pub(crate) fn usage(line: impl fmt::Display) -> Failure {
         Failure { line: one_line(&line), kind: FailureKind::Usage }
     }
 
-    /// It failed after it had started.
+    /// Creates a runtime error (exit code 1): the command failed after it had started.
     pub(crate) fn running(line: impl fmt::Display) -> Failure {
         Failure { line: one_line(&line), kind: FailureKind::Running }
     }
 
-    /// The cluster cannot reach the desired state without an operator.
+    /// Creates an error (exit code 3) for a cluster that cannot reach the desired state without an operator.
     pub(crate) fn blocked(line: impl fmt::Display) -> Failure {
         Failure { line: one_line(&line), kind: FailureKind::Blocked }
     }
@@ -40,7 +40,7 @@ impl Failure {
         self.kind == FailureKind::NoLeader
     }
 
-    /// The same, with what may help.
+    /// Appends a suggested remedy to the message.
     pub(crate) fn with_advice(mut self, advice: &str) -> Failure {
         self.line += "; ";
         self.line += advice;

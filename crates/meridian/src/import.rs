@@ -1,4 +1,4 @@
-//! `meridian import`: copies the keys and functions of a file or a server to a server.
+//! `meridian import`: copies keys and functions from a file or a server into a target server.
 
 use std::{
     io::{self, IsTerminal},
@@ -17,15 +17,16 @@ const DEFAULT_TARGET: &str = "redis://127.0.0.1:6379";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// A server, any node of a cluster, or a sentinel: redis://user:password@host:port/number. Or a snapshot file (.rdb), an
-    /// append-only file or folder, or JSON Lines, which may be compressed with gzip; - is standard input
+    /// Source: the URL of a server, any cluster node or a sentinel (redis://user:password@host:port/number), a
+    /// snapshot file (.rdb), an append-only file or directory, or JSON Lines. Files may be compressed with gzip; -
+    /// reads standard input
     #[arg(value_name = "FILE|URL")]
     from: String,
-    /// The target; with user and password of a database, that database. Default: REDIS_URL, or redis://127.0.0.1:6379, if
-    /// that is a meridian
+    /// Target server; the user and password in the URL select the database. Defaults to REDIS_URL or else
+    /// redis://127.0.0.1:6379, provided that it is a meridian server
     #[arg(long, value_name = "URL")]
     to: Option<String>,
-    /// Overwrite keys and functions that exist. Without it, they stay as they are
+    /// Overwrite existing keys and functions. By default, they are kept
     #[arg(long)]
     replace: bool,
     /// Import only this numbered database of the source
@@ -37,17 +38,17 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, clap::Args)]
 struct TlsArguments {
-    /// File with authorities (CA), or a server's self-signed certificate, to trust with rediss:// besides those of the system.
-    /// Can be given several times
+    /// CA certificates, or a server's self-signed certificate, to trust for rediss:// in addition to the system's CAs.
+    /// Can be repeated
     #[arg(long, value_name = "FILE", alias = "cacert")]
     ca: Vec<PathBuf>,
-    /// Client certificate, for a server that asks for one
+    /// Client certificate, for servers that require one
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Private key of the client certificate, unless it is in the same file
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Do not verify the certificates of servers
+    /// Do not verify server certificates
     #[arg(long)]
     insecure: bool,
 }
@@ -72,7 +73,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let progress = Arc::new(Progress::new());
     let import = Import::prepare(options, reporter(&progress)).map_err(|error| match error {
         TransferError::NoMeridian { address } => Failure::usage(format!(
-            "{origin} names {address}, which is no meridian: nothing was written. Name the target with --to"
+            "{origin} names {address}, which is not a meridian server: nothing was written. Name the target with --to"
         )),
         error => error.into(),
     })?;
@@ -104,9 +105,9 @@ fn parse_url(origin: &str, text: &str) -> Result<RedisUrl, Failure> {
 fn summary(counts: &ImportCounts) -> String {
     let mut line = format!("{} keys imported", counts.written);
     for (count, text) in [
-        (counts.libraries, "libraries of functions"),
+        (counts.libraries, "function libraries"),
         (counts.expired, "had expired"),
-        (counts.existing, "exist already and stay as they are (--replace overwrites them)"),
+        (counts.existing, "exist already and were kept (--replace overwrites them)"),
     ] {
         if count > 0 {
             line += &format!(", {count} {text}");
@@ -115,7 +116,7 @@ fn summary(counts: &ImportCounts) -> String {
     line + "\n"
 }
 
-/// Shows the events of an import or export on standard error.
+/// Creates a reporter that shows the progress of an import or export on standard error.
 pub(crate) fn reporter(progress: &Arc<Progress>) -> TransferReporter {
     let progress = Arc::clone(progress);
     Arc::new(move |event| match event {

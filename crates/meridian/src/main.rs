@@ -1,9 +1,13 @@
-//! The one binary. `dev` runs a whole cluster in this process, `start` one node of a real one; all other commands are
-//! clients for administrators.
+//! The `meridian` binary. `dev` runs a whole cluster in one process, `start` runs one node or proxy of a real cluster,
+//! and all other commands are administration tools.
 //!
-//! Only here are arguments, environment, signals and exit codes. Data goes to standard output, logs and complaints to
-//! standard error. Exit codes: 0 done, 1 failed while running, 2 not started because of how it was called: an argument,
-//! a setting, an address in use, a directory that belongs to somebody else.
+//! Only this crate handles arguments, environment variables, signals and exit codes. Data goes to standard output;
+//! logs and errors go to standard error. The exit codes are:
+//! - 0: success.
+//! - 1: the command failed while running.
+//! - 2: the command could not start, because of an invalid argument or setting, an address in use, or a data directory
+//!   that belongs to another node or cluster.
+//! - 3: the cluster cannot reach the desired state without an operator.
 
 mod backup;
 mod cli;

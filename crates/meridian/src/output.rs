@@ -1,4 +1,4 @@
-//! Standard output and standard error.
+//! Writes to standard output and standard error, and formats tables, lists and sizes.
 
 use std::io::{self, Write};
 
@@ -13,32 +13,32 @@ use crate::{config::Size, failure::Failure};
 /// Writes data to standard output.
 ///
 /// # Errors
-/// If nobody reads it any more.
+/// Fails if the write fails, for example because the pipe is closed.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
     written.map_err(|error| Failure::running(format!("standard output: {error}")))
 }
 
-/// Tells the user why the program ends.
+/// Prints a failure to standard error.
 pub(crate) fn complain(failure: &Failure) {
-    // There is nobody left to tell if this fails.
+    // A failure of standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr().lock(), "meridian: {}", printable(failure.to_string().as_bytes()));
 }
 
-/// Shows help that was not asked for, before a complaint.
+/// Prints help to standard error, ahead of a usage error.
 pub(crate) fn help(text: &str) {
-    // As above.
+    // A failure of standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Tells the user what the program is waiting for.
+/// Prints a progress note or a warning to standard error.
 pub(crate) fn note(line: &str) {
-    // As above.
+    // A failure of standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr().lock(), "meridian: {}", printable(line.as_bytes()));
 }
 
-/// A table as text: columns with two spaces between them. Control characters in cells are escaped.
+/// Renders a table with two spaces between columns. Control characters in cells are escaped.
 pub(crate) fn columns(table: Builder) -> String {
     let rows = Vec::<Vec<String>>::from(table).into_iter();
     let mut table =
@@ -47,8 +47,8 @@ pub(crate) fn columns(table: Builder) -> String {
     table.to_string().lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
-/// The first few names, and how many more there are.
-pub(crate) fn some_of<S: std::borrow::Borrow<str>>(names: &[S]) -> String {
+/// Joins the first few names, followed by the count of the rest.
+pub(crate) fn abbreviate_list<S: std::borrow::Borrow<str>>(names: &[S]) -> String {
     const SHOWN: usize = 5;
     match names.split_at_checked(SHOWN) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
@@ -56,7 +56,7 @@ pub(crate) fn some_of<S: std::borrow::Borrow<str>>(names: &[S]) -> String {
     }
 }
 
-/// A number of bytes for people: the two or three first digits are enough to look at.
+/// Formats a byte count for display: exactly if it is a multiple of 1 KB, otherwise with at most one decimal.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GB", 1 << 30), ("MB", 1 << 20), ("KB", 1 << 10)];
     if bytes.is_multiple_of(1 << 10) {
@@ -82,6 +82,9 @@ mod tests {
     #[test]
     fn long_lists_of_names_are_cut() {
         let names = ["a", "b", "c", "d", "e", "f", "g"];
-        assert_eq!([some_of(&names[..5]), some_of(&names)], ["a, b, c, d, e", "a, b, c, d, e and 2 more"]);
+        assert_eq!(
+            [abbreviate_list(&names[..5]), abbreviate_list(&names)],
+            ["a, b, c, d, e", "a, b, c, d, e and 2 more"]
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What the commands that run a process have in common.
+//! Process-level helpers shared by the commands: the client runtime, file descriptor limits and listening sockets.
 
 use std::{io, net::SocketAddr};
 
@@ -8,32 +8,35 @@ use tokio::runtime::Builder;
 
 use crate::failure::Failure;
 
-/// Listen address of a node unless told otherwise.
+/// The default listen address of a node.
 pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
-/// This program as it was called, for lines that are to be typed: it need not be on the path.
+/// Returns the name under which the program was invoked. Suggested commands use it, because the binary may not be on
+/// `PATH`.
 pub(crate) fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "meridian".to_owned())
 }
 
-/// Does the work of a command that only asks others.
+/// Runs a client command to completion on a single-threaded runtime.
 pub(crate) fn run_client<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(Failure::running)?;
     let outcome = runtime.block_on(work);
-    // The lookup of a name cannot be ended, and may take many seconds after the command has given up on it.
+    // Do not wait for blocking tasks: a DNS lookup cannot be cancelled, and may outlast the command's timeout by many
+    // seconds.
     runtime.shutdown_background();
     outcome
 }
 
-/// Descriptors that a process may need besides those of its clients: a few for every segment of its log and every shard,
-/// streams to others. At most so many; a quarter of all where there are few, but never fewer than the last.
-const OWN_DESCRIPTORS: u64 = 4096;
-const OWN_DESCRIPTORS_MIN: u64 = 96;
+/// The maximum number of file descriptors reserved for uses other than clients: a few per log segment and per shard,
+/// and the streams to peers. Under a low limit, a quarter of it is reserved, but at least `RESERVED_DESCRIPTORS_MIN`.
+const RESERVED_DESCRIPTORS_MAX: u64 = 4096;
+const RESERVED_DESCRIPTORS_MIN: u64 = 96;
 
-/// How many clients the system allows, at most as many as wanted. Raises the limit of descriptors as far as it may be.
-pub(crate) fn possible_clients(wanted: u64) -> u64 {
+/// Returns how many clients the file descriptor limit allows, at most `wanted`. First raises the soft limit as needed,
+/// up to the hard limit.
+pub(crate) fn client_limit(wanted: u64) -> u64 {
     let limit = getrlimit(Resource::Nofile);
-    let needed = wanted.saturating_add(OWN_DESCRIPTORS);
+    let needed = wanted.saturating_add(RESERVED_DESCRIPTORS_MAX);
     let allowed = |limit: Option<u64>| limit.unwrap_or(u64::MAX);
     let mut current = allowed(limit.current);
     if current < needed {
@@ -42,20 +45,20 @@ pub(crate) fn possible_clients(wanted: u64) -> u64 {
             current = allowed(raised.current);
         }
     }
-    let own = (current / 4).clamp(OWN_DESCRIPTORS_MIN, OWN_DESCRIPTORS);
+    let own = (current / 4).clamp(RESERVED_DESCRIPTORS_MIN, RESERVED_DESCRIPTORS_MAX);
     let possible = current.saturating_sub(own).max(current / 2).clamp(1, wanted);
     if possible < wanted {
         tracing::warn!(
             wanted,
             possible,
             descriptors = current,
-            "fewer clients are possible than max_clients says; raise the limit of open files (ulimit -n)"
+            "the limit of open files allows fewer clients than max_clients; raise it (ulimit -n)"
         );
     }
     possible
 }
 
-/// Looks up `host:port`. There is at least one address.
+/// Resolves `host:port` to at least one socket address. Errors are prefixed with `setting`.
 pub(crate) async fn resolve(setting: &str, address: &str) -> Result<Vec<SocketAddr>, Failure> {
     let wrong = |reason: &dyn std::fmt::Display| Failure::usage(format!("{setting}: {address}: {reason}"));
     let found = tokio::net::lookup_host(address).await.map_err(|error| wrong(&error))?;
@@ -63,10 +66,11 @@ pub(crate) async fn resolve(setting: &str, address: &str) -> Result<Vec<SocketAd
     if found.is_empty() { Err(wrong(&"the host has no address")) } else { Ok(found) }
 }
 
-/// Those of the addresses that this machine has. `localhost`, for example, may be `::1` too where there is no IPv6.
+/// Returns the addresses that this machine can bind. For example, `localhost` may also resolve to `::1` on a machine
+/// without IPv6.
 ///
 /// # Errors
-/// If one of them is in use, or none can be listened on.
+/// Fails if any address is in use, or if none can be bound.
 pub(crate) async fn available(addresses: &[SocketAddr]) -> Result<Vec<SocketAddr>, Failure> {
     let (mut available, mut missing) = (Vec::new(), None);
     for address in addresses {
@@ -84,7 +88,7 @@ pub(crate) async fn available(addresses: &[SocketAddr]) -> Result<Vec<SocketAddr
     }
 }
 
-/// Listens on an address.
+/// Binds a TCP listener to `address`.
 pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).await.map_err(|error| cannot_listen(address, &error))
 }

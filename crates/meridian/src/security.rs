@@ -1,4 +1,4 @@
-//! Certificates, tokens of administrators and the audit log.
+//! Security in the binary: TLS certificates, admin tokens and the audit log.
 
 pub(crate) mod administrators;
 pub(crate) mod audit;

@@ -1,15 +1,16 @@
-//! What signals do: the first SIGINT or SIGTERM asks the process to drain, the second ends it at once. SIGHUP does
-//! not end `meridian start`; `meridian dev` ends with its terminal.
+//! Handles signals. The first SIGINT or SIGTERM starts a graceful shutdown, and the second exits immediately.
+//! `meridian start` survives SIGHUP, while `meridian dev` stops when its terminal closes.
 
 use std::io::{self, IsTerminal};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Exit code after the second signal, as shells report a process that a signal has ended.
+/// The exit code after a second signal, which is the code that shells report for a process killed by SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// Cancels the token at the first SIGINT or SIGTERM. Must be called in a runtime.
+/// Returns a token that is cancelled by the first SIGINT or SIGTERM. A second signal exits the process. Must be called
+/// within a Tokio runtime.
 pub(crate) fn watch() -> io::Result<CancellationToken> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -17,10 +18,10 @@ pub(crate) fn watch() -> io::Result<CancellationToken> {
     let asked = token.clone();
     tokio::spawn(async move {
         next(&mut interrupt, &mut terminate).await;
-        tracing::info!("asked to stop: draining; a second signal stops at once");
+        tracing::info!("shutdown requested: draining; a second signal stops immediately");
         asked.cancel();
         next(&mut interrupt, &mut terminate).await;
-        tracing::warn!("stopping at once");
+        tracing::warn!("stopping immediately");
         std::process::exit(INTERRUPTED);
     });
     Ok(token)
@@ -33,14 +34,14 @@ async fn next(interrupt: &mut Signal, terminate: &mut Signal) {
     }
 }
 
-/// Lets the process outlive SIGHUP, as Redis and CockroachDB do, and tells when it comes. Must be called in a runtime.
+/// Returns a stream of SIGHUP signals, and keeps SIGHUP from terminating the process, as Redis and CockroachDB do.
+/// Must be called within a Tokio runtime.
 pub(crate) fn hangups() -> io::Result<Signal> {
     signal(SignalKind::hangup())
 }
 
-/// Cancels the token when the terminal is closed in which the process was started. If its input is something else, SIGHUP
-/// does what it does without this program: it ends the process, unless that was started by `nohup`. Must be called in a
-/// runtime.
+/// Cancels `stop` when the process's terminal closes. If standard input is not a terminal, SIGHUP keeps its inherited
+/// behaviour: it terminates the process, unless that was started with `nohup`. Must be called within a Tokio runtime.
 pub(crate) fn stop_with_terminal(stop: CancellationToken) -> io::Result<()> {
     if !io::stdin().is_terminal() {
         return Ok(());
@@ -48,7 +49,8 @@ pub(crate) fn stop_with_terminal(stop: CancellationToken) -> io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
-            // What is closed is a terminal no longer.
+            // Standard input stops being a terminal once the terminal closes, which tells a real hangup from any other
+            // SIGHUP.
             if !io::stdin().is_terminal() {
                 stop.cancel();
             }

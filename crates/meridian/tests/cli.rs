@@ -156,7 +156,7 @@ fn a_port_in_use_is_said_before_anything_starts() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
     let expected = format!("{address} is in use by another process");
-    let advised = format!("{expected}; --port takes another port");
+    let advised = format!("{expected}; choose another port with --port");
     assert_eq!(refused(&["dev", "--port", &address.port().to_string()]), advised);
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().display().to_string();

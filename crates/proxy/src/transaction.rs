@@ -99,6 +99,16 @@ pub(crate) struct WatchedKey {
     _lease: BufferLease,
 }
 
+impl WatchedKey {
+    /// Appends the condition under which EXEC runs. It never holds unless the key `stays` on the shard that watches it.
+    fn encode_condition(&self, stays: bool, conditions: &mut Vec<u8>) {
+        conditions.push(self.db_index);
+        put_varint(conditions, if stays { self.moment } else { 0 });
+        put_varint(conditions, self.key.len() as u64);
+        conditions.extend_from_slice(&self.key);
+    }
+}
+
 /// A transaction ready to be sent.
 #[derive(Debug)]
 pub(crate) struct PreparedTransaction {
@@ -189,7 +199,7 @@ impl Transaction {
         mut self,
         watched: &[WatchedKey],
         table: &Table,
-        setting: TransactionContext,
+        mut setting: TransactionContext,
         account: &Account,
         db: &DatabaseState,
     ) -> Result<PreparedTransaction, ReplyError> {
@@ -356,15 +366,9 @@ impl Transaction {
             if stays {
                 unite(index)?;
             }
-            conditions.push(watched.db_index);
-            put_varint(&mut conditions, if stays { watched.moment } else { 0 });
-            put_varint(&mut conditions, watched.key.len() as u64);
-            conditions.extend_from_slice(&watched.key);
+            watched.encode_condition(stays, &mut conditions);
         }
-        let mut setting = setting;
-        let mut records = Vec::new();
-        let mut scripts: Vec<Vec<u8>> = Vec::new();
-        let mut anywhere = false;
+        let (mut records, mut scripts, mut anywhere) = (Vec::new(), Vec::new(), false);
         self.check(account);
         for queued in self.queued.iter().filter(|queued| queued.denied.is_none()) {
             let command = match queued.command {

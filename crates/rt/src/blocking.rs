@@ -1,7 +1,7 @@
-//! Work that takes long, and the threads that run tasks.
+//! Keeps long-running work from blocking the runtime's worker threads.
 //!
-//! Such a thread has many tasks, heartbeats among them: whoever keeps it for long makes the others miss their time. In a
-//! simulation there is one thread, and everything happens on it in order.
+//! A worker thread runs many tasks, including heartbeats, so work that occupies it for long makes them miss their
+//! deadlines. The simulation has a single thread, on which all work runs inline and in order.
 
 use std::{num::NonZero, sync::mpsc, thread::available_parallelism, time::Duration};
 
@@ -10,12 +10,12 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Whether there are threads to spare.
+/// Whether the caller runs in a multi-threaded tokio runtime.
 pub fn has_threads() -> bool {
     Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Runs `work` on a thread of its own; in place where there are none to spare.
+/// Runs `work` on a blocking thread, or inline without a multi-threaded runtime.
 pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if !has_threads() {
         return work();
@@ -23,13 +23,13 @@ pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // Cancelled: the runtime is going down, and this task with it.
+        // The work was cancelled because the runtime is shutting down, which also drops this task.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Runs a future that computes for long, and hardly waits, on a thread of its own; in place where there are none to spare.
-/// It ends early if nobody waits for it any more.
+/// Runs a CPU-bound future on a blocking thread, or inline without a multi-threaded runtime. Dropping the returned
+/// future cancels it.
 pub async fn drive<F>(future: F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
@@ -50,35 +50,35 @@ where
     });
     let output = driven.await;
     drop(waits);
-    output.expect("whoever waits for it is here")
+    output.expect("the future is only cancelled when its caller is dropped")
 }
 
-/// How many things that compute for long go on side by side.
+/// The number of CPU-bound jobs that can run in parallel.
 pub fn parallelism() -> usize {
     if has_threads() { available_parallelism().map_or(1, NonZero::get) } else { 1 }
 }
 
-/// Runs `work` here and now, while another thread takes over the tasks that wait for this one. That costs two changes of
-/// threads: only for what is expected to take milliseconds.
+/// Runs `work` on the calling thread, while another thread takes over this worker's tasks. That costs two thread
+/// switches, so use it only for work that is expected to take milliseconds.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { tokio::task::block_in_place(work) } else { work() }
 }
 
-/// Frees what takes a while on a thread of its own; in place where there are none to spare.
+/// Drops a value that is slow to free on a blocking thread, or inline without a multi-threaded runtime.
 pub fn discard<T: Send + 'static>(waste: T) {
     if has_threads() {
         drop(tokio::task::spawn_blocking(move || drop(waste)));
     }
 }
 
-/// Hands the tasks of this thread to another one, in the middle of work that turns out to take long.
+/// Hands this worker's tasks to another thread, from within work that turns out to be long.
 pub fn leave_worker() {
-    /// The tasks come back to this thread if no other has taken them when the wait ends.
+    /// How long to wait for the handover. The tasks return to this thread if no other has taken them by then.
     const HANDOVER_DELAY: Duration = Duration::from_millis(10);
     if has_threads() {
         let (taken, is_taken) = mpsc::sync_channel(1);
         drop(tokio::spawn(async move { taken.send(()) }));
-        // After the timeout the work goes on in place, which costs only time.
+        // After a timeout the work continues on this worker, which only delays the other tasks.
         let _ = tokio::task::block_in_place(|| is_taken.recv_timeout(HANDOVER_DELAY));
     }
 }

@@ -1,29 +1,29 @@
-//! Time: the monotonic clock for time-outs and leases, the wall clock for what Redis calls now.
+//! The clocks: a monotonic one for timeouts and leases, and the wall clock for Redis' current time.
 
 use std::time::Duration;
 
 pub use tokio::time::Instant;
 
-/// A moment by every clock of the machine, for what must end in time even if the machine itself stands still.
+/// A reading of all clocks of the machine, for deadlines that must hold even if the machine is suspended.
 ///
-/// [`Instant`] does not count the time for which a machine is suspended. A virtual machine that is paused or moved may count
-/// it by no clock, until its wall clock is set right.
+/// [`Instant`] does not advance during a suspension. In a virtual machine that is paused or migrated, possibly no
+/// clock does, until the wall clock is corrected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
     /// The monotonic clock.
     pub instant: Instant,
-    /// Since the machine was started, suspensions included.
+    /// The time since boot, including suspensions.
     since_boot: Duration,
     wall_micros: u64,
 }
 
 impl Moment {
-    /// Now.
+    /// Reads all clocks.
     pub fn now() -> Moment {
         Moment { instant: Instant::now(), since_boot: since_boot(), wall_micros: wall_micros() }
     }
 
-    /// How much time has passed since `earlier`, by the clock that counts most.
+    /// The time since `earlier`, by the clock that has advanced most.
     pub fn longest_since(&self, earlier: &Moment) -> Duration {
         let monotonic = self.instant.saturating_duration_since(earlier.instant);
         let boot = self.since_boot.saturating_sub(earlier.since_boot);
@@ -35,7 +35,7 @@ impl Moment {
 impl std::ops::Add<Duration> for Moment {
     type Output = Moment;
 
-    /// The moment so much later, if all clocks go on alike.
+    /// Advances all clocks by the same duration.
     fn add(self, later: Duration) -> Moment {
         let micros = u64::try_from(later.as_micros()).unwrap_or(u64::MAX);
         Moment {
@@ -53,30 +53,31 @@ fn since_boot() -> Duration {
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())
 }
 
-/// Elsewhere the wall clock has to tell.
+/// Without a boot clock, only the wall clock reveals a suspension.
 #[cfg(not(all(target_os = "linux", not(feature = "sim"))))]
 fn since_boot() -> Duration {
     Duration::ZERO
 }
 
-/// Milliseconds since 1970 by this node's clock. May jump; what must not run back keeps its own maximum.
+/// Unix time in milliseconds, by this node's wall clock. It may jump, so callers that need monotonic time keep their
+/// own maximum.
 pub fn wall_ms() -> u64 {
     wall_micros() / 1000
 }
 
-/// Microseconds since 1970 by the same clock.
+/// Unix time in microseconds, by this node's wall clock.
 #[cfg(not(feature = "sim"))]
 pub fn wall_micros() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Microseconds since 1970 as RFC 3339 has them: `2026-03-01T12:00:00.000000Z`.
+/// Formats a Unix time in microseconds as RFC 3339: `2026-03-01T12:00:00.000000Z`.
 pub fn rfc3339(micros: u64) -> String {
     let (seconds, micros) = (micros / 1_000_000, micros % 1_000_000);
     let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Years that begin in March have their odd day at the end. 719,468 days before 1970 began such a year 0, and 400 years
-    // have 146,097 days.
+    // Counts years from March, so that the leap day comes last. Year 0 then began 719,468 days before 1970, and 400
+    // years have 146,097 days.
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
@@ -107,41 +108,41 @@ mod simulated {
 
     use tokio::runtime::{Handle, Id};
 
-    /// A fixed instant of 2026, at which every simulation starts.
+    /// The Unix time in milliseconds at which every simulation starts, in 2026.
     const START_MS: i64 = 1_790_000_000_000;
 
     thread_local! {
-        /// Every life of a simulated host has a runtime of its own.
+        /// The skew of each host, by the id of its runtime. A simulated host gets a new runtime at every restart.
         static SKEWS: RefCell<Vec<(Id, Weak<AtomicI64>)>> = const { RefCell::new(Vec::new()) };
     }
 
-    /// How far a simulated host's wall clock is off; clones are the same clock, which outlives the host's crashes.
+    /// The offset of a simulated host's wall clock. Clones share the offset, which survives crashes of the host.
     #[derive(Clone, Debug, Default)]
     pub struct Skew(Arc<AtomicI64>);
 
     impl Skew {
-        /// Sets it, in milliseconds.
+        /// Sets the offset, in milliseconds.
         pub fn set_ms(&self, skew: i64) {
             self.0.store(skew, Ordering::Relaxed);
         }
 
-        /// What it is, in milliseconds.
+        /// The offset, in milliseconds.
         pub fn ms(&self) -> i64 {
             self.0.load(Ordering::Relaxed)
         }
 
-        /// Makes it the clock of the host that calls, for this life of it.
+        /// Applies this skew to the calling host, until that host restarts.
         pub fn use_here(&self) {
             let skew = Arc::downgrade(&self.0);
             SKEWS.with_borrow_mut(|skews| {
-                // The host's earlier lives are over, and perhaps whole simulations of this thread.
+                // Removes the entries of this host's earlier runtimes, and of finished simulations on this thread.
                 skews.retain(|(_, other)| other.strong_count() > 0 && !other.ptr_eq(&skew));
                 skews.push((Handle::current().id(), skew));
             });
         }
     }
 
-    /// Microseconds since 1970 as the simulated host believes, its skew included.
+    /// Unix time in microseconds on the simulated host, including its skew.
     pub fn wall_micros() -> u64 {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default().as_micros() as i64;
         let skew = Handle::try_current().map_or(0, |here| skew_of(here.id()));

@@ -1,7 +1,8 @@
-//! The disk: files that are written, synced and renamed, and a simulated one that loses what was not synced.
+//! The file system interface, with a real and a simulated implementation.
 //!
-//! [`RealDisk`] is the machine's. [`SimDisk`] lives in memory, outlives a crash of its host, and then holds only what
-//! a real disk may hold after a power cut; it needs no simulation around it, so unit tests use it too.
+//! [`RealDisk`] uses the machine's file system. [`SimDisk`] is in memory and survives a crash of its host, after which
+//! it holds only data that a real disk could hold after a power failure. It needs no running simulation, so unit tests
+//! use it too.
 
 mod real;
 mod scratch;
@@ -14,82 +15,87 @@ pub use real::RealDisk;
 pub use sim::{SimDisk, SimDisks};
 pub use slow::SlowDisk;
 
-/// A directory tree. Production has [`RealDisk`].
+/// A file system. Production uses [`RealDisk`].
 pub trait Disk: Send + Sync + 'static {
-    /// Creates a directory and those above it, durably. Only its owner may look into a new one.
+    /// Durably creates a directory and its missing parents. A new directory at `path` is accessible only to its owner.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Takes the rights to a directory from everybody but its owner, and returns whether anybody had some. Nothing happens if
-    /// this process is not the owner, or if the directory holds anything else than `own`: then others use it too.
-    /// A simulated disk has no rights.
+    /// Removes the group's and others' permissions from a directory, and returns whether it did. Does nothing if this
+    /// process is not the owner, or if the directory is shared, meaning that it has entries besides `own`. A simulated
+    /// disk has no permissions.
     fn make_private(&self, path: &Path, own: &[&str]) -> io::Result<bool> {
         let _ = (path, own);
         Ok(false)
     }
     /// Names of the files in a directory, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
-    /// Opens a file to read and write; `create` makes it if it is missing, for its owner alone.
+    /// Opens a file for reading and writing. With `create`, a missing file is created, accessible only to its owner.
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn File>>;
-    /// Opens a file that is there to write it from front to back, with a sync after every few writes. Reads see what
-    /// was synced; what follows the last write in the same block may become zeroes.
+    /// Opens an existing file for sequential writes with frequent syncs. Reads are only guaranteed to see synced data.
+    /// The rest of the block after the last write may be zeroed.
     fn open_sequential(&self, path: &Path) -> io::Result<Box<dyn File>> {
         self.open(path, false)
     }
-    /// Renames a file, replacing what had the name. Durable after [`Disk::sync_dir`].
+    /// Renames a file, replacing any file at `to`. Durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file. Durable after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// How large the file system is that holds a directory, and how much of it is free.
+    /// The total and free space of the file system that holds a directory.
     fn space(&self, path: &Path) -> io::Result<Space>;
-    /// Takes a file for this process alone, creating it if needed; [`io::ErrorKind::WouldBlock`] if another has it.
+    /// Locks a file exclusively, creating it if needed. Fails with [`io::ErrorKind::WouldBlock`] if it is already
+    /// locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
-    /// Opens a file of so many words and zeroes it; returns the words that it held, too. A simulated disk has no such file.
+    /// Opens a scratch file of `words` 64-bit words, zeroes it, and also returns its previous contents. `None` on a
+    /// simulated disk.
     fn scratch(&self, path: &Path, words: usize) -> io::Result<Option<OpenedScratch>> {
         let _ = (path, words);
         Ok(None)
     }
-    /// How long a sync of a log takes besides what the device takes by itself: a simulated one takes nothing.
+    /// The artificial latency that callers add to each log sync, for simulations and drills. A simulated device has no
+    /// latency of its own.
     fn sync_delay(&self) -> Duration {
         Duration::ZERO
     }
 }
 
-/// Bytes of a file system.
+/// The capacity of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// All of them.
+    /// The total size in bytes.
     pub total: u64,
-    /// Those that this process may still take.
+    /// The bytes that are available to this process.
     pub free: u64,
 }
 
 /// An open file.
-#[expect(clippy::len_without_is_empty, reason = "nobody asks a file whether it is empty")]
+#[expect(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
 pub trait File: Send + Sync {
-    /// Reads as much as there is, at most the buffer, from `offset`.
+    /// Reads from `offset` until the buffer is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`, growing the file if needed. Durable after [`File::sync`].
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes all writes durable (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
-    /// Lets reads see what the device holds. Memory may still show writes whose sync has failed, as if they had succeeded.
-    /// Called after a [`File::sync`]: what was not synced may be lost.
+    /// Drops the file's cached pages, so that reads see the device's contents. The page cache may still show writes
+    /// whose sync failed as if they had succeeded. Call it after a [`File::sync`], because unsynced writes may be
+    /// lost.
     fn drop_cached(&self) -> io::Result<()>;
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Cuts or extends with zeroes.
+    /// Truncates the file, or extends it with zeroes.
     fn set_len(&self, length: u64) -> io::Result<()>;
 }
 
-/// A file of words that outlive a crash of the process, but not of the machine. Setting one takes nanoseconds.
+/// A file of 64-bit words that survive a crash of the process, but not of the machine. Setting a word takes
+/// nanoseconds.
 pub trait Scratch: Send + Sync {
-    /// Sets a word. A failure goes unnoticed: the file is for diagnosis alone.
+    /// Sets a word. Failures are ignored, because the file only serves diagnosis.
     fn set(&self, word: usize, value: u64);
 }
 
-/// A scratch file, and the words that it held.
+/// A scratch file, and the words that it held before it was opened.
 pub type OpenedScratch = (Arc<dyn Scratch>, Vec<u64>);
 
-/// A held lock; dropping it lets others take it.
+/// A held file lock. Dropping it releases the lock.
 pub trait Lock: Send + Sync {}

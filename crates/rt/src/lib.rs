@@ -1,7 +1,7 @@
-//! The only door to clock, sockets, disk and randomness.
+//! The workspace's single interface to clocks, sockets, disks and randomness.
 //!
-//! Production and simulation run the same code: with the feature `sim` the sockets are turmoil's, the wall clock is the
-//! simulation's and randomness is seeded. Everything else in the workspace asks here.
+//! Production and simulation run the same code. With the feature `sim`, the sockets are turmoil's, the wall clock is
+//! simulated and randomness is seeded. All other crates reach these resources through this one.
 
 mod backoff;
 pub mod blocking;

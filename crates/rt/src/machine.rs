@@ -1,8 +1,9 @@
-//! What the machine has.
+//! Reads the memory limit and the CPU usage of this process from the operating system.
 
 use std::{sync::OnceLock, time::Duration};
 
-/// The memory that this process may use: that of the machine, or less in a container. In a simulation it is always the same.
+/// The memory available to this process, in bytes: the machine's, or the container's limit if that is lower. Constant
+/// in a simulation.
 pub fn memory_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
     *BYTES.get_or_init(|| if cfg!(feature = "sim") { SIMULATED } else { read() })
@@ -10,11 +11,10 @@ pub fn memory_bytes() -> u64 {
 
 const SIMULATED: u64 = 16 << 30;
 
-/// Clock ticks of `/proc` in a second: fixed for user space on Linux.
+/// Clock ticks per second in `/proc`, which is fixed for user space on Linux.
 pub const TICKS: u64 = 100;
 
-/// Processor time of this process so far: in its own code, and in the system's. Zero in a simulation, and where the system does
-/// not say.
+/// The user and system CPU time of this process. Zero in a simulation, and on systems without `/proc`.
 pub fn processor_time() -> [Duration; 2] {
     if cfg!(feature = "sim") {
         return [Duration::ZERO; 2];
@@ -23,7 +23,8 @@ pub fn processor_time() -> [Duration; 2] {
     stat_fields(&stat, [11, 12]).map(|ticks| Duration::from_millis(ticks * 1000 / TICKS))
 }
 
-/// Numbers of a `stat` file in `/proc`, counted after the name in parentheses, which may hold anything.
+/// Parses numeric fields of a `stat` file in `/proc`. `places` count from 0 after the parenthesized name, which may
+/// contain any characters. A missing field is 0.
 pub fn stat_fields<const N: usize>(stat: &str, places: [usize; N]) -> [u64; N] {
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let fields: Vec<&str> = rest.split_whitespace().collect();

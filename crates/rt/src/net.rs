@@ -1,4 +1,4 @@
-//! Sockets, and gRPC channels over them.
+//! Provides sockets, and the gRPC channels and servers that run over them.
 
 use std::{io, time::Duration};
 
@@ -33,23 +33,25 @@ pub use turmoil::net::{
 /// A gRPC channel whose calls carry the credential of this process.
 pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 
-/// How long a connection between processes may take to be made.
+/// The timeout for connecting to another process.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A peer that is silent for this long is asked whether it is there.
+/// A peer that has been silent for this long gets an HTTP/2 ping.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// A peer that does not answer for this long is gone. The time runs from when the question is there, see [`KeepaliveStream`].
+/// A peer that does not answer a ping for this long counts as dead. The time starts when the ping has arrived, see
+/// [`KeepaliveStream`].
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// HTTP/2 counts from when it asks, and would close a slow link in the middle of a large message.
+/// HTTP/2's own ping timeout, effectively disabled. It starts when the ping is queued, so it would close a slow link
+/// in the middle of a large message.
 const HTTP2_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3600);
-/// Calls that a caller has given up before the server looked at them. Beyond this the connection is closed, and with it
-/// the streams of all shards. A process that stood still for a second finds a vote or two of every shard: by default 20
-/// were enough to lose the connection again just then.
+/// The limit of calls that were cancelled before the server accepted them. Exceeding it closes the connection, with
+/// the streams of all shards. A process that was paused for a second finds one or two cancelled vote requests per
+/// shard, so the default of 20 would close the connection just as the process resumes.
 const GIVEN_UP_CALLS: usize = 4096;
-/// Flow-control window of an HTTP/2 stream: large enough that it never waits on loopback or a 100 ms link.
+/// The flow-control window of an HTTP/2 stream, large enough never to stall on loopback or a 100 ms link.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// That of a connection. Half of it is what unread messages may cost, and the shortest cost 256 bytes each; beyond that the
-/// library closes the connection, and with it the streams of all shards. A stream whose reader is busy may hold 200,000
-/// messages of 20 bytes.
+/// The flow-control window of an HTTP/2 connection. The library allows half of it for unread messages, and charges at
+/// least 256 bytes for each. Beyond that it closes the connection, with the streams of all shards. This size lets a
+/// stream with a busy reader buffer 200,000 messages of 20 bytes.
 const CONNECTION_WINDOW: u32 = 128 << 20;
 
 /// Accepted connections of a listener, for [`tonic::transport::Server::serve_with_incoming`].
@@ -76,14 +78,14 @@ fn accept_all(
             if let Err(error) = &stream {
                 tracing::info!(%error, "accept failed");
             }
-            // Severed for good: from here on the listener is closed.
+            // A drill has severed all connections permanently, so the listener closes.
             let Ok(hold) = cuts.as_ref().map(|cuts| cuts.hold(None)).transpose() else { return };
             match (stream, &tls) {
                 (Ok(stream), Some(tls)) => {
                     let (sender, tls) = (sender.clone(), tls.clone());
                     tokio::spawn(async move {
                         if let Some(stream) = tls.accept(stream, hold).await {
-                            // The server may have ended meanwhile.
+                            // The server may have stopped during the handshake.
                             let _ = sender.send(Ok(stream)).await;
                         }
                     });
@@ -97,7 +99,7 @@ fn accept_all(
                 }
             }
             if failed {
-                // Out of file descriptors: accepting at once would only spin.
+                // Backs off: if file descriptors are exhausted, an immediate retry would only spin.
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
@@ -119,7 +121,7 @@ pub fn server() -> tonic::transport::Server {
 /// A channel to `host:port` that connects on first use and reconnects by itself.
 ///
 /// # Errors
-/// If the address is no `host:port`.
+/// If the address is not a `host:port`.
 pub fn channel(address: &str) -> Result<Channel, tonic::transport::Error> {
     Dialer::direct().channel(address)
 }

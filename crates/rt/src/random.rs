@@ -6,7 +6,7 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Makes this thread's numbers a function of `seed` from here on.
+/// Makes this thread's random numbers a deterministic function of `seed` from now on.
 pub fn reseed(seed: u64) {
     SEED.set(Some(seed));
 }
@@ -24,7 +24,7 @@ pub fn next_u64() -> u64 {
     }
 }
 
-/// Spreads a number over all 64 bits (splitmix64). No two have the same result.
+/// Mixes a number over all 64 bits (splitmix64). The function is a bijection.
 pub fn mix(number: u64) -> u64 {
     let mixed = (number ^ (number >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);

@@ -1,7 +1,7 @@
-//! A worker: one thread that takes whatever waits in its queue, does it in one go, and takes again.
+//! A worker thread that processes its queue in batches.
 //!
-//! In a simulation there are no threads: the same work runs as a task of the simulated host, which dies with it, and
-//! the time that a device takes passes on the simulation's clock.
+//! A simulation has no threads. There the same work runs as a task that dies with its simulated host, and device
+//! latency passes on the simulated clock.
 
 use std::{
     collections::VecDeque,
@@ -17,29 +17,29 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::clock::Instant;
 
-/// What a worker does, in two steps, between which a simulated device takes its time.
+/// The job of a worker. It has two steps, so that simulated device latency can pass between them.
 pub trait Work: Send + 'static {
-    /// What is queued.
+    /// An item of the queue.
     type Item: Send + 'static;
 
-    /// Takes at least one item from the front, and starts on what it took.
+    /// Takes at least one item from the front of `waiting`, and starts to process the items taken.
     fn begin(&mut self, waiting: &mut VecDeque<Self::Item>);
 
-    /// How long a simulated device takes before [`Work::finish`].
+    /// The artificial device latency before [`Work::finish`].
     fn delay(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Finishes what was begun.
+    /// Completes the batch that `begin` started.
     fn finish(&mut self) {}
 
-    /// Called once, when the queue is empty and no more can come.
+    /// Called once, when the queue is empty and its sender is dropped.
     fn close(&mut self) {}
 }
 
 struct State<T> {
     items: VecDeque<T>,
-    /// When all that waits has to be taken, even if nothing else comes.
+    /// The deadline by which the worker must take the queued items, even if no more arrive.
     due: Option<Instant>,
     sleeping: bool,
     closed: bool,
@@ -49,7 +49,7 @@ struct State<T> {
 struct Queue<T> {
     state: Mutex<State<T>>,
     ready: Condvar,
-    /// So many times more the worker does not wait for tasks: there are too many.
+    /// The number of further wake-ups that do not yield to other tasks first, because the runtime was overloaded.
     busy: AtomicU32,
     #[cfg(feature = "sim")]
     notify: tokio::sync::Notify,
@@ -63,22 +63,23 @@ impl<T> Queue<T> {
     }
 }
 
-/// The queue's end for those who have work; dropping it lets the worker finish what waits and end.
+/// The producer's end of the queue. When it is dropped, the worker processes the remaining items and exits.
 pub struct Sender<T>(Arc<Queue<T>>);
 
 impl<T> Sender<T> {
     /// Queues an item, and wakes the worker if it sleeps.
     ///
     /// # Errors
-    /// Gives the item back if the worker has ended.
+    /// Returns the item if the worker has exited.
     pub fn push(&self, item: T) -> Result<(), T> {
         self.queue(item, Some(Instant::now()))
     }
 
-    /// The same, but lets the tasks run first that are about to: what they send leaves before the worker takes a core from them.
+    /// Queues an item, but lets runnable tasks run before it wakes the worker, so that they send their messages before
+    /// the worker takes a core from them.
     ///
     /// # Errors
-    /// Gives the item back if the worker has ended.
+    /// Returns the item if the worker has exited.
     pub fn push_behind_tasks(&self, item: T) -> Result<(), T>
     where
         T: Send + 'static,
@@ -102,18 +103,18 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Queues an item that is done together with the next one that is pushed, but at the latest after `patience`.
+    /// Queues an item to be batched with the next one that wakes the worker, but waits no longer than `patience`.
     ///
     /// # Errors
-    /// Gives the item back if the worker has ended.
+    /// Returns the item if the worker has exited.
     pub fn push_within(&self, item: T, patience: Duration) -> Result<(), T> {
         self.queue(item, Some(Instant::now() + patience))
     }
 
-    /// Queues an item that is done together with the next one that is pushed, whenever that comes.
+    /// Queues an item to be batched with the next one that wakes the worker, without a deadline.
     ///
     /// # Errors
-    /// Gives the item back if the worker has ended.
+    /// Returns the item if the worker has exited.
     pub fn push_lazy(&self, item: T) -> Result<(), T> {
         self.queue(item, None)
     }
@@ -125,7 +126,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Whether the worker sleeps and has to be woken.
+    /// Queues an item, and returns whether the caller must wake the worker.
     fn add(&self, item: T, due: Option<Instant>) -> Result<bool, T> {
         let mut state = self.0.state.lock();
         if state.ended {
@@ -140,16 +141,16 @@ impl<T> Sender<T> {
     }
 }
 
-/// So often others may run first: a request passes through as many tasks before it is sent.
+/// How often to yield before waking the worker. A request passes through this many tasks before it is sent.
 const PASSES: usize = 4;
 
-/// If that takes longer, the worker does not wait for them any more,
+/// If yielding takes longer than this, the runtime counts as overloaded.
 const TASK_WAIT_TIMEOUT: Duration = Duration::from_micros(500);
-/// so many times.
+/// The number of wake-ups that skip yielding after the runtime was found overloaded.
 const BUSY_FOR: u32 = 1000;
 
-/// Lets all tasks run that wait, so many times. Unlike those of [`tokio::task::yield_now`], its turns can be taken over by another
-/// thread, if this one gets into something long.
+/// Yields to the runnable tasks `times` times. Unlike with [`tokio::task::yield_now`], another thread can steal this
+/// task if the current one starts long work.
 async fn pass(mut times: usize) {
     std::future::poll_fn(|context| {
         if times == 0 {
@@ -162,7 +163,7 @@ async fn pass(mut times: usize) {
     .await;
 }
 
-/// Wakes the worker in any case, also if the task that has it never ends.
+/// Wakes the worker when dropped, so the wake-up happens even if the owning task never completes.
 struct WakeAtTheEnd<T>(Arc<Queue<T>>);
 
 impl<T> Drop for WakeAtTheEnd<T> {
@@ -178,11 +179,13 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-/// The worker's end; marks the queue when it goes, also by a panic or by the crash of a simulated host.
+/// The worker's end of the queue. Dropping it marks the queue as ended, also after a panic or the crash of a simulated
+/// host.
 struct Receiver<T>(Arc<Queue<T>>);
 
 impl<T> Receiver<T> {
-    /// Takes all that waits, and says whether no more can come; or until when the worker may sleep, if nothing is added.
+    /// Moves all queued items into `waiting` if they are due or the queue is closed, and returns whether it is closed.
+    /// Otherwise the error is the deadline, if any, until which the worker may sleep.
     fn take(state: &mut State<T>, waiting: &mut VecDeque<T>) -> Result<bool, Option<Instant>> {
         if !state.closed && state.due.is_none_or(|due| Instant::now() < due) {
             state.sleeping = true;
@@ -214,7 +217,7 @@ impl<T> Drop for Receiver<T> {
         state.ended = true;
         let left = mem::take(&mut state.items);
         drop(state);
-        // Dropped without the lock: an item may hold what sends to this queue.
+        // Dropped outside the lock, because an item may own a sender of this queue.
         drop(left);
     }
 }
@@ -222,7 +225,7 @@ impl<T> Drop for Receiver<T> {
 /// Starts a worker.
 ///
 /// # Errors
-/// If the system has no thread left.
+/// If the thread cannot be spawned.
 pub fn spawn<W: Work>(name: &str, work: W) -> io::Result<Sender<W::Item>> {
     let state = State { items: VecDeque::new(), due: None, sleeping: false, closed: false, ended: false };
     let queue = Arc::new(Queue {
@@ -271,7 +274,7 @@ async fn run_task<W: Work>(receiver: Receiver<W::Item>, mut work: W) {
                 Ok(closed) => break closed,
                 Err(None) => receiver.0.notify.notified().await,
                 Err(Some(due)) => {
-                    // Whether it was woken or is due: it looks again.
+                    // Both a wake-up and a timeout lead to another check of the queue.
                     let _ = tokio::time::timeout_at(due, receiver.0.notify.notified()).await;
                 }
             }

@@ -12,7 +12,7 @@ use meridian_engine::{
 };
 use meridian_topology::DatabaseId;
 
-/// Why a call has no reply. The engine's refusal of a command is a reply.
+/// Why a call has no reply. An error reply from the engine counts as a reply.
 #[derive(Debug, thiserror::Error)]
 pub enum BareError {
     /// The engine cannot decode the entry.

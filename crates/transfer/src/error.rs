@@ -8,7 +8,7 @@ pub enum TransferError {
     /// An option, a URL or a path cannot be used. No key was written.
     #[error("{0}")]
     Invalid(String),
-    /// The target is another kind of server, and [`crate::ImportOptions::meridian_only`] is set. No key was written.
+    /// The target is not a meridian server, and [`crate::ImportOptions::meridian_only`] is set. No key was written.
     #[error("{address} is no meridian")]
     NoMeridian { address: String },
     /// The target refuses a numbered database that the import needs.
@@ -32,10 +32,10 @@ pub enum TransferError {
     #[error(transparent)]
     Cluster(#[from] meridian_router::DatabaseExportError),
     /// All other data has arrived, but these keys have not.
-    #[error("{count} keys are not taken. The first is {first}")]
+    #[error("{count} keys were left out. The first is {first}")]
     KeysOmitted { count: usize, first: String },
     /// All keys have arrived, but other data has not, such as a library of functions.
-    #[error("not everything is taken: {0}")]
+    #[error("some data was left out: {0}")]
     DataOmitted(String),
 }
 

@@ -40,7 +40,7 @@ pub enum RdbConsumer {
 }
 
 impl RdbConsumer {
-    /// Why this server cannot take a value, if it cannot.
+    /// The reason why this server cannot load a value, if any.
     fn refusal(self, value: &Plain, with_json: bool) -> Option<&'static str> {
         match value {
             Plain::Json(_) if !with_json => Some("a JSON document needs a module (--with-json)"),
@@ -94,14 +94,14 @@ impl ExportOutput {
                 Box::new(File::options().write(true).open(path).map_err(failed)?),
             ));
         }
-        // A link stays, and the file that it names is replaced.
+        // A symbolic link is kept, and its target is replaced.
         let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
         let partial = NamedTempFile::new_in(folder_of(&path)).map_err(failed)?;
         let out = Box::new(partial.reopen().map_err(failed)?);
         Ok(ExportOutput { name, out, partial: Some((partial, path)) })
     }
 
-    /// Whether the destination is no regular file.
+    /// Whether the destination is a stream, not a regular file.
     pub fn is_stream(&self) -> bool {
         self.partial.is_none()
     }

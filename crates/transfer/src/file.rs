@@ -14,8 +14,8 @@ pub struct DumpedKey {
     pub db: u64,
     /// Its name.
     pub name: Vec<u8>,
-    /// As DUMP gives it.
+    /// The value, in the format of DUMP.
     pub payload: Vec<u8>,
-    /// In milliseconds since 1970.
+    /// The expiry, as a Unix time in milliseconds.
     pub expires_at: Option<u64>,
 }

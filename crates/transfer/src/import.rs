@@ -44,7 +44,7 @@ pub struct ImportOptions {
     pub replace: bool,
     /// Import only this numbered database of the source.
     pub source_db: Option<u64>,
-    /// For both source and target.
+    /// The TLS settings for both source and target.
     pub tls: ImportTls,
 }
 
@@ -197,7 +197,7 @@ impl KeyCopier {
             omissions.other(format!("the data that the module {module} keeps besides keys, such as indexes"));
         }
         self.libraries(&contents.libraries, omissions)?;
-        // With --replace, the keys of the target may go.
+        // With --replace, existing keys of the target may be lost anyway, so eviction is not checked.
         let evicted = if self.replace { None } else { guard::evicted(&mut self.target)? };
         let mut done = 0;
         source.each_batch(self.only, self.clock, omissions, |keys, omissions| {

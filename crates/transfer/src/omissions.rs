@@ -27,7 +27,7 @@ impl Omissions {
         }
     }
 
-    /// Data that is no key, such as a library of functions.
+    /// Reports omitted data other than a key, such as a library of functions.
     pub(crate) fn other(&mut self, line: String) {
         if !self.others.contains(&line) {
             (self.reporter)(TransferEvent::Note(format!("left out: {line}")));
@@ -39,6 +39,8 @@ impl Omissions {
         !self.keys.is_empty() && self.keys.contains(&(key.db, key.name.clone()))
     }
 
+    /// Converts the omissions into the result of the transfer.
+    ///
     /// # Errors
     /// If anything was left out.
     pub fn into_result(self) -> Result<(), TransferError> {

@@ -111,7 +111,7 @@ impl DatabaseDescription {
 /// [`Error::Invalid`] if the JSON is no object, or has a setting that this version does not know.
 pub fn creation_from_description(name: &str, description: &Value) -> Result<DatabaseChange, Error> {
     if !description.is_object() {
-        return Err(Error::invalid("the description of the database is no JSON object"));
+        return Err(Error::invalid("the description of the database is not a JSON object"));
     }
     let settings = ["limits", "placement", "reads"].map(|field| (field, description[field].clone()));
     let patch = DatabasePatch::parse(Value::from_iter(settings).to_string().as_bytes())?;

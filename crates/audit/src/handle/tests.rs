@@ -45,7 +45,7 @@ async fn what_was_answered_survives_crashes_and_the_chain_goes_on() {
             let audit = open(&disk, 2000).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             disk.crash_after(seed % 7 + life * 3);
             for number in 0..20 {
-                // Nobody waits for this: it may be lost.
+                // This record is not awaited, so a crash may lose it.
                 let _ = audit.note(vec![event(&format!("GET {number}"), true)]);
                 if audit.record(vec![event(&format!("ACL {life} {number}"), true)]).await.is_err() {
                     break;
@@ -132,7 +132,7 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
     };
     assert!(files(false).len() > 2, "{:?}", files(false));
     assert_eq!(verify(&files(true)).unwrap(), VerifiedChain { first: 1, last: 9, is_torn: false });
-    // Earlier files may be elsewhere, later ones not.
+    // The oldest files may be missing, but a gap in the chain is an error.
     let all = files(false);
     assert_eq!(verify(&all[..1]).unwrap().last, 9, "the file without a number is the newest");
     assert!(matches!(verify(&[all[0].clone(), all[1].clone()]), Err(ChainError::Record { .. })));
@@ -145,7 +145,7 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
     assert_eq!(verify(&all).unwrap().first, 2);
     let open = || loop {
         match Audit::new(Scope::Administration).open(Arc::new(RealDisk), &path, 880) {
-            // The thread of the log before is about to end.
+            // The writer thread of the previous log still holds the lock, and is about to end.
             Err(OpenError::InUse { .. }) => std::thread::yield_now(),
             opened => return opened,
         }

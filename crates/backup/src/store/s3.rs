@@ -213,9 +213,9 @@ fn check_value(key: Key, value: &str) -> Result<(), &'static str> {
         Key::ContainerCredentialsRelativeUri
             if !value.starts_with('/') || check_url(&format!("http://host{value}")).is_err() =>
         {
-            Err("is no path of a URL: it must begin with /")
+            Err("is not a URL path: it must begin with /")
         }
-        Key::Region | Key::DefaultRegion if !is_word(value) => Err("is no region, such as eu-central-1"),
+        Key::Region | Key::DefaultRegion if !is_word(value) => Err("is not a region, such as eu-central-1"),
         _ => Ok(()),
     }
 }
@@ -226,7 +226,7 @@ fn check_url(text: &str) -> Result<(), &'static str> {
         text.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
     match has_scheme && text.len() <= URL_BYTES_MAX && Url::parse(text).is_ok() {
         true => Ok(()),
-        false => Err("is no URL: write http://HOST:PORT or https://HOST"),
+        false => Err("is not a URL: write http://HOST:PORT or https://HOST"),
     }
 }
 
@@ -249,20 +249,20 @@ mod tests {
     #[test]
     fn a_value_that_is_not_valid_is_refused_by_its_name() {
         for (variable, complaint) in [
-            ("AWS_ENDPOINT_URL=localhost:9000", "is no URL"),
-            ("AWS_ENDPOINT_URL=127.0.0.1:9000", "is no URL"),
-            ("AWS_ENDPOINT_URL=ftp://host", "is no URL"),
-            ("AWS_ENDPOINT_URL=http://", "is no URL"),
-            ("AWS_ENDPOINT_URL=http://host:99999", "is no URL"),
-            ("AWS_ENDPOINT_URL=http://host ", "is no URL"),
-            ("AWS_ENDPOINT_URL_S3=http://host/a b", "is no URL"),
+            ("AWS_ENDPOINT_URL=localhost:9000", "is not a URL"),
+            ("AWS_ENDPOINT_URL=127.0.0.1:9000", "is not a URL"),
+            ("AWS_ENDPOINT_URL=ftp://host", "is not a URL"),
+            ("AWS_ENDPOINT_URL=http://", "is not a URL"),
+            ("AWS_ENDPOINT_URL=http://host:99999", "is not a URL"),
+            ("AWS_ENDPOINT_URL=http://host ", "is not a URL"),
+            ("AWS_ENDPOINT_URL_S3=http://host/a b", "is not a URL"),
             ("AWS_ENDPOINT_URL_S3=http://host?a", "a query"),
-            ("AWS_METADATA_ENDPOINT=host", "is no URL"),
+            ("AWS_METADATA_ENDPOINT=host", "is not a URL"),
             ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=path", "must begin with /"),
             ("AWS_ACCESS_KEY_ID=a\r", "line break"),
             ("AWS_SECRET_ACCESS_KEY=a\n", "line break"),
             ("AWS_SESSION_TOKEN=a\n", "line break"),
-            ("AWS_REGION=eu central", "is no region"),
+            ("AWS_REGION=eu central", "is not a region"),
             ("AWS_TIMEOUT=soon", "is not valid"),
             ("AWS_CA_BUNDLE=/nowhere", "No such file"),
             ("AWS_CA_BUNDLE=Cargo.toml", "no certificate"),

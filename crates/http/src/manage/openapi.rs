@@ -55,7 +55,7 @@ fn operation(route: &ManageRoute, generator: &mut SchemaGenerator) -> Value {
         "summary": route.summary,
         "responses": {
             (route.success.as_str()): success,
-            "default": { "description": "It failed", "content": failure },
+            "default": { "description": "The request failed", "content": failure },
         },
     });
     let parameters: Vec<Value> = route

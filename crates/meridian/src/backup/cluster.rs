@@ -1,4 +1,4 @@
-//! The connection of `backup` and `export` to a cluster: a router of their own, which finds the leaders of all shards.
+//! Connects `backup` and `export` to a cluster through their own router, which finds the leader of each shard.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,24 +19,24 @@ use crate::{
     failure::Failure,
 };
 
-/// The router retries a command through failovers for this long.
+/// How long the router retries a command across failovers.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The clients of one cluster. The router follows the cluster map until this is dropped.
+/// The router and administration clients for one cluster. The router tracks the cluster map until this is dropped.
 pub(crate) struct ClusterConnection {
     pub(crate) cluster: BackupCluster,
-    /// The node of `--address`.
+    /// The client for the node at `--address`.
     pub(crate) node: NodeClient,
     _watcher: MapWatcher,
-    /// Holds the watcher's copy of the map.
+    /// The temporary directory in which the watcher caches the cluster map.
     _folder: TempDir,
 }
 
 impl ClusterConnection {
-    /// Connects to the cluster of `--address`.
+    /// Connects to the cluster through the node at `--address`.
     ///
     /// # Errors
-    /// If the node does not answer, there is no cluster yet, or the credential lacks `role`.
+    /// Fails if the node does not answer, the cluster is not initialized yet, or the credential lacks `role`.
     pub(crate) async fn open(target: &ClusterTarget, role: AdminRole) -> Result<ClusterConnection, Failure> {
         let checked = target.run(async |node| {
             // Unlike the watcher, this call reports why a cluster is unreachable.
@@ -51,7 +51,8 @@ impl ClusterConnection {
         let seeds = vec![target.address.clone()];
         let watcher = MapWatcher::start(Arc::new(RealDisk), folder.path(), seeds, dialer.clone()).await;
         let watcher = watcher.map_err(Failure::running)?;
-        let timed_out = |_| Failure::running(format!("{} does not send the cluster map", target.address));
+        let timed_out =
+            |_| Failure::running(format!("{} did not send the cluster map in time", target.address));
         timeout(RPC_TIMEOUT, watcher.ready()).await.map_err(timed_out)?;
         let router =
             Router::new(RouterOptions { map: watcher.map(), local: None, dialer, deadline: COMMAND_TIMEOUT });
@@ -59,10 +60,11 @@ impl ClusterConnection {
         Ok(ClusterConnection { cluster, node, _watcher: watcher, _folder: folder })
     }
 
-    /// Waits while a shard of these databases is down. A restore replaces abandoned shards, so it ignores them.
+    /// Waits until no shard of the named databases is down. With `for_restore`, abandoned shards are ignored, because
+    /// a restore replaces them.
     ///
     /// # Errors
-    /// The blocker of such a shard, if it lasts.
+    /// Fails with the shard's blocker if a shard stays down.
     pub(crate) async fn wait_serving(&self, names: &[&str], for_restore: bool) -> Result<(), Failure> {
         let serving = until_converged(&self.node, "nothing was copied:", None, |map, review| {
             let shards = names
@@ -79,10 +81,10 @@ impl ClusterConnection {
         serving.await.map(drop)
     }
 
-    /// All databases, with their usage.
+    /// Lists all databases with their usage.
     ///
     /// # Errors
-    /// If the meta leader is unavailable.
+    /// Fails if the meta leader is unavailable.
     pub(crate) async fn databases(&self) -> Result<Vec<ListedDatabase>, Failure> {
         self.cluster.admin.list_databases(None).await.map_err(Failure::running)
     }

@@ -1,4 +1,4 @@
-//! `meridian backup create`.
+//! `meridian backup create`: backs up all or selected databases of a running cluster.
 
 use meridian_backup::{BackupReporter, BackupStore, select_databases};
 use meridian_topology::AdminRole;
@@ -19,10 +19,10 @@ use crate::{
 pub(super) struct Arguments {
     #[command(flatten)]
     store: StoreArguments,
-    /// Back up this database only. Can be given several times
+    /// Back up only this database. Can be repeated
     #[arg(long = "db", value_name = "NAME")]
     databases: Vec<String>,
-    /// Maximum speed per second, such as 50MB
+    /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<Size>,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(super) async fn run(
     let StoreArguments { destination, retry_timeout } = &arguments.store;
     let store = BackupStore::open_or_create(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?;
     let (connection, databases) = interruptible(stop, async {
-        let connection = ClusterConnection::open(&arguments.target, AdminRole::Backup).await?;
+        let connection = Box::pin(ClusterConnection::open(&arguments.target, AdminRole::Backup)).await?;
         let databases = connection.databases().await?;
         let databases = select_databases(databases, &arguments.databases, |listed| &listed.database.name)?;
         let names: Vec<&str> = databases.iter().map(|listed| listed.database.name.as_str()).collect();

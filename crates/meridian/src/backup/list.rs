@@ -1,4 +1,4 @@
-//! `meridian backup list`.
+//! `meridian backup list`: prints the backups at a location and their state.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{
     output::{self, size},
 };
 
-/// The default of `--retry-timeout`: a user waits for the list, and a failure loses no work.
+/// The default of `--retry-timeout`. It is short because a user is waiting for the list and a failure loses no work.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
@@ -69,7 +69,7 @@ fn listed_json(listed: &ListedBackup) -> Value {
     }
 }
 
-/// A complete backup as JSON. Settings are left out, and so are users, because of their password hashes.
+/// Renders a complete backup as JSON. Omits settings, and omits users because they include password hashes.
 pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> Value {
     let databases = manifest.databases.iter().map(|saved| {
         let SavedDatabase { name, taken, keys, bytes, sha256, .. } = saved;

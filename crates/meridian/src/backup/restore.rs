@@ -1,4 +1,4 @@
-//! `meridian backup restore`.
+//! `meridian backup restore`: restores all or selected databases of a backup into a running cluster.
 
 use meridian_backup::{
     BackupReporter, BackupStore, Restore, RestoreCounts, RestoreOptions, RestoredDatabase, RestoredUsers,
@@ -16,25 +16,26 @@ use crate::{cluster::target::ClusterTarget, config::Size, failure::Failure, outp
 pub(super) struct Arguments {
     #[command(flatten)]
     store: StoreArguments,
-    /// Name of the backup, as `meridian backup list` shows it [default: the newest that was finished]
+    /// Name of the backup, as shown by `meridian backup list` [default: the latest finished backup]
     backup: Option<String>,
-    /// Restore this database only. Can be given several times
+    /// Restore only this database. Can be repeated
     #[arg(long = "db", value_name = "NAME")]
     databases: Vec<String>,
-    /// Restore the database of --db under another name
+    /// Restore the database selected by --db under a different name
     #[arg(long = "as", value_name = "NAME", requires = "databases")]
     renamed: Option<String>,
-    /// Restore into databases that have keys: those of the backup replace keys of the same names, all others stay
+    /// Allow restoring into non-empty databases. Keys in the backup overwrite existing keys of the same name; other
+    /// keys are kept
     #[arg(long)]
     replace: bool,
-    /// Add the users of the backup to a database that exists. Tokens that were revoked since then become valid again
+    /// Also restore the backup's users into an existing database. Tokens revoked since the backup become valid again
     #[arg(long, conflicts_with = "renamed")]
     users: bool,
-    /// Begin to write before the whole backup was read and checked, which takes half the time. If a file is damaged, a part
-    /// of it is restored
+    /// Start writing without verifying the backup first, which halves the time. A damaged file is then partially
+    /// restored
     #[arg(long)]
     unchecked: bool,
-    /// Maximum speed per second, such as 50MB
+    /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<Size>,
     #[command(flatten)]
@@ -88,7 +89,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Finds the backup, prints its name, and keeps only the databases of `--db`.
+/// Finds the backup, prints its name, and narrows its manifest to the databases selected by `--db`.
 async fn find(arguments: &Arguments, store: &BackupStore) -> Result<StoredBackup, Failure> {
     let StoredBackup { name, mut manifest } = store.find(arguments.backup.as_deref()).await?;
     let line = format!("using the backup {name}, made by meridian {}", manifest.meridian);
@@ -106,14 +107,15 @@ fn text(restored: &RestoredDatabase) -> String {
     let created = if restored.created { "created, " } else { "" };
     let mut text = format!("{}: {created}{keys} keys", restored.name);
     let counts =
-        [(libraries, "libraries of functions"), (added.len() as u64, "users"), (expired, "keys had expired")];
+        [(libraries, "function libraries"), (added.len() as u64, "users"), (expired, "keys had expired")];
     for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
         text += &format!(", {count} {label}");
     }
     let others: Vec<&str> =
         left_out.iter().filter(|name| !unchanged.contains(name)).map(String::as_str).collect();
     if !others.is_empty() {
-        text += &format!("; the cluster has other users of these names, which stay: {}", others.join(" "));
+        text +=
+            &format!("; different users with these names already exist and were kept: {}", others.join(" "));
     }
     if !added.is_empty() {
         text += &format!("; users added: {}", added.join(" "));

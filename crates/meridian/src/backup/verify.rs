@@ -1,4 +1,4 @@
-//! `meridian backup verify`: reads every byte of a backup.
+//! `meridian backup verify`: reads every byte of a backup and reports damaged databases.
 
 use meridian_backup::{BackupReporter, BackupStore, Manifest, SavedDatabase, StoredBackup};
 use serde_json::{Value, json};
@@ -16,9 +16,9 @@ use crate::{
 pub(super) struct Arguments {
     #[command(flatten)]
     store: StoreArguments,
-    /// Name of the backup, as `meridian backup list` shows it [default: the newest that was finished]
+    /// Name of the backup, as shown by `meridian backup list` [default: the latest finished backup]
     backup: Option<String>,
-    /// Maximum speed per second, such as 50MB
+    /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<Size>,
     /// Print JSON

@@ -1,4 +1,4 @@
-//! `meridian check`: compares the replicas of shards, and has those rebuilt that differ from a chosen one.
+//! `meridian check`: compares the replicas of each shard, and can rebuild those that differ from a chosen replica.
 
 mod report;
 
@@ -19,16 +19,16 @@ use report::{CheckOutcome, ShardReport};
 pub(crate) struct CheckArguments {
     #[command(flatten)]
     target: ClusterTarget,
-    /// Only this shard: its number, or `meta`
+    /// Check only this shard: its number, or `meta`
     #[arg(long, value_name = "N", value_parser = parse_shard)]
     shard: Option<ShardId>,
-    /// Name the keys that differ
+    /// List the keys that differ
     #[arg(long)]
     keys: bool,
-    /// Rebuild the replicas that differ from the one on the node of --from, and wait for that
+    /// Rebuild the replicas that differ from the replica on the --from node, and wait until they are rebuilt
     #[arg(long, requires = "from")]
     repair: bool,
-    /// The node whose data is right: its number in `meridian status`
+    /// Node that has the correct data, by its number in `meridian status`
     #[arg(long, value_name = "NODE", requires = "repair", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
     /// Print JSON
@@ -43,9 +43,9 @@ fn parse_shard(text: &str) -> Result<ShardId, String> {
     }
 }
 
-/// Checks, and fails unless all replicas are equal.
+/// Runs the check, and fails unless the replicas of every checked shard are equal.
 pub(crate) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
-    // Exit code 1 says that replicas differ: no other failure may have it.
+    // Exit code 1 is reserved for diverged replicas, so every other failure is mapped to exit code 2.
     let reports = process::run_client(check_all(arguments)).map_err(Failure::usage)?;
     let with = |outcome| {
         let names: Vec<&str> =

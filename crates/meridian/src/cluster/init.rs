@@ -1,4 +1,4 @@
-//! `meridian init`: creates the cluster, once, through any of its nodes.
+//! `meridian init`: bootstraps the cluster, once, through any of its nodes.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ use crate::{
     security::tls::AdminAccess,
 };
 
-/// How long the node may take to answer.
+/// The timeout of one request to a node.
 const INIT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The delays between attempts while the nodes are starting.
+/// The backoff between attempts while the nodes are starting.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
-/// How long the nodes that are up may take to join.
+/// How long to wait for the running nodes to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Args)]
@@ -34,11 +34,12 @@ pub(crate) struct InitArguments {
     address: String,
     #[command(flatten)]
     access: AdminAccess,
-    /// Number of shards at first; `meridian db alter default --spread` changes it. With more than one, commands with keys of
-    /// different shards are refused
+    /// Initial number of shards; change it later with `meridian db alter default --spread`. With more than one,
+    /// commands whose keys span shards are rejected
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
-    /// Number of copies of the data: 1, 3, 5 or 7. With fewer nodes there are fewer copies until more nodes join
+    /// Number of replicas per shard: 1, 3, 5 or 7. A cluster with fewer nodes keeps fewer replicas until more nodes
+    /// join
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = replication)]
     replication: u32,
     /// How long to wait for nodes that are still starting
@@ -49,11 +50,11 @@ pub(crate) struct InitArguments {
 fn replication(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(count @ (1 | 3 | 5 | 7)) => Ok(count),
-        _ => Err("it must be 1, 3, 5 or 7, as an even number survives no more failures".to_owned()),
+        _ => Err("must be 1, 3, 5 or 7, because an even number adds no fault tolerance".to_owned()),
     }
 }
 
-/// Asks the node, as soon as it runs, prints the id of the cluster, and waits until it is usable.
+/// Sends the init request once the node is up, prints the cluster's id, and waits until a new cluster is usable.
 pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
     process::run_client(async {
         let seed = target::connect(&arguments.address, &arguments.access)?;
@@ -86,7 +87,8 @@ async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<InitR
     }
 }
 
-/// Waits until the nodes that were up have joined, and all of them know that every shard has its voters and a leader.
+/// Waits until the `nodes_up` running nodes have joined, every shard has its voters and a leader, and the nodes have
+/// received that cluster map.
 async fn wait_until_usable(
     seed: &NodeClient,
     arguments: &InitArguments,
@@ -111,7 +113,7 @@ async fn wait_until_usable(
     if formed.nodes.len() < nodes_up as usize {
         let joined = formed.nodes.len();
         return Err(Failure::blocked(format!(
-            "{UNFINISHED} only {joined} of the {nodes_up} nodes that are up have joined. Their logs say why; each needs `join`"
+            "{UNFINISHED} only {joined} of the {nodes_up} running nodes have joined. Check the logs of the others; every node needs the `join` setting"
         )));
     }
     for process in Client::from(seed.clone()).unconfirmed(&formed, formed.epoch.0, INIT_TIMEOUT).await {
@@ -120,14 +122,14 @@ async fn wait_until_usable(
     Ok(())
 }
 
-/// `cluster ID:` begins the line whatever has happened: scripts take the id from there.
+/// Formats the result. Every variant starts with `cluster ID:`, because scripts parse the id from there.
 fn report(answer: &InitResponse) -> String {
     let cluster = u128_of_bytes(&answer.cluster).map(ClusterId).unwrap_or_default();
     match (answer.existed, answer.shards) {
-        (false, _) => format!("cluster {cluster}: created; the other nodes join it by themselves\n"),
-        (true, 0) => format!("cluster {cluster}: exists already, nothing was changed\n"),
+        (false, _) => format!("cluster {cluster}: created; the other nodes join automatically\n"),
+        (true, 0) => format!("cluster {cluster}: already exists, nothing was changed\n"),
         (true, shards) => format!(
-            "cluster {cluster}: exists already, with --shards {shards} --replication {}; nothing was changed\n",
+            "cluster {cluster}: already exists, with --shards {shards} --replication {}; nothing was changed\n",
             answer.replication
         ),
     }

@@ -1,4 +1,4 @@
-//! `meridian node`: lists nodes, drains them and removes them from the cluster.
+//! `meridian node`: lists, drains and decommissions nodes.
 
 use std::{
     collections::BTreeSet,
@@ -31,9 +31,9 @@ pub(crate) struct NodeArguments {
 enum NodeVerb {
     /// List all nodes with their state
     List(ListArguments),
-    /// Move all data away from nodes, which stay in the cluster
+    /// Move all replicas off nodes, but keep the nodes in the cluster
     Drain(NodesArguments),
-    /// Remove nodes from the cluster for good, running or dead. Their data is copied to other nodes first
+    /// Permanently remove nodes from the cluster, whether running or dead. Their data is first copied to other nodes
     Remove(NodesArguments),
 }
 
@@ -48,18 +48,18 @@ struct ListArguments {
 
 #[derive(Debug, clap::Args)]
 struct NodesArguments {
-    /// Numbers of the nodes, as `meridian node list` shows them
+    /// Node numbers, as shown by `meridian node list`
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<u64>,
     #[command(flatten)]
     target: ClusterTarget,
-    /// Cancel the command: the nodes get data again
+    /// Cancel the drain or removal, so that the nodes can hold replicas again
     #[arg(long)]
     undo: bool,
-    /// Return at once instead of waiting for the end
+    /// Return immediately instead of waiting for completion
     #[arg(long)]
     no_wait: bool,
-    /// Do not ask on a terminal, even if shards are left with fewer copies or survive less
+    /// Skip the confirmation prompt, even if shards end up with fewer replicas or less fault tolerance
     #[arg(long)]
     yes: bool,
 }
@@ -78,7 +78,7 @@ pub(crate) fn run(arguments: &NodeArguments) -> Result<(), Failure> {
     })
 }
 
-/// A node as `list` shows it.
+/// One row of `meridian node list`.
 #[derive(Debug, Serialize)]
 struct NodeRow {
     id: u64,
@@ -87,7 +87,7 @@ struct NodeRow {
     address: String,
     version: String,
     state: String,
-    /// Replicas that it has, meta included.
+    /// The number of replicas on the node, including that of the meta group.
     replicas: usize,
 }
 
@@ -115,7 +115,7 @@ async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failur
     output::print(&output::columns(table))
 }
 
-/// How many replicas a node has.
+/// Counts the replicas on a node.
 fn held(map: &ClusterMap, node: NodeId) -> usize {
     map.shards.values().filter(|shard| shard.replicas.contains_key(&node)).count()
 }
@@ -157,7 +157,7 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
         return Ok(());
     }
     let mut reported = None;
-    let done = until_converged(seed, "the nodes are marked, but", None, |map, _| {
+    let done = until_converged(seed, "the change is recorded, but", None, |map, _| {
         let Some(shards) = left(map, &arguments.nodes, wanted) else {
             return Ok((ChangeScope::default(), true));
         };
@@ -170,7 +170,8 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
     output::print(if wanted == NodeState::Leaving { "removed\n" } else { "drained\n" })
 }
 
-/// Names the nodes, and what the cluster loses with them. On a terminal, asks whether that is meant.
+/// Prints the affected nodes and any resulting loss of redundancy. If there is such a loss, prompts for confirmation
+/// on a terminal, unless `--yes` is given.
 fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> Result<(), Failure> {
     let verb = if wanted == NodeState::Leaving { "removing" } else { "draining" };
     let mut after = map.clone();
@@ -178,13 +179,13 @@ fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> R
         output::note(&format!("{verb} node {} at {}", node.id, node.address));
         node.state = wanted;
     }
-    // The cluster refuses to be left without nodes.
+    // The cluster rejects a change that leaves no active node, so that case needs no warning.
     let Some(loss) = loss(map, &after).filter(|_| !after.regions().is_empty()) else { return Ok(()) };
     output::note(&format!("warning: {loss}"));
     if arguments.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(());
     }
-    output::note("go on? [y/N]");
+    output::note("continue? [y/N]");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(Failure::running)?;
     match answer.trim().to_ascii_lowercase().as_str() {
@@ -193,7 +194,8 @@ fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> R
     }
 }
 
-/// The first shard that would survive less in the map `after` than in `before`, with all active nodes up.
+/// Describes the first shard that would have less redundancy under the map `after` than under `before`, and counts the
+/// others. Assumes that all active nodes are up.
 fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
     let planned = |map: &ClusterMap| {
         let active: BTreeSet<NodeId> =
@@ -201,7 +203,7 @@ fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
         plan::with_view(map, &active, plan::wanted)
     };
     let (old, new) = (planned(before), planned(after));
-    // Data shards first: they mean more to the reader than the meta group.
+    // Reverse order puts data shards before the meta group, as they matter more to the user.
     let mut losses = new.iter().rev().filter_map(|(shard, new)| {
         let (old, placement) = (&old.get(shard)?.voters, &before.shards.get(shard)?.placement);
         let critical = after.critical_region(new.voters.iter().copied());
@@ -231,7 +233,7 @@ fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
     })
 }
 
-/// The shards that still have replicas on these nodes; `None` if nothing is left to do.
+/// Returns the shards that still have replicas on these nodes, or `None` once the drain or removal is complete.
 fn left(map: &ClusterMap, nodes: &[u64], wanted: NodeState) -> Option<Vec<ShardId>> {
     let there = |node: &u64| map.nodes.contains_key(&NodeId(*node));
     let shards =
@@ -242,7 +244,7 @@ fn left(map: &ClusterMap, nodes: &[u64], wanted: NodeState) -> Option<Vec<ShardI
 
 fn progress(shards: &[ShardId]) -> String {
     match shards {
-        [] => "no data is left there\n".to_owned(),
+        [] => "no data is left on the nodes\n".to_owned(),
         shards => {
             let names = shards.iter().copied().map(group_name);
             format!("still to move: {}\n", names.collect::<Vec<_>>().join(", "))

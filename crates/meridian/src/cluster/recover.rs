@@ -1,7 +1,7 @@
-//! `meridian recover`: restores service after the majority of the nodes was lost for good.
+//! `meridian recover`: restores service after the permanent loss of a majority of the nodes.
 //!
-//! Without `--confirm` it only reports what is left, and prints the command that carries the recovery out. That command
-//! needs the id of the cluster, so that it is not run by accident.
+//! Without `--confirm`, it only reports the surviving state and prints the command that performs the recovery. That
+//! command requires the cluster's id, so that it is not run by accident.
 
 use meridian_admin::recovery::{
     LeaderlessGroup, RecoveryError, RecoveryEvent, Survivors, group_name, node_list,
@@ -18,11 +18,11 @@ pub(crate) struct RecoverArguments {
     address: String,
     #[command(flatten)]
     access: AdminAccess,
-    /// Numbers of the lost nodes, as `meridian node list` shows them. They can never come back with their data
+    /// Numbers of the lost nodes, as shown by `meridian node list`. They can never rejoin with their data
     #[arg(long, value_name = "NODE", value_delimiter = ',', required = true)]
     lost: Vec<u64>,
-    /// Carry out the recovery. Without it, the command only reports what would happen. The value is the id of the cluster,
-    /// which the report names
+    /// Perform the recovery; without this flag, the command is a dry run. The value is the cluster's id, as shown by
+    /// the dry run
     #[arg(long, value_name = "CLUSTER", value_parser = cluster)]
     confirm: Option<ClusterId>,
 }
@@ -83,7 +83,7 @@ fn print_event(event: RecoveryEvent) -> Result<(), Failure> {
             )
         }
         RecoveryEvent::KeysLost(name) => {
-            format!("database {name}: its lost keys get errors. {}\n", data_loss_remedy(&name))
+            format!("database {name}: commands on its lost keys return errors. {}\n", data_loss_remedy(&name))
         }
         RecoveryEvent::MigrationCancelled(name) => {
             format!("database {name}: its move is cancelled; writes that only the target had are lost\n")

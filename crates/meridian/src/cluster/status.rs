@@ -1,4 +1,4 @@
-//! `meridian status`: the cluster as its nodes see it.
+//! `meridian status`: shows the cluster's state as reported by its nodes.
 
 mod certificates;
 mod table;
@@ -21,34 +21,35 @@ use crate::{
     signals,
 };
 
-/// How often `--watch` looks.
+/// The polling interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// A shard whose leader was lost has another within so long, mostly: it is not called down before.
+/// How long a leaderless shard is given to fail over before it is reported as down. Most elections finish in this
+/// time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often it is looked at meanwhile.
+/// The polling interval while waiting for a failover.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Clears the screen of a terminal and begins at its top.
+/// Clears a terminal's screen and moves the cursor to the top.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArguments {
-    /// Address (`listen`) of any process of the cluster
+    /// Address (`listen`) of any node of the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
     address: String,
     #[command(flatten)]
     access: AdminAccess,
-    /// Print JSON: one object, or with `--watch` one every second
+    /// Print JSON: one object, or one per second with `--watch`
     #[arg(long)]
     json: bool,
-    /// Repeat every second
+    /// Refresh every second
     #[arg(long)]
     watch: bool,
-    /// Exit with 3 if the cluster has a blocker or reduced redundancy
+    /// Exit with code 3 if the cluster has a blocker or reduced redundancy
     #[arg(long, conflicts_with = "watch")]
     strict: bool,
 }
 
-/// Prints the status once, or until a signal ends it.
+/// Prints the status once or, with `--watch`, repeatedly until a signal arrives.
 pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
     process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
@@ -78,7 +79,7 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
     })
 }
 
-/// Polls again while a shard is down, for as long as an election may take.
+/// Polls again while a shard is down, for at most the usual duration of a failover.
 async fn after_failover(seed: &NodeClient, mut status: ClusterStatus) -> ClusterStatus {
     let begun = Instant::now();
     while !status.down().is_empty() && begun.elapsed() < FAILOVER_TIMEOUT {
@@ -90,7 +91,8 @@ async fn after_failover(seed: &NodeClient, mut status: ClusterStatus) -> Cluster
     status
 }
 
-/// A cluster that does not serve everything, or whose replicas differ, is a failure, whatever was shown.
+/// Fails if a shard is down or has diverged replicas, so that the exit code reflects the cluster's health in every
+/// output format.
 fn judge(status: &ClusterStatus) -> Result<(), Failure> {
     match status.down().as_slice() {
         [] if status.diverged().is_empty() => Ok(()),

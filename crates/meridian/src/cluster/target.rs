@@ -1,4 +1,4 @@
-//! The flags that select a cluster, and the reporting that all commands for administrators share.
+//! The flags that select a cluster, and the reporting shared by all administration commands.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,12 +10,12 @@ use meridian_topology::{ClusterMap, DatabaseChange, NodeId};
 
 use crate::{failure::Failure, output, process, security::tls::AdminAccess};
 
-/// How long the cluster may take to answer a command's call, including an election.
+/// The timeout of an administration call, long enough to cover an election.
 pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a process that has missed a revocation may still accept the credential under its lease.
 const AUTH_LEASE_WAIT: Duration = Duration::from_secs(2);
 
-/// The cluster that a command is for.
+/// The address and credentials of the cluster that a command operates on.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClusterTarget {
     /// Address (`listen`) of any node of the cluster
@@ -26,18 +26,19 @@ pub(crate) struct ClusterTarget {
 }
 
 impl ClusterTarget {
-    /// A client of the node at `--address`.
+    /// Creates a client for the node at `--address`.
     ///
     /// # Errors
-    /// As [`connect`].
+    /// Fails like [`connect`].
     pub(crate) fn connect(&self) -> Result<NodeClient, Failure> {
         connect(&self.address, &self.access)
     }
 
-    /// Runs a command with a client of the node at `--address`.
+    /// Runs `command` with a client for the node at `--address`.
     ///
     /// # Errors
-    /// Those of `command`. If it has reached no meta leader because the group has no quorum, that blocker instead.
+    /// Returns the error of `command`. If no meta leader was reachable because the meta group has lost its quorum,
+    /// returns that blocker instead.
     pub(crate) async fn run<T>(
         &self,
         command: impl AsyncFnOnce(&NodeClient) -> Result<T, Failure>,
@@ -52,52 +53,53 @@ impl ClusterTarget {
         }
     }
 
-    /// Makes a change, and warns of the processes that have not confirmed it. Returns their names.
+    /// Applies a database change. Warns about the processes that have not confirmed it, and returns their names.
     pub(crate) async fn change(&self, change: DatabaseChange) -> Result<Vec<String>, Failure> {
         self.run(async |seed| apply_change(seed, change).await).await
     }
 }
 
-/// A client of the node at `address`. It connects on first use.
+/// Creates a client for the node at `address`. It connects on first use.
 ///
 /// # Errors
-/// If the address is malformed, or the certificates cannot be used.
+/// Fails if the address is malformed or the certificates cannot be used.
 pub(crate) fn connect(address: &str, access: &AdminAccess) -> Result<NodeClient, Failure> {
     let seed = NodeClient::new(address, &Pool::new(access.dialer()?));
     seed.map_err(|error| Failure::usage(format!("--address {error}")))
 }
 
-/// The [`meridian_admin::Reviewer`] of the command line.
+/// The command line's [`meridian_admin::Reviewer`]: runs the placement planner locally to find blockers.
 pub(crate) fn local_review(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Review {
     plan::with_view(map, present, |view| plan::review(view, &Stalls::default())).describe(map)
 }
 
-/// As [`ClusterTarget::change`], for a command that has a client already.
+/// Like [`ClusterTarget::change`], for callers that already have a client.
 pub(crate) async fn apply_change(seed: &NodeClient, change: DatabaseChange) -> Result<Vec<String>, Failure> {
     let unconfirmed = Client::from(seed.clone()).change_database(change).await?;
     note_unconfirmed(&unconfirmed);
     Ok(unconfirmed)
 }
 
-/// Warns of the processes that have not confirmed a change.
+/// Warns about the processes that have not confirmed a change.
 pub(crate) fn note_unconfirmed(unconfirmed: &[String]) {
     for process in unconfirmed {
-        output::note(&format!("{process} does not answer: it hears of the change when it is back"));
+        output::note(&format!("{process} does not answer: it will receive the change when it reconnects"));
     }
 }
 
 /// Reports a committed revocation.
 ///
 /// # Errors
-/// If any process has not confirmed it. Its lease has then expired, unless it is partitioned from all others.
+/// Fails if any process has not confirmed it. The function first waits for that process's lease to expire, so the
+/// process can still accept the credential only if it is partitioned from all others.
 pub(crate) async fn report_revocation(unconfirmed: &[String]) -> Result<(), Failure> {
     if unconfirmed.is_empty() {
         return output::print("revoked\n");
     }
     tokio::time::sleep(AUTH_LEASE_WAIT).await;
     Err(Failure::running(format!(
-        "the revocation is made and need not be repeated, but is not confirmed by {}: a process that is cut off from \
-         all others may accept the credential until it is back",
+        "the revocation is committed and need not be repeated, but is not confirmed by {}: a process that is cut off from \
+         all others may accept the credential until it reconnects",
         unconfirmed.join(", ")
     )))
 }

@@ -1,4 +1,4 @@
-//! Waits until the cluster has carried out a command, and turns the outcome into warnings and an exit code.
+//! Waits for the cluster to converge after a command, and turns the outcome into warnings and an exit code.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,10 +11,11 @@ use meridian_topology::ClusterMap;
 
 use crate::{cluster::target::local_review, failure::Failure, output};
 
-/// Runs [`convergence::wait`]. Returns `false` if `timeout` has passed while the cluster was making progress.
+/// Runs [`convergence::wait`]. Returns `false` if `timeout` expired while the cluster was still making progress.
 ///
 /// # Errors
-/// The error of `check`; or a lasting blocker or an unavailable meta group, introduced by `unfinished`.
+/// Returns the error of `check`. Also fails on a persistent blocker or an unavailable meta group, with a message
+/// prefixed by `unfinished`.
 pub(crate) async fn until_converged(
     seed: &NodeClient,
     unfinished: &str,
@@ -35,7 +36,7 @@ pub(crate) async fn until_converged(
             Err(Failure::blocked(format!("{unfinished} {}", describe_blocker(&blocker))))
         }
         Convergence::Unavailable(reason) => {
-            Err(Failure::blocked(format!("{unfinished} the cluster does not say how far it is: {reason}")))
+            Err(Failure::blocked(format!("{unfinished} the cluster does not report its progress: {reason}")))
         }
     }
 }

@@ -1,88 +1,88 @@
-//! Network addresses as people write them.
+//! Parses the network addresses in settings and flags, and fills in default ports.
 
-/// Port of `listen` unless it is given.
+/// The default port of `listen`.
 pub(crate) const NODE_PORT: u16 = 7400;
-/// Port of `client_listen` unless it is given.
+/// The default port of `client_listen`.
 pub(crate) const CLIENT_PORT: u16 = 6379;
 
-/// Port of `client_tls_listen` unless it is given.
+/// The default port of `client_tls_listen`.
 const CLIENT_TLS_PORT: u16 = 6380;
-/// Port of `cluster_listen` unless it is given, and where `dev` serves clients that know the cluster.
+/// The default port of `cluster_listen`, also used by `dev` for Redis Cluster clients.
 pub(crate) const CLUSTER_PORT: u16 = 7000;
-/// Port of `https_listen` unless it is given.
+/// The default port of `https_listen`.
 const HTTPS_PORT: u16 = 8443;
 
-/// Port of `metrics_listen` unless it is given.
+/// The default port of `metrics_listen`.
 const METRICS_PORT: u16 = 7490;
 
-/// Port of `http_listen` unless it is given, and where `dev` serves HTTP clients.
+/// The default port of `http_listen`, also used by `dev` for HTTP clients.
 pub(crate) const HTTP_PORT: u16 = 8079;
 
-/// `host:port` of a node's `listen`; the port may be missing. An empty text stays empty.
+/// Parses a node's `listen` address into `host:port`. The port is optional, and an empty string stays empty.
 ///
 /// # Errors
-/// If it is no such address. The text says how to write it.
+/// Fails if the address is malformed. The message shows the correct form.
 pub(crate) fn node_address(text: &str) -> Result<String, String> {
     complete(text, NODE_PORT)
 }
 
-/// `host:port` for Redis clients, in the same way.
+/// Parses a listen address for Redis clients. The port is optional.
 ///
 /// # Errors
-/// As [`node_address`].
+/// Fails like [`node_address`].
 pub(crate) fn client_address(text: &str) -> Result<String, String> {
     complete(text, CLIENT_PORT)
 }
 
-/// `host:port` for Redis clients that know the cluster, in the same way.
+/// Parses a listen address for Redis Cluster clients. The port is optional.
 ///
 /// # Errors
-/// As [`node_address`].
+/// Fails like [`node_address`].
 pub(crate) fn cluster_address(text: &str) -> Result<String, String> {
     complete(text, CLUSTER_PORT)
 }
 
-/// `host:port` for HTTP clients, in the same way.
+/// Parses a listen address for HTTP clients. The port is optional.
 ///
 /// # Errors
-/// As [`node_address`].
+/// Fails like [`node_address`].
 pub(crate) fn http_address(text: &str) -> Result<String, String> {
     complete(text, HTTP_PORT)
 }
 
-/// `host:port` for Redis clients with TLS, in the same way.
+/// Parses a listen address for Redis clients with TLS. The port is optional.
 ///
 /// # Errors
-/// As [`node_address`].
+/// Fails like [`node_address`].
 pub(crate) fn client_tls_address(text: &str) -> Result<String, String> {
     complete(text, CLIENT_TLS_PORT)
 }
 
-/// `host:port` for HTTP clients with TLS, in the same way.
+/// Parses a listen address for HTTPS clients. The port is optional.
 ///
 /// # Errors
-/// As [`node_address`].
+/// Fails like [`node_address`].
 pub(crate) fn https_address(text: &str) -> Result<String, String> {
     complete(text, HTTPS_PORT)
 }
 
-/// `host:port` for metrics, in the same way.
+/// Parses the listen address for metrics. The port is optional.
 ///
 /// # Errors
-/// As [`node_address`].
+/// Fails like [`node_address`].
 pub(crate) fn metrics_address(text: &str) -> Result<String, String> {
     complete(text, METRICS_PORT)
 }
 
-/// An address whose port, if it is missing, is found out later.
+/// Validates an advertised address without adding a port. A missing port is later taken from the listener.
 ///
 /// # Errors
-/// As [`node_address`].
+/// Fails like [`node_address`].
 pub(crate) fn advertised_address(text: &str) -> Result<String, String> {
     complete(text, NODE_PORT).map(|_| text.trim().to_owned())
 }
 
-/// The address, with this port if it has none.
+/// Validates an address, and appends `default_port` if it has no port.
 pub(crate) fn complete(text: &str, default_port: u16) -> Result<String, String> {
     let text = text.trim();
     if text.is_empty() {
@@ -111,7 +111,7 @@ pub(crate) fn complete(text: &str, default_port: u16) -> Result<String, String> 
     match port.strip_prefix(':') {
         None if port.is_empty() => Ok(format!("{host}:{default_port}")),
         Some(port) if port.parse::<u16>().is_ok() => Ok(text.to_owned()),
-        _ => Err(format!("the port is no number up to 65535, write \"{host}:{default_port}\"")),
+        _ => Err(format!("the port must be a number up to 65535, write \"{host}:{default_port}\"")),
     }
 }
 

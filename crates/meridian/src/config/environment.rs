@@ -1,25 +1,25 @@
-//! Refuses environment variables that are misspelt settings.
+//! Rejects environment variables that are misspelt settings.
 //!
-//! A variable with our prefix may well be somebody else's (tests have some, and orchestrators invent them), so one that
-//! resembles no setting is left alone.
+//! Other software may also use the `MERIDIAN_` prefix (tests set such variables, and orchestrators generate them), so
+//! a variable that resembles no setting is ignored.
 
-use super::ENVIRONMENT;
+use super::ENVIRONMENT_PREFIX;
 use crate::failure::Failure;
 
-/// Names of variables for `start` that are no settings.
-const OTHERS: [&str; 1] = ["config"];
-/// Names shorter than this differ in one letter if they are misspelt, others in two.
-const LONG: usize = 7;
+/// Variables that `start` reads although they are not settings, in lower case and without the prefix.
+const NON_SETTING_VARIABLES: [&str; 1] = ["config"];
+/// Names of at least this length count as misspelt within an edit distance of two, shorter names within one.
+const LONG_NAME_LEN: usize = 7;
 
-/// The names of all variables that are text.
+/// Returns the names of all environment variables, skipping names that are not valid Unicode.
 pub(super) fn names() -> impl Iterator<Item = String> {
     std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())
 }
 
-/// The variables that are one of the settings `keys`.
+/// Returns the variables that correspond to one of the settings in `keys`, sorted.
 pub(super) fn settings(variables: impl Iterator<Item = String>, keys: &[String]) -> Vec<String> {
     let is_setting = |name: &String| {
-        let key = name.strip_prefix(ENVIRONMENT).map(str::to_ascii_lowercase);
+        let key = name.strip_prefix(ENVIRONMENT_PREFIX).map(str::to_ascii_lowercase);
         key.is_some_and(|key| keys.contains(&key))
     };
     let mut names: Vec<String> = variables.filter(is_setting).collect();
@@ -27,20 +27,20 @@ pub(super) fn settings(variables: impl Iterator<Item = String>, keys: &[String])
     names
 }
 
-/// Refuses the first of the variables that is nearly that of one of the settings `keys`.
+/// Fails on the first variable whose name is a near miss of one of the settings in `keys`.
 pub(super) fn check(variables: impl Iterator<Item = String>, keys: &[String]) -> Result<(), Failure> {
-    let known: Vec<&str> = keys.iter().map(String::as_str).chain(OTHERS).collect();
-    let mut names: Vec<String> = variables.filter(|name| name.starts_with(ENVIRONMENT)).collect();
+    let known: Vec<&str> = keys.iter().map(String::as_str).chain(NON_SETTING_VARIABLES).collect();
+    let mut names: Vec<String> = variables.filter(|name| name.starts_with(ENVIRONMENT_PREFIX)).collect();
     names.sort_unstable();
     for name in names {
-        let key = name[ENVIRONMENT.len()..].to_ascii_lowercase();
+        let key = name[ENVIRONMENT_PREFIX.len()..].to_ascii_lowercase();
         if known.contains(&key.as_str()) {
             continue;
         }
         if let Some(meant) = meant(&key, &known) {
             let meant = meant.to_ascii_uppercase();
             return Err(Failure::usage(format!(
-                "environment variable {name}: there is no such setting; did you mean `{ENVIRONMENT}{meant}`?"
+                "environment variable {name}: there is no such setting; did you mean `{ENVIRONMENT_PREFIX}{meant}`?"
             )));
         }
     }
@@ -50,7 +50,7 @@ pub(super) fn check(variables: impl Iterator<Item = String>, keys: &[String]) ->
 fn meant<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
     let differ = |candidate: &&str| strsim::osa_distance(key, candidate);
     let nearest = known.iter().copied().min_by_key(differ)?;
-    let allowed = if key.len() < LONG { 1 } else { 2 };
+    let allowed = if key.len() < LONG_NAME_LEN { 1 } else { 2 };
     (differ(&nearest) <= allowed).then_some(nearest)
 }
 

@@ -1,6 +1,7 @@
 //! Reads the settings from a TOML file.
 //!
-//! A value becomes text and is read as that of the flag with the same name, so that both understand the same.
+//! Each value is converted to a string and parsed as the flag of the same name, so the file and the flags accept the
+//! same syntax.
 
 use std::{fs, path::Path};
 
@@ -12,27 +13,27 @@ use crate::{complaint, failure::Failure};
 
 /// The only setting whose values are tables.
 const LISTENER: &str = "listener";
-/// Names that differ more are no misspellings of each other.
+/// The minimum Jaro-Winkler similarity at which a known key is suggested for an unknown one.
 const SIMILARITY_MIN: f64 = 0.7;
-/// Quotation marks that word processors put in the place of straight ones.
+/// Quotation marks that word processors substitute for straight ones.
 const CURLY_QUOTES: [char; 6] = ['“', '”', '„', '‘', '’', '‚'];
 
-/// The settings in the file. `keys` are the names of all that exist.
+/// Parses the file at `path`. `keys` lists all valid setting names.
 pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
     let name = path.display();
     let bytes = fs::read(path).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
-    // Some editors put a byte-order mark in front.
+    // Some editors prepend a byte order mark.
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    // From 0.
+    // Maps a byte offset to its zero-based line number.
     let line_of = |at: usize| bytes.iter().take(at).filter(|byte| **byte == b'\n').count();
     let wrong =
         |at: usize, reason: &str| Failure::usage(format!("{name}, line {}: {reason}", line_of(at) + 1));
     let text = str::from_utf8(bytes)
-        .map_err(|error| wrong(error.valid_up_to(), "this is no UTF-8 text, save the file as UTF-8"))?;
+        .map_err(|error| wrong(error.valid_up_to(), "invalid UTF-8 text, save the file as UTF-8"))?;
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         let line = text.lines().nth(line_of(at)).unwrap_or_default();
-        let instead = line.split([' ', '\t', '=']).next().and_then(instead_of_redis).unwrap_or_default();
+        let instead = line.split([' ', '\t', '=']).next().and_then(redis_conf_hint).unwrap_or_default();
         wrong(at, &(error.message().to_owned() + hint(line) + &instead))
     })?;
     let mut settings = Settings::default();
@@ -47,7 +48,7 @@ pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
         }
         if !keys.iter().any(|known| known == key) {
             let similar = || closest(key, keys).map(|key| format!("; did you mean `{key}`?"));
-            let hint = instead_of_redis(key).or_else(similar).unwrap_or_default();
+            let hint = redis_conf_hint(key).or_else(similar).unwrap_or_default();
             return Err(wrong(at, &format!("unknown key `{key}`{hint}")));
         }
         let read = texts(key, value.get_ref()).and_then(|values| setting(key, &values));
@@ -56,8 +57,8 @@ pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
     Ok(settings)
 }
 
-/// The setting that replaces a key of `redis.conf`, as the end of a complaint.
-fn instead_of_redis(key: &str) -> Option<String> {
+/// Returns a hint about the equivalent of a `redis.conf` key, to append to an error message.
+fn redis_conf_hint(key: &str) -> Option<String> {
     let key = key.replace('_', "-");
     let setting = match key.as_str() {
         "port" | "bind" => "client_listen",
@@ -74,17 +75,17 @@ fn instead_of_redis(key: &str) -> Option<String> {
         "tls-key-file" => "tls_key",
         "tls-ca-cert-file" => "tls_client_ca",
         "maxmemory" | "maxmemory-policy" | "notify-keyspace-events" => {
-            return Some(format!("; the cluster keeps this setting, use `CONFIG SET {key}`"));
+            return Some(format!("; this setting is stored in the cluster, use `CONFIG SET {key}`"));
         }
         "save" | "appendonly" | "appendfsync" => {
             return Some("; leave it out, every write is on disk before its reply".to_owned());
         }
         _ => return None,
     };
-    Some(format!("; the setting for that is `{setting}`"))
+    Some(format!("; the equivalent setting is `{setting}`"))
 }
 
-/// What a newcomer to TOML probably has to change in a line that could not be read.
+/// Returns a hint about the likely TOML mistake in a line that failed to parse, or an empty string.
 fn hint(line: &str) -> &'static str {
     if line.contains(CURLY_QUOTES) {
         return "; use straight quotation marks (\") instead of curly ones";
@@ -101,7 +102,7 @@ fn hint(line: &str) -> &'static str {
     }
 }
 
-/// The value as the texts that the flag would get, one for every item of a list.
+/// Converts a TOML value to the strings that the flag would receive, one per array item.
 fn texts(key: &str, value: &DeValue<'_>) -> Result<Vec<String>, String> {
     Ok(match value {
         DeValue::String(text) => vec![text.to_string()],
@@ -120,11 +121,11 @@ fn texts(key: &str, value: &DeValue<'_>) -> Result<Vec<String>, String> {
             });
             vec![parts.collect::<Result<Vec<String>, String>>()?.join(",")]
         }
-        DeValue::Table(_) => return Err("a table is no value of a setting".to_owned()),
+        DeValue::Table(_) => return Err("the value of a setting cannot be a table".to_owned()),
     })
 }
 
-/// One setting, read as its flag is.
+/// Parses one setting with the parser of its flag.
 fn setting(key: &str, values: &[String]) -> Result<Settings, String> {
     if values.is_empty() && key == "roles" {
         return Err("roles: write [\"node\"], [\"proxy\"] or both".to_owned());
@@ -136,7 +137,7 @@ fn setting(key: &str, values: &[String]) -> Result<Settings, String> {
     settings.map_err(|error| complaint::line(&error, |_| Some(key.to_owned())))
 }
 
-/// The name that was probably meant.
+/// Returns the known name most similar to `name`, if it is similar enough to suggest.
 fn closest<'a>(name: &str, known: &'a [String]) -> Option<&'a String> {
     let name = name.replace('-', "_");
     let scored = known.iter().map(|candidate| (strsim::jaro_winkler(&name, candidate), candidate));

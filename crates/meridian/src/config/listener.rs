@@ -1,4 +1,5 @@
-//! Listeners with names: `[[listener]]` in the file, `--listener name=inside,kind=cluster,listen=10.0.0.1:7000` as a flag.
+//! Parses and validates named listeners: `[[listener]]` in the file, or `--listener
+//! name=inside,kind=cluster,listen=10.0.0.1:7000` as a flag.
 
 use std::str::FromStr;
 
@@ -6,34 +7,35 @@ use serde::Serialize;
 
 use super::address::{advertised_address, cluster_address, complete};
 
-/// Names of listeners that have settings of their own.
+/// The name of the listener that `cluster_listen` defines.
 pub(crate) const CLUSTER: &str = "cluster";
-/// The keys of a listener.
+/// The valid keys of a listener, for error messages.
 const KEYS: &str = "name, kind, listen, advertise and tls";
 
-/// What a listener is to its clients.
+/// How a listener presents the cluster to its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ListenerKind {
-    /// One server, which forwards.
+    /// A single server, which forwards each command to its shard.
     Proxy,
-    /// A node of a Redis Cluster, which redirects.
+    /// A Redis Cluster node, which redirects clients.
     Cluster,
-    /// The address at which a master of the cluster listener of the same name is a replica of another.
+    /// A second address for the cluster listener of the same name, under which a master is also listed as a replica of
+    /// another master.
     Replica,
 }
 
-/// One more listener for Redis clients.
+/// An additional listener for Redis clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct NamedListener {
-    /// Its clients are told the addresses of the listeners of the same name.
+    /// Redirects and topology replies on this listener use the addresses of the other nodes' listeners with this name.
     pub(crate) name: String,
     pub(crate) kind: ListenerKind,
     pub(crate) listen: String,
-    /// Empty: to be told from the others.
+    /// The address advertised to clients. If empty, it is derived from `listen` and the node's address.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) advertise: String,
-    /// Whether it speaks TLS.
+    /// Whether the listener uses TLS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) tls: bool,
 }
@@ -89,7 +91,7 @@ impl FromStr for NamedListener {
 }
 
 impl NamedListener {
-    /// That of `cluster_listen` and `cluster_advertise`.
+    /// Builds the listener that `cluster_listen` and `cluster_advertise` define.
     pub(super) fn of_cluster(listen: &str, advertise: &str) -> NamedListener {
         NamedListener {
             name: CLUSTER.to_owned(),
@@ -100,14 +102,16 @@ impl NamedListener {
         }
     }
 
-    /// Where clients reach it that listens at `port`, as the settings say.
+    /// Returns the configured advertised address, if any. `port`, the listener's own port, is used if the address has
+    /// none.
     pub(crate) fn advertised(&self, port: u16) -> Result<Option<String>, String> {
         let given = Some(&self.advertise).filter(|address| !address.is_empty());
         given.map(|address| complete(address, port)).transpose()
     }
 }
 
-/// Refuses listeners that clients could not tell apart, and a replica listener without its cluster listener.
+/// Rejects duplicate listener names, and replica listeners without a cluster listener of the same name and TLS
+/// setting.
 pub(super) fn check(listeners: &[NamedListener]) -> Result<(), String> {
     let is_replica = |listener: &NamedListener| listener.kind == ListenerKind::Replica;
     for (at, listener) in listeners.iter().enumerate() {
@@ -116,14 +120,14 @@ pub(super) fn check(listeners: &[NamedListener]) -> Result<(), String> {
             .iter()
             .any(|before| before.name == *name && is_replica(before) == is_replica(listener))
         {
-            return Err(format!("listener: there are two with the name {name}"));
+            return Err(format!("listener: two listeners have the name {name}"));
         }
         let is_its_own = |other: &NamedListener| {
             other.name == *name && other.kind == ListenerKind::Cluster && other.tls == listener.tls
         };
         if is_replica(listener) && !listeners.iter().any(is_its_own) {
             return Err(format!(
-                "listener: the replica listener {name} needs a cluster listener with the same name and tls; that of \
+                "listener: the replica listener {name} needs a cluster listener with the same name and tls; the listener of \
                  cluster_listen has the name {CLUSTER}"
             ));
         }

@@ -1,6 +1,6 @@
-//! Log levels and filters, by the names that Redis, syslog and other programs use.
+//! Parses the `log` setting, accepting the level names of Redis, syslog and other programs.
 
-/// A level, as it is known here and elsewhere.
+/// Each `tracing` level with its aliases.
 const LEVELS: [(&str, &[&str]); 6] = [
     ("off", &["none", "nothing", "0"]),
     ("error", &["err", "critical", "crit", "fatal", "severe", "alert", "emergency", "emerg", "panic", "1"]),
@@ -10,7 +10,7 @@ const LEVELS: [(&str, &[&str]); 6] = [
     ("trace", &["all", "5"]),
 ];
 
-/// First words of the modules that log something.
+/// Prefixes of the modules that log. A module with such a prefix may be given without a level.
 const MODULES: [&str; 7] = ["meridian", "openraft", "h2", "hyper", "tonic", "tower", "tokio"];
 
 fn level(name: &str) -> Option<&'static str> {
@@ -21,13 +21,13 @@ fn level(name: &str) -> Option<&'static str> {
         .map(|(level, _)| *level)
 }
 
-/// A level, or several settings with commas between them, each a level or `MODULE=LEVEL`; in the words of `tracing`.
+/// Normalizes a comma-separated list of levels and `MODULE=LEVEL` directives to the filter syntax of `tracing`.
 ///
 /// # Errors
-/// If a level or a module is unknown. The text says how to write it.
+/// Fails if the list is empty, or on an unknown level or bare module name. The message lists the valid levels.
 pub(crate) fn log_filter(text: &str) -> Result<String, String> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(|part| {
-        // A filter of spans, in brackets, may have an equals sign of its own.
+        // A span filter in brackets may contain its own equals sign.
         let (module, name) = match part.rsplit_once('=') {
             Some((module, name)) if !name.contains(']') => (Some(module.trim()), name.trim()),
             _ => (None, part),
@@ -39,7 +39,7 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
                 Ok(name.to_owned())
             }
             (_, None) => {
-                Err(format!("{name:?} is no log level, write error, warn, info, debug, trace or off"))
+                Err(format!("{name:?} is not a log level, write error, warn, info, debug, trace or off"))
             }
         }
     });

@@ -1,13 +1,14 @@
-//! Paths in settings. No shell expands the `~` in a file, a variable or `--flag=~/name`, so it is done here.
+//! Parses the paths in settings and expands `~`, which no shell expands in a file, a variable or `--flag=~/name`.
 
 use std::path::{Path, PathBuf};
 
-/// The path with the home directory in the place of a leading `~`.
+/// Replaces a leading `~` with the home directory.
 ///
 /// # Errors
-/// If it begins with `~user/`, or the home directory is not known.
+/// Fails if the path starts with `~user/`, or if the home directory is unknown.
 pub(crate) fn expanded(text: &str) -> Result<String, String> {
-    // A node that has its data in a folder named `~` must not start again without it.
+    // An existing path is taken literally, so that a node with its data in a directory named `~` does not restart
+    // empty.
     if text.starts_with('~') && Path::new(text).exists() {
         return Ok(text.to_owned());
     }
@@ -17,19 +18,19 @@ pub(crate) fn expanded(text: &str) -> Result<String, String> {
 fn in_home(text: &str, home: Option<String>) -> Result<String, String> {
     match text.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {
-            Ok(home.ok_or("HOME is not set, so ~ has no meaning: write the whole path")? + rest)
+            Ok(home.ok_or("HOME is not set, so ~ cannot be expanded: write the full path")? + rest)
         }
-        Some(rest) if rest.contains('/') => Err("only ~/ is expanded: write the whole path".to_owned()),
+        Some(rest) if rest.contains('/') => Err("only ~/ is expanded: write the full path".to_owned()),
         _ => Ok(text.to_owned()),
     }
 }
 
-/// The name of a file. An empty text is none.
+/// Parses a file path. An empty string means no file.
 pub(crate) fn path(text: &str) -> Result<PathBuf, String> {
     expanded(text).map(PathBuf::from)
 }
 
-/// The name of a directory, which is not empty.
+/// Parses a directory path, which must not be empty.
 pub(crate) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() { Err("the name of the directory is empty".to_owned()) } else { path(text) }
 }

@@ -1,4 +1,4 @@
-//! The password and the cluster secret: read from files, and kept out of what others see.
+//! Reads the password and the cluster secret from files, and keeps both out of printed settings and the process list.
 
 use std::{
     ffi::OsString,
@@ -6,19 +6,20 @@ use std::{
     io::{self, BufRead, Read},
 };
 
-use super::{Config, ENVIRONMENT, Settings};
+use super::{Config, ENVIRONMENT_PREFIX, Settings};
 use crate::failure::Failure;
 
-/// Stands for standard input where the name of a file is asked for.
+/// The file name that selects standard input.
 const STANDARD_INPUT: &str = "-";
-/// What is printed in the place of a password.
+/// The placeholder that is printed instead of a secret.
 const HIDDEN: &str = "(hidden)";
-/// A shorter cluster secret could be guessed.
+/// The minimum length of a cluster secret, in characters. A shorter one could be guessed.
 const SECRET_MIN: usize = 16;
-/// A longer file is none of secrets.
+/// The maximum number of bytes read from a cluster secret file.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// A password that was given in one way replaces one that a weaker source gives in another.
+/// Clears both forms of a secret (inline and file) in `weaker` if `given` has either form, so that sources of
+/// different precedence do not conflict.
 pub(super) fn prefer(given: &Settings, weaker: &mut Settings) {
     let says = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     if says(&given.password) || says(&given.password_file) {
@@ -29,43 +30,46 @@ pub(super) fn prefer(given: &Settings, weaker: &mut Settings) {
     }
 }
 
-/// The secrets in the text of `cluster_secret`, one a line. The first is the one that is sent.
+/// Splits `cluster_secret` into its secrets, one per line. The first one is sent to peers.
 pub(crate) fn cluster_secrets(text: &str) -> Vec<&str> {
-    // Some editors begin a file with a byte order mark.
+    // Some editors prepend a byte order mark.
     text.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.is_empty()).collect()
 }
 
-/// The text of a secret that is given itself or in a file; empty if it is not given. `name` is that of the setting or flag.
+/// Returns the cluster secret from `given` or from `file`, or an empty string if neither is set. `name` is the setting
+/// or flag to mention in errors.
 ///
 /// # Errors
-/// If both are given, the file cannot be read, or a secret is too short.
+/// Fails if both are set, the file cannot be read, or a secret is too short.
 pub(crate) fn read_cluster_secret(name: &str, given: &str, file: &str) -> Result<String, Failure> {
     let wrong = |reason: &dyn std::fmt::Display| Failure::usage(format!("{name}: {reason}"));
     let text = match (given, file) {
         ("", "") => return Ok(String::new()),
-        (HIDDEN, _) => return Err(wrong(&format!("{HIDDEN} is what `config print` shows in its place"))),
+        (HIDDEN, _) => {
+            return Err(wrong(&format!("{HIDDEN} is only the placeholder that `config print` shows")));
+        }
         (given, "") => given.to_owned(),
         ("", file) => fs::File::open(file)
             .and_then(|opened| io::read_to_string(opened.take(FILE_BYTES_MAX)))
             .map_err(|error| wrong(&format!("{file}: {error}")))?,
-        _ => return Err(wrong(&"it is given both itself and as a file, leave one of them out")),
+        _ => return Err(wrong(&"it is given both directly and as a file, leave one of them out")),
     };
     let secrets = cluster_secrets(&text);
     if secrets.is_empty() || secrets.iter().any(|secret| secret.chars().count() < SECRET_MIN) {
         return Err(wrong(&format!(
-            "it must have at least {SECRET_MIN} characters; `openssl rand -hex 32` makes a secret"
+            "it must have at least {SECRET_MIN} characters; generate one with `openssl rand -hex 32`"
         )));
     }
     Ok(text)
 }
 
-/// Reads the secrets that stand in files.
+/// Validates the cluster secret and the password, and loads those that are given as files.
 pub(super) fn read(config: &mut Config) -> Result<(), Failure> {
     config.cluster_secret =
         read_cluster_secret("cluster_secret", &config.cluster_secret, &config.cluster_secret_file)?;
     if config.password == HIDDEN {
         return Err(Failure::usage(format!(
-            "password: {HIDDEN} is what `config print` shows in its place, write the password itself"
+            "password: {HIDDEN} is only the placeholder that `config print` shows, write the password itself"
         )));
     }
     let name = config.password_file.as_str();
@@ -81,7 +85,7 @@ pub(super) fn read(config: &mut Config) -> Result<(), Failure> {
         name => fs::read_to_string(name),
     };
     let text = read.map_err(|error| Failure::usage(format!("password_file: {name}: {error}")))?;
-    // Editors and `echo` end the line.
+    // Editors and `echo` append a newline, which is not part of the password.
     let password = text.strip_suffix('\n').map_or(&*text, |text| text.strip_suffix('\r').unwrap_or(text));
     if password.is_empty() {
         return Err(Failure::usage(format!("password_file: {name}: there is no password in it")));
@@ -90,7 +94,7 @@ pub(super) fn read(config: &mut Config) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The settings as they are printed.
+/// Returns a copy of the settings with the secrets hidden, for printing.
 pub(super) fn hide(config: &Config) -> Config {
     let mut shown = config.clone();
     if !shown.password.is_empty() {
@@ -103,9 +107,12 @@ pub(super) fn hide(config: &Config) -> Config {
     shown
 }
 
-/// How the program is to be called instead, if everybody on the machine sees a secret among the arguments, or if the password
-/// came by standard input, where it will not come again. One secret moves to the variable, whose name and value are returned.
-pub(crate) fn discreetly(
+/// Prepares a re-exec of the process that moves one secret into an environment variable. This is needed if the secret
+/// is among the arguments, which every local user can see, or if the password came from standard input, which cannot
+/// be read again.
+///
+/// Returns the remaining arguments and the variable's name and value, or `None` if no re-exec is needed.
+pub(crate) fn move_secret_to_environment(
     config: &Config,
     arguments: impl Iterator<Item = OsString>,
 ) -> Option<(Vec<OsString>, String, &str)> {
@@ -137,7 +144,7 @@ pub(crate) fn discreetly(
             rest.push(argument.clone());
         }
     }
-    Some((rest, format!("{ENVIRONMENT}{name}"), secret))
+    Some((rest, format!("{ENVIRONMENT_PREFIX}{name}"), secret))
 }
 
 #[cfg(test)]
@@ -185,7 +192,7 @@ mod tests {
         let call = |line: &str, file: &str| {
             let arguments = line.split(' ').map(OsString::from);
             let config = config("secret", file);
-            let (arguments, variable, _) = discreetly(&config, arguments)?;
+            let (arguments, variable, _) = move_secret_to_environment(&config, arguments)?;
             assert_eq!(variable, "MERIDIAN_PASSWORD");
             Some(arguments.join(&OsString::from(" ")).into_string().unwrap())
         };

@@ -4,7 +4,7 @@ use clap::FromArgMatches;
 
 use super::*;
 
-/// The settings that a command line gives.
+/// Parses a command line into settings.
 fn flags(line: &[&str]) -> Settings {
     let command = Settings::augment_args(Command::new("test").no_binary_name(true));
     Settings::from_arg_matches(&command.get_matches_from(line)).unwrap()
@@ -104,7 +104,7 @@ fn settings_of_another_role_have_no_effect() {
     assert_eq!(proxy, [("zone", Role::Node)]);
     assert_eq!(without_effect(&["--roles", "node", "--password", "x"]), [("password", Role::Proxy)]);
     let known = keys();
-    let names = ONLY_FOR.iter().flat_map(|(_, names)| names.iter());
+    let names = ROLE_SETTINGS.iter().flat_map(|(_, names)| names.iter());
     names.for_each(|name| assert!(known.iter().any(|key| key == name), "{name}"));
 }
 

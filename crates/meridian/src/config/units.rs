@@ -1,4 +1,4 @@
-//! Durations, sizes, counts and names of log entries as people write them.
+//! Parses and formats the durations, sizes, counts and log entry ids in settings and flags.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -15,7 +15,7 @@ pub(crate) struct Span(pub(crate) Duration);
 #[serde(into = "String")]
 pub(crate) struct Size(pub(crate) u64);
 
-/// An entry of a shard's log: `SHARD:INDEX`, as the log of a node names it.
+/// Identifies an entry of a shard's Raft log as `SHARD:INDEX`, the form in which nodes report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "String")]
 pub(crate) struct EntryName {
@@ -23,7 +23,7 @@ pub(crate) struct EntryName {
     pub(crate) index: u64,
 }
 
-/// Names of a unit, and how many of the smallest it is. The first name is the one that is printed.
+/// A unit's names, and its value as a multiple of the base unit. The first name is used for output.
 type Unit = (&'static [&'static str], u64);
 
 const SPANS: [Unit; 5] = [
@@ -39,10 +39,11 @@ const SIZES: [Unit; 4] = [
     (&["MB", "MiB"], 1 << 20),
     (&["GB", "GiB"], 1 << 30),
 ];
-/// Understood, never printed.
+/// Decimal units, which are accepted as input but never printed.
 const DECIMAL_SIZES: [Unit; 3] = [(&["k"], 1000), (&["m"], 1_000_000), (&["g"], 1_000_000_000)];
 
-/// The sum of all numbers, each times its unit: `1h30m` has two. Zero needs no unit.
+/// Parses a sequence of numbers with units, such as `1h30m`, and returns their sum in the base unit. Zero needs no
+/// unit.
 fn parse(text: &str, units: &[Unit]) -> Option<u64> {
     if text == "0" {
         return Some(0);
@@ -62,7 +63,7 @@ fn parse(text: &str, units: &[Unit]) -> Option<u64> {
     (!text.is_empty()).then_some(total)
 }
 
-/// A decimal number times a unit. It is rounded up, because 0 often means that there is no limit.
+/// Multiplies a decimal number by a unit. Rounds up, because 0 often means no limit.
 fn times(number: &str, unit: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
@@ -74,7 +75,7 @@ fn lacks_unit(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') && times(text, 0).is_some()
 }
 
-/// With the largest unit that leaves nothing over.
+/// Writes `amount` in the largest unit that divides it evenly.
 fn write(amount: u64, units: &[Unit], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let fits = units.iter().rev().find(|(_, unit)| amount >= *unit && amount.is_multiple_of(*unit));
     let (names, unit) = fits.unwrap_or(&units[0]);
@@ -141,10 +142,10 @@ impl fmt::Display for EntryName {
     }
 }
 
-/// A count.
+/// Parses a count.
 ///
 /// # Errors
-/// If the text is no whole number, or one that is too large.
+/// Fails if the text is not a whole number, or the number is too large.
 pub(crate) fn count<T: FromStr>(text: &str) -> Result<T, String> {
     text.trim().parse().map_err(|_| "write a whole number, like 10000".to_owned())
 }

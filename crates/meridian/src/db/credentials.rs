@@ -1,4 +1,4 @@
-//! Who may use a database: credentials are made, listed and revoked.
+//! `meridian db env`, `token` and `rotate`: create, list and revoke a database's credentials.
 
 use std::net::Ipv6Addr;
 
@@ -23,7 +23,7 @@ use crate::{
 pub(super) struct EnvArguments {
     /// Name of the database
     name: String,
-    /// Host in the URLs, such as that of a load balancer. The default is the host of the node at `--address`
+    /// Host to use in the URLs, such as a load balancer. Defaults to the host of the node at `--address`
     #[arg(long, value_name = "HOST", value_parser = url_host)]
     host: Option<String>,
     #[command(flatten)]
@@ -32,16 +32,16 @@ pub(super) struct EnvArguments {
     pub(super) target: ClusterTarget,
 }
 
-/// The options of new credentials.
+/// The flags that apply to new credentials.
 #[derive(Debug, clap::Args)]
 struct CredentialFlags {
-    /// Leave out the commands of administrators. In the database `default` they administer the whole cluster
+    /// Deny administration commands. In the database `default`, these commands control the whole cluster
     #[arg(long)]
     no_admin: bool,
-    /// Says what the credential is for; `meridian db token list` shows it
+    /// Description of the credential's purpose, shown by `meridian db token list`
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     label: String,
-    /// Refuse the credential after so long, such as 90d
+    /// Expire the credential after this duration, such as 90d
     #[arg(long, value_name = "DURATION")]
     expires: Option<Span>,
 }
@@ -62,7 +62,8 @@ impl CredentialFlags {
     }
 }
 
-/// A host as it stands in a URL. Nothing else gets into a file that a shell may read.
+/// Validates a host and formats it for a URL. Only host names and IP addresses pass, because a shell may source the
+/// output.
 fn url_host(text: &str) -> Result<String, String> {
     let is_name =
         !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter));
@@ -81,11 +82,12 @@ pub(super) struct TokenArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum TokenVerb {
-    /// Create a credential and print its token, which is shown only now
+    /// Create a credential and print its token, which cannot be shown again
     Create(CreateArguments),
     /// List the credentials of a database
     List(NameArguments),
-    /// Revoke a credential. Its connections are closed at once. Exits with 1 and names the processes that do not confirm it
+    /// Revoke a credential and close its connections immediately. If any processes do not confirm, lists them and
+    /// exits with code 1
     Revoke(RevokeArguments),
 }
 
@@ -93,7 +95,7 @@ enum TokenVerb {
 struct CreateArguments {
     /// Name of the database
     name: String,
-    /// The credential can only read
+    /// Create a read-only credential
     #[arg(long)]
     read_only: bool,
     #[command(flatten)]
@@ -117,7 +119,7 @@ struct NameArguments {
 struct RevokeArguments {
     /// Name of the database
     name: String,
-    /// Credentials, as `meridian db token list` shows them
+    /// Credential ids, as shown by `meridian db token list`
     #[arg(required = true, value_name = "ID")]
     ids: Vec<String>,
     #[command(flatten)]
@@ -170,7 +172,7 @@ pub(super) async fn run(seed: &NodeClient, arguments: &TokenArguments) -> Result
             let found = find(seed, &arguments.name).await?;
             let revoked = arguments.ids.iter().map(|id| {
                 let mut users = found.database.users.iter();
-                // The list shows control characters escaped.
+                // `token list` escapes control characters, so the escaped form of an id is accepted too.
                 let user = found.database.users.get_key_value(id.as_bytes());
                 let user = user.or_else(|| {
                     users.find(|(name, _)| printable(String::from_utf8_lossy(name).as_bytes()) == *id)
@@ -188,13 +190,13 @@ pub(super) async fn run(seed: &NodeClient, arguments: &TokenArguments) -> Result
     }
 }
 
-/// Prints new credentials; revokes all others if `alone`.
+/// Creates and prints a read-write and a read-only credential. If `alone` is set, also revokes all other credentials.
 pub(super) async fn env(seed: &NodeClient, arguments: &EnvArguments, alone: bool) -> Result<(), Failure> {
     let found = find(seed, &arguments.name).await?;
     let urls = ClientUrls::of(seed, arguments.host.as_deref()).await?;
     let (full, read_only) =
         (arguments.details.generate(&found, false)?, arguments.details.generate(&found, true)?);
-    // That user is the password of the cluster, not a credential of an application.
+    // The user `default` of the default database holds the cluster's password, so rotation keeps it.
     let stays = |name: &[u8]| found.id == DatabaseId::DEFAULT && name == DEFAULT_USER;
     let others = found.database.users.iter().filter(|(name, _)| alone && !stays(name));
     let revoked = others.map(|(name, user)| UserChange::removal(name, user));
@@ -222,9 +224,9 @@ async fn add(
     apply_change(seed, DatabaseChange::Users { database: database.id, changes }).await.map(drop)
 }
 
-/// Where clients reach the node that is asked, with TLS if it can.
+/// The client endpoints of the node at `--address`, preferring those with TLS.
 struct ClientUrls {
-    /// Scheme, and host with port: the user goes in between.
+    /// The scheme and `host:port`, kept apart so that the credentials can be inserted between them.
     redis: Option<(&'static str, String)>,
     http: Option<String>,
 }
@@ -240,15 +242,16 @@ impl ClientUrls {
         let host =
             host.or_else(|| advertised.and_then(|address| host_of(&address)).filter(|host| !host.is_empty()));
         let host = host.or_else(|| host_of(seed.address())).unwrap_or_default();
-        let host = url_host(&host)
-            .map_err(|_| Failure::running(format!("{host:?} is no host: name one with --host")))?;
+        let host = url_host(&host).map_err(|_| {
+            Failure::running(format!("{host:?} is not a valid host: specify one with --host"))
+        })?;
         let first = |choices: [(&'static str, u32); 2]| choices.into_iter().find(|(_, port)| *port != 0);
         let at = |(scheme, port)| (scheme, format!("{host}:{port}"));
         let redis = first([("rediss://", ports.redis_tls), ("redis://", ports.redis)]).map(at);
         let http = first([("https://", ports.https), ("http://", ports.http)]).map(at);
         if redis.is_none() {
             return Err(Failure::running(format!(
-                "{} serves no clients: ask a node that does with --address",
+                "{} serves no clients: use --address to select a node that does",
                 seed.address()
             )));
         }

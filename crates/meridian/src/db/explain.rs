@@ -1,4 +1,4 @@
-//! `meridian db explain`: where a database lives, and what follows from that.
+//! `meridian db explain`: shows a database's placement, and the latency and fault tolerance that result from it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use crate::{
     output::{self, columns},
 };
 
-/// What a write takes besides the way: a sync of two disks and some work.
+/// The estimated latency of a write apart from the network: syncs on two disks, and processing.
 const WRITE_OVERHEAD: Duration = Duration::from_millis(1);
 
 #[derive(Debug, clap::Args)]
@@ -34,7 +34,7 @@ pub(super) struct ExplainArguments {
 pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Result<(), Failure> {
     let map = seed.survey(RPC_TIMEOUT).await?.map;
     let Some((_, database)) = map.database_named(&arguments.name) else {
-        // Says which there are.
+        // `find` fails with an error that lists the existing databases.
         return super::find(seed, &arguments.name).await.map(|_| ());
     };
     let shards = database.slots.shards().into_iter().filter_map(|shard| {
@@ -46,7 +46,7 @@ pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Resu
     output::print(&text(&arguments.name, &show::place(&map, database), &map, &shards, &distances))
 }
 
-/// Shows how a database would live, without changing anything.
+/// Prints the explanation for a database with `spec`, without changing the cluster.
 pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) -> Result<(), Failure> {
     let placement = &spec.placement;
     let survey = seed.survey(RPC_TIMEOUT).await?;
@@ -61,7 +61,7 @@ pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) 
     output::print(&text(name, &place, &map, &shards, &distances))
 }
 
-/// Where the shards of a database would be.
+/// Runs the placement planner on a copy of the map to predict the layout of a database's shards.
 fn planned(
     map: &ClusterMap,
     present: &BTreeSet<NodeId>,
@@ -104,7 +104,7 @@ fn planned(
     Ok(layout.collect())
 }
 
-/// Who has replicas of a shard, and who leads it.
+/// The nodes that hold a shard's replicas, and its leader.
 #[derive(Clone, Debug)]
 struct ShardLayout {
     members: Members,
@@ -124,14 +124,14 @@ fn region(map: &ClusterMap, node: NodeId) -> Option<&Region> {
     map.nodes.get(&node).map(|node| &node.region)
 }
 
-/// Round-trip times between nodes, as they have measured them.
+/// The round-trip times that the nodes have measured to each other.
 #[derive(Debug, Default)]
 struct RoundTrips(BTreeMap<(NodeId, NodeId), Duration>);
 
 impl RoundTrips {
     async fn measured(seed: &NodeClient, map: &ClusterMap) -> RoundTrips {
         let asked = map.nodes.values().map(|node| async move {
-            // What a node does not tell is shown as not known.
+            // A node that does not answer contributes no measurements; missing times are shown as unknown.
             let status = seed.to(&node.address).ok()?.status(RPC_TIMEOUT).await.ok()?;
             let times = status
                 .round_trips
@@ -142,7 +142,7 @@ impl RoundTrips {
         RoundTrips(join_all(asked).await.into_iter().flatten().flatten().collect())
     }
 
-    /// Between two regions: that of their closest nodes that have measured it.
+    /// Returns the shortest measured round-trip time between nodes of two regions, or zero within one region.
     fn between(&self, map: &ClusterMap, one: &Region, other: &Region) -> Option<Duration> {
         if one == other {
             return Some(Duration::ZERO);
@@ -154,7 +154,7 @@ impl RoundTrips {
         self.0.iter().filter(|(pair, _)| is_pair(pair)).map(|(_, time)| *time).min()
     }
 
-    /// How long a leader waits for a majority of the voters.
+    /// Estimates how long the leader waits for a quorum of the voters.
     fn majority(&self, map: &ClusterMap, layout: &ShardLayout) -> Option<Duration> {
         let home = region(map, layout.leader?)?;
         let others = layout.members.voters.iter().filter(|node| Some(**node) != layout.leader);
@@ -200,14 +200,15 @@ fn text(
         times.push_record([region.to_string(), write, read, near]);
     }
     let mut failures = Builder::default();
-    failures.push_record(["WITHOUT", "IT"]);
+    failures.push_record(["LOSS OF", "EFFECT"]);
     for (what, lost) in losses(map) {
         failures.push_record([what, outcome(map, shards, &lost)]);
     }
     format!("database {name}: {place}\n\n{}\n{}\n{}", columns(replicas), columns(times), columns(failures))
 }
 
-/// How long a write, a read, and a read of the nearest copy take for clients in a region, at worst over the shards.
+/// Estimates the latency of a write, a leader read and a read from the nearest replica for clients in a region. Each
+/// is the worst case over all shards.
 fn expected(
     map: &ClusterMap,
     shards: &[(ShardId, ShardLayout)],
@@ -231,7 +232,7 @@ fn expected(
     [worst(&write), worst(&way), worst(&near)]
 }
 
-/// What can fail together: a node, or a region.
+/// Lists the failure scenarios with their lost nodes: any single node (an empty set), then each region.
 fn losses(map: &ClusterMap) -> Vec<(String, BTreeSet<NodeId>)> {
     let mut regions: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
     for node in map.nodes.values() {
@@ -241,7 +242,7 @@ fn losses(map: &ClusterMap) -> Vec<(String, BTreeSet<NodeId>)> {
     [any].into_iter().chain(regions).collect()
 }
 
-/// What becomes of a database that loses these nodes; none stands for whichever node hurts most.
+/// Describes the effect on a database of losing the nodes in `lost`. An empty set stands for the worst single node.
 fn outcome(map: &ClusterMap, shards: &[(ShardId, ShardLayout)], lost: &BTreeSet<NodeId>) -> String {
     let goes_on = |layout: &ShardLayout| {
         let voters = &layout.members.voters;
@@ -255,18 +256,18 @@ fn outcome(map: &ClusterMap, shards: &[(ShardId, ShardLayout)], lost: &BTreeSet<
         |layout: &ShardLayout| layout.leader.is_some_and(|leader| lost.is_empty() || lost.contains(&leader));
     let is_read = |layout: &ShardLayout| layout.members.readers.iter().any(|node| lost.contains(node));
     if !shards.iter().all(|(_, layout)| goes_on(layout)) {
-        return "stops until it is back; nothing is lost".to_owned();
+        return "unavailable until it returns; no data is lost".to_owned();
     }
     if shards.iter().any(|(_, layout)| is_led(layout)) {
         let successors = shards.iter().flat_map(|(_, layout)| layout.members.voters.difference(lost));
         let regions: BTreeSet<&Region> = successors.filter_map(|node| region(map, *node)).collect();
         let regions: Vec<&str> = regions.iter().map(|region| &*region.0).collect();
-        return format!("goes on after an election, led in {}", regions.join(" or "));
+        return format!("available after a failover, with the leader in {}", regions.join(" or "));
     }
     if shards.iter().any(|(_, layout)| is_read(layout)) {
-        return "goes on; reads there go to its home".to_owned();
+        return "available; reads from that region go to the home region".to_owned();
     }
-    "goes on".to_owned()
+    "available".to_owned()
 }
 
 #[cfg(test)]
@@ -319,9 +320,9 @@ mod tests {
         let words = |begin: &str| line(begin).split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(words("fra"), "fra 1 ms < 1 ms < 1 ms", "{text}");
         assert_eq!(words("iad"), "iad 91 ms 90 ms < 1 ms", "{text}");
-        assert!(line("region fra").contains("stops until it is back"), "{text}");
-        assert!(line("region iad").contains("reads there go to its home"), "{text}");
-        assert!(line("any one node").contains("led in fra"), "{text}");
+        assert!(line("region fra").contains("unavailable until it returns"), "{text}");
+        assert!(line("region iad").contains("reads from that region go to the home region"), "{text}");
+        assert!(line("any one node").contains("leader in fra"), "{text}");
     }
 
     #[test]
@@ -331,6 +332,9 @@ mod tests {
         let line =
             |begin: &str| text.lines().find(|line| line.starts_with(begin)).unwrap_or_default().to_owned();
         assert!(line("fra").contains("91 ms"), "{text}");
-        assert!(line("region fra").contains("goes on after an election, led in iad or sin"), "{text}");
+        assert!(
+            line("region fra").contains("available after a failover, with the leader in iad or sin"),
+            "{text}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Where a database is to live, as it is given on the command line.
+//! Parses a database's placement flags, and waits for a placement to take effect.
 
 use std::time::Duration;
 
@@ -8,28 +8,29 @@ use meridian_topology::Survive;
 
 use crate::{cluster::wait::until_converged, failure::Failure, output};
 
-/// How long is waited for the replicas of a database to be where they are to be. Large ones take longer to get there.
+/// How long to wait for a database's replicas to reach their placement. Large databases take longer, and finish in the
+/// background.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a database is to live. What is not given stays.
+/// The flags that set a database's placement. Omitted flags keep their current values.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct PlacementFlags {
-    /// Region where reads and writes are fastest. An empty name spreads the database over all regions
+    /// Home region, where reads and writes are fastest. An empty value spreads the database across all regions
     #[arg(long, value_name = "REGION")]
     home: Option<String>,
-    /// What it survives the loss of: a zone of its home region, or a whole region. For the latter every write waits for
-    /// another region
+    /// Failure to survive: the loss of a zone in the home region, or of a whole region. With `region`, every write
+    /// waits for another region
     #[arg(long, value_name = "zone|region")]
     survive: Option<Survive>,
-    /// Other regions that get a copy for reads. An empty name: none
+    /// Additional regions that get a read replica. An empty value means none
     #[arg(long, value_name = "REGION,…", value_delimiter = ',')]
     read_regions: Option<Vec<String>>,
-    /// Number of copies that decide on writes; 0: as many as are needed for --survive
+    /// Number of voting replicas; 0 uses as many as --survive requires
     #[arg(long, value_name = "COUNT")]
     voters: Option<u32>,
-    /// Number of shards of its own, over which its keys are spread. With more than one, commands with keys of different shards
-    /// are refused, or not atomic if they can be split (MSET, DEL). A database in use can be spread too, and made compact again
-    /// with 1. 0: it shares a shard with other databases
+    /// Number of dedicated shards to spread the keys across; 0 shares a shard with other databases. With more than
+    /// one, commands whose keys span shards are rejected, or are not atomic if they can be split (MSET, DEL). A
+    /// database can be spread while in use, and merged again with 1
     #[arg(long, value_name = "COUNT")]
     spread: Option<u32>,
 }
@@ -51,10 +52,10 @@ impl PlacementFlags {
     }
 }
 
-/// Waits until the replicas of a database are where they are to be, and says so if that takes longer.
+/// Waits until a database's replicas match its placement. On timeout, prints a note and succeeds.
 ///
 /// # Errors
-/// A blocker, introduced by `unfinished`.
+/// Fails on a blocker, with a message prefixed by `unfinished`.
 pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> Result<(), Failure> {
     let settled = until_converged(seed, unfinished, Some(PLACEMENT_TIMEOUT), |map, review| {
         let Some((id, database)) = map.database_named(name) else {
@@ -68,7 +69,7 @@ pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> R
     });
     if !settled.await? {
         output::note(&format!(
-            "its copies are still on their way, `meridian db explain {name}` shows where they are"
+            "its replicas are still on their way, `meridian db explain {name}` shows where they are"
         ));
     }
     Ok(())

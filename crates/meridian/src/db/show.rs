@@ -1,4 +1,4 @@
-//! Databases as people and programs read them.
+//! Renders databases as text or JSON for `meridian db list` and `meridian db show`.
 
 use meridian_admin::{
     Survey,
@@ -14,7 +14,7 @@ use crate::{
     output::{self, columns, size},
 };
 
-/// All of them: a table, or an array in JSON.
+/// Renders all databases as a table or a JSON array.
 pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failure> {
     if json {
         let shown: Vec<_> = listed.iter().map(DatabaseDescription::json).collect();
@@ -36,8 +36,9 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
     Ok(columns(table))
 }
 
-/// Names the databases with a shard that has no quorum, so that their figures are the last that were reported.
-pub(super) fn warn_of_old_figures(listed: &[ListedDatabase], survey: &Survey) {
+/// Warns about the databases that have a shard without a quorum, because their usage figures are only the last
+/// reported ones.
+pub(super) fn warn_of_stale_usage(listed: &[ListedDatabase], survey: &Survey) {
     let present = survey.present();
     let is_down = |shard| {
         let Some(info) = survey.map.shards.get(&shard) else { return false };
@@ -48,12 +49,12 @@ pub(super) fn warn_of_old_figures(listed: &[ListedDatabase], survey: &Survey) {
     if !names.is_empty() {
         output::note(&format!(
             "warning: a shard is down, so the figures of these databases are old or incomplete: {}. See `meridian status`",
-            output::some_of(&names)
+            output::abbreviate_list(&names)
         ));
     }
 }
 
-/// One of them, with its limits beside what it uses.
+/// Renders one database with its usage, limits and blockers.
 pub(super) fn one(listed: &ListedDatabase, survey: &Survey, json: bool) -> Result<String, Failure> {
     let review = survey.review.clone().unwrap_or_default();
     let blockers: Vec<String> =
@@ -97,7 +98,7 @@ pub(super) fn one(listed: &ListedDatabase, survey: &Survey, json: bool) -> Resul
     ))
 }
 
-/// Where a database is to live. It is said to survive the loss of a region only if it does.
+/// Describes a database's placement. Claims that it survives the loss of a region only if its current voters do.
 pub(super) fn place(map: &ClusterMap, database: &Database) -> String {
     let survives = |shard| {
         map.shards
@@ -107,23 +108,23 @@ pub(super) fn place(map: &ClusterMap, database: &Database) -> String {
     let mut placement = database.placement.to_string();
     if !database.slots.shards().into_iter().all(survives) {
         placement = placement
-            .replace("survives the loss of a region", "is to survive the loss of a region but does not");
+            .replace("survives the loss of a region", "should survive the loss of a region but does not");
     }
     format!("{placement}; {}", shards(database))
 }
 
-/// On how many shards a database is, and what is being changed about that.
+/// Describes how many shards a database occupies, and any resharding in progress.
 fn shards(database: &Database) -> String {
     let shards = database.slots.shards();
     let now = match (shards.len(), database.spread) {
-        (1, 0) => "on a shard that it can share".to_owned(),
+        (1, 0) => "on a shared shard".to_owned(),
         (1, _) => "on a shard of its own".to_owned(),
         (count, _) => format!("spread over {count} shards"),
     };
     let wanted = match database.spread as usize {
         0 => String::new(),
         wanted if wanted == shards.len() => String::new(),
-        wanted => format!(", is to have {wanted}"),
+        wanted => format!(", configured to have {wanted}"),
     };
     let step = match (&database.moving, database.next) {
         (Some(SlotMigration { runs, from, to, .. }), _) => {
@@ -151,14 +152,17 @@ mod tests {
     #[test]
     fn it_is_said_how_far_a_database_has_been_spread() {
         let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
-        assert_eq!(shards(&database), "on a shard that it can share");
+        assert_eq!(shards(&database), "on a shared shard");
         (database.spread, database.next) = (2, Some(ShardId(4)));
-        assert_eq!(shards(&database), "on a shard of its own, is to have 2, shard 4 is being made for it");
+        assert_eq!(
+            shards(&database),
+            "on a shard of its own, configured to have 2, shard 4 is being made for it"
+        );
         let runs = SlotMap::spread(&[1, 2].map(ShardId)).runs_of(ShardId(2));
         let (from, to) = (ShardId(1), ShardId(4));
         database.moving = Some(SlotMigration { version: 2, from, to, runs, given_up: false });
         let moving = "8192 of 16384 slots are on their way from shard 1 to shard 4";
-        assert_eq!(shards(&database), format!("on a shard of its own, is to have 2, {moving}"));
+        assert_eq!(shards(&database), format!("on a shard of its own, configured to have 2, {moving}"));
         let database = Database { spread: 2, ..Database::new("shop", SlotMap::spread(&[1, 2].map(ShardId))) };
         assert_eq!(shards(&database), "spread over 2 shards");
     }

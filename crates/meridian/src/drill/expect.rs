@@ -1,4 +1,4 @@
-//! The argument `--expect` of a drill, such as `rto=3s,rpo=0`.
+//! Parses a drill's `--expect` argument, such as `rto=3s,rpo=0`, and checks the report against it.
 
 use std::{str::FromStr, time::Duration};
 
@@ -9,13 +9,13 @@ use crate::config::Span;
 /// The limits that a drill must meet. Those that are `None` are not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DrillObjectives {
-    /// The longest time for which a client or a shard is not served.
+    /// Recovery time objective: the longest allowed outage of a client or a shard.
     rto: Option<Duration>,
-    /// How far back acknowledged writes may be lost.
+    /// Recovery point objective: how far back acknowledged writes may be lost.
     rpo: Option<Duration>,
-    /// Commands that may fail.
+    /// The maximum number of failed commands.
     errors: Option<u64>,
-    /// Reads that may be stale.
+    /// The maximum number of stale reads.
     stale: Option<u64>,
 }
 
@@ -27,7 +27,7 @@ impl FromStr for DrillObjectives {
         for part in text.split(',') {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let span = || value.parse::<Span>().map(|span| Some(span.0));
-            let count = || value.parse().map(Some).map_err(|_| format!("{value:?} is no number"));
+            let count = || value.parse().map(Some).map_err(|_| format!("{value:?} is not a number"));
             let wrong = |why| format!("{}: {why}", name.trim());
             match name.trim() {
                 "rto" => expect.rto = span().map_err(wrong)?,
@@ -36,7 +36,7 @@ impl FromStr for DrillObjectives {
                 "stale" => expect.stale = count().map_err(wrong)?,
                 other => {
                     return Err(format!(
-                        "{other:?} is none of rto, rpo, errors and stale: write rto=3s,rpo=0"
+                        "{other:?} is not one of rto, rpo, errors and stale: write rto=3s,rpo=0"
                     ));
                 }
             }
@@ -46,7 +46,7 @@ impl FromStr for DrillObjectives {
 }
 
 impl DrillObjectives {
-    /// One message for each limit that the report exceeds.
+    /// Returns one message for each limit that the report exceeds.
     pub(super) fn missed(&self, report: &DrillReport) -> Vec<String> {
         let mut missed = Vec::new();
         let [outage, lost] = [report.longest_outage(), report.lost_period()];
@@ -88,7 +88,7 @@ mod tests {
         assert_eq!((expect.rto, expect.rpo), (Some(Duration::from_secs(3)), Some(Duration::ZERO)));
         assert_eq!((expect.errors, expect.stale), (Some(2), None));
         for (bad, why) in
-            [("rto=3", "\"3s\""), ("rtt=3s", "none of"), ("errors=x", "no number"), ("", "none of")]
+            [("rto=3", "\"3s\""), ("rtt=3s", "not one of"), ("errors=x", "not a number"), ("", "not one of")]
         {
             let said = bad.parse::<DrillObjectives>().unwrap_err();
             assert!(said.contains(why), "{bad}: {said}");

@@ -1,4 +1,5 @@
-//! `meridian admin token`: named tokens with which administrators use a cluster that has a secret.
+//! `meridian admin token`: manages the named tokens that authenticate administrators to a cluster with a cluster
+//! secret.
 
 use meridian_admin::credentials::{format_time, generate_password, token_details};
 use meridian_rt::net::sha256;
@@ -21,21 +22,21 @@ pub(crate) struct AdminArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum AdminSubject {
-    /// Create, list and revoke tokens of administrators
+    /// Create, list and revoke admin tokens
     #[command(subcommand)]
     Token(AdminVerb),
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum AdminVerb {
-    /// Create a token and print it, which is shown only now. Commands take it from MERIDIAN_ADMIN_TOKEN
+    /// Create a token and print it. It is shown only once. Other commands read it from MERIDIAN_ADMIN_TOKEN
     Create {
-        /// Name of its holder, as the audit log shows it
+        /// Name of the token's holder, as shown in the audit log
         name: String,
-        /// view: status and lists. backup: also `backup create`. admin: all commands
+        /// Role of the token: view (status and lists), backup (also `backup create`) or admin (all commands)
         #[arg(long, value_name = "ROLE")]
         role: AdminRole,
-        /// Refuse the token after so long, such as 90d
+        /// Time after which the token expires, such as 90d
         #[arg(long, value_name = "DURATION")]
         expires: Option<Span>,
         #[command(flatten)]
@@ -51,7 +52,7 @@ enum AdminVerb {
     },
     /// Revoke a token
     Revoke {
-        /// Its name
+        /// Name of the token
         name: String,
         #[command(flatten)]
         target: ClusterTarget,

@@ -1,4 +1,4 @@
-//! The audit log: opened by a process that serves others, checked by `meridian audit verify`.
+//! Opens the audit log of a server process, and implements `meridian audit verify`.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,7 +14,7 @@ use crate::{
     output,
 };
 
-/// Name of the file in a data directory.
+/// The name of the audit log in a data directory.
 const FILE: &str = "audit.log";
 
 #[derive(Debug, clap::Args)]
@@ -25,15 +25,16 @@ pub(crate) struct AuditArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum AuditVerb {
-    /// Check that no record was changed, removed or added. Exits with 1 and names the first that does not fit
+    /// Check that no record was changed, removed or inserted. Otherwise, report the first invalid record and exit with
+    /// status 1
     Verify {
-        /// Files of the log, or the directory that they are in
+        /// Audit log files, or the directory that contains them
         #[arg(required = true, value_name = "PATH")]
         paths: Vec<PathBuf>,
     },
 }
 
-/// Does what the arguments say.
+/// Runs `meridian audit verify`.
 pub(crate) fn check(arguments: &AuditArguments) -> Result<(), Failure> {
     let AuditVerb::Verify { paths } = &arguments.verb;
     match verify(paths) {
@@ -44,14 +45,14 @@ pub(crate) fn check(arguments: &AuditArguments) -> Result<(), Failure> {
 }
 
 fn report(VerifiedChain { first, last, is_torn }: VerifiedChain) -> String {
-    let torn = if is_torn { ", and one that is not complete" } else { "" };
+    let torn = if is_torn { "; the last line is an incomplete record" } else { "" };
     match last {
         0 => format!("no records{torn}\n"),
-        _ => format!("records {first} to {last} are whole{torn}\n"),
+        _ => format!("verified records {first} to {last}: the hash chain is intact{torn}\n"),
     }
 }
 
-/// The log that the settings ask for. It is written from [`open`] on.
+/// Creates the audit log with the configured scope. It writes nothing until [`open`] is called.
 pub(crate) fn of(config: &Config) -> Audit {
     Audit::new(match config.audit {
         AuditScope::Administration => Scope::Administration,
@@ -60,8 +61,10 @@ pub(crate) fn of(config: &Config) -> Audit {
     })
 }
 
-/// Opens the file that the settings name. The data directory is this process' own by then, unless it is that of proxies, which
-/// may share one: then those that come later have files with their ports.
+/// Opens the configured audit log file, by default in the data directory.
+///
+/// A node has locked its data directory by now, but standalone proxies may share one. A proxy that finds the default
+/// file in use writes to `audit-PORT.log` instead.
 pub(crate) async fn open(audit: &Audit, config: &Config, port: Option<u16>) -> Result<(), Failure> {
     let limit = config.audit_log_size.0;
     let (path, is_default) = match config.audit_log.as_str() {
@@ -77,7 +80,7 @@ pub(crate) async fn open(audit: &Audit, config: &Config, port: Option<u16>) -> R
     opened.map_err(failed)
 }
 
-/// Opens the file in a data directory.
+/// Opens the audit log in the data directory `data`. `limit` is the maximum size of a file, in bytes.
 pub(crate) async fn open_in(audit: &Audit, data: &Path, limit: u64) -> Result<(), Failure> {
     open_file(audit, data.join(FILE), limit).await.map_err(failed)
 }

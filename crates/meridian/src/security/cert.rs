@@ -1,7 +1,8 @@
-//! `meridian cert`: a private authority, and certificates of it for nodes and administrators.
+//! `meridian cert`: creates a private certificate authority (CA), and issues, renews and revokes node and admin
+//! certificates.
 //!
-//! Each certificate has a directory that is copied to where it is used, with the authority's certificate in it. The
-//! authority's key stays.
+//! Each certificate gets a directory with its key and the CA certificate, to be copied to the machine that uses it.
+//! The CA key is never copied.
 
 use std::{
     fs::{self, OpenOptions},
@@ -26,9 +27,9 @@ use crate::{
     output, process,
 };
 
-const NEW_AUTHORITY: &str = "make a new authority with `meridian cert ca --dir DIR`";
+const NEW_AUTHORITY: &str = "create a new CA with `meridian cert ca --dir DIR`";
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Names that a node has besides its own: administrators ask the node of their machine.
+/// Names added to every node certificate, because administrators often connect to the node on their own machine.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, clap::Args)]
@@ -39,52 +40,54 @@ pub(crate) struct CertArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum CertVerb {
-    /// Create the authority (CA) of a cluster, once. Whoever has its key can give anybody access: keep it off the nodes
+    /// Create the cluster's certificate authority (CA), once. Its key can grant access to the cluster, so keep it off
+    /// the nodes
     Ca {
         #[command(flatten)]
         place: CertDirectory,
-        /// Number of days for which it is valid
+        /// Validity in days
         #[arg(long, default_value_t = 3650, value_parser = days())]
         days: u32,
     },
-    /// Create the certificate of a node, in a directory with the first of the given names
+    /// Create a node certificate, in a directory named after the first HOST
     Node {
-        /// The host of its `advertise` or `listen`, and other names and addresses that nodes or clients use for it
+        /// The host in the node's `advertise` or `listen` setting, and any other names or IP addresses that nodes or
+        /// clients use for it
         #[arg(required = true, value_name = "HOST", value_parser = host)]
         names: Vec<String>,
         #[command(flatten)]
         place: CertDirectory,
-        /// Number of days for which it is valid
+        /// Validity in days
         #[arg(long, default_value_t = 365, value_parser = days())]
         days: u32,
     },
-    /// Create the certificate of an administrator, for commands such as `meridian status`, in a directory of that name
+    /// Create an admin certificate for commands such as `meridian status`, in a directory named NAME
     Admin {
         #[arg(default_value = "admin", value_parser = host)]
         name: String,
         #[command(flatten)]
         place: CertDirectory,
-        /// Number of days for which it is valid
+        /// Validity in days
         #[arg(long, default_value_t = 365, value_parser = days())]
         days: u32,
     },
     /// Extend the validity of certificates. Their names and keys stay the same
     Renew {
-        /// The files
+        /// Certificate files to renew
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
-        /// Directory of the authority
+        /// Directory of the CA
         #[arg(long, value_name = "DIR", default_value = "certs")]
         dir: PathBuf,
-        /// Number of days from now for which they are valid
+        /// Validity in days from now
         #[arg(long, default_value_t = 365, value_parser = days())]
         days: u32,
     },
-    /// Have the cluster refuse a certificate of a node or an administrator, and all renewals of it
+    /// Revoke a node or admin certificate in the cluster, including all its renewals
     Revoke {
-        /// The file of the certificate
+        /// Certificate file
         file: PathBuf,
-        /// Accept it again
+        /// Undo the revocation, so that the certificate is accepted again
         #[arg(long)]
         undo: bool,
         #[command(flatten)]
@@ -94,10 +97,10 @@ enum CertVerb {
 
 #[derive(Debug, clap::Args)]
 struct CertDirectory {
-    /// Directory of the authority and of all that it makes
+    /// Directory of the CA and of the certificates that it issues
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
-    /// Replace files that are there
+    /// Overwrite existing files
     #[arg(long)]
     overwrite: bool,
 }
@@ -106,7 +109,7 @@ fn days() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=36_500)
 }
 
-/// A host name or an address, without anything around it.
+/// Parses a bare host name or IP address, without a scheme or port.
 fn host(text: &str) -> Result<String, String> {
     let is_name = |text: &str| {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte);
@@ -147,25 +150,27 @@ async fn revoke(file: &Path, undo: bool, target: &ClusterTarget) -> Result<(), F
     let pem = Pem::iter_from_buffer(text.as_bytes()).next().and_then(Result::ok);
     let pem = pem.ok_or_else(|| wrong(&"there is no certificate in PEM format in it"))?;
     if pem.parse_x509().map_err(|error| wrong(&error))?.is_ca() {
-        return Err(wrong(&"it is the certificate of an authority: name that of a node or an administrator"));
+        return Err(wrong(&"this is a CA certificate; specify a node or admin certificate"));
     }
     let Certificate { name, key, .. } =
-        Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"it cannot be read"))?;
+        Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"cannot parse the certificate"))?;
     if undo {
         target.change(DatabaseChange::Administrators(AdministratorChange::AcceptKey(key))).await?;
-        return output::print("accepted again\n");
+        return output::print("the certificate is accepted again\n");
     }
     let change = DatabaseChange::Administrators(AdministratorChange::RevokeKey { key, name });
     report_revocation(&target.change(change).await?).await
 }
 
-/// A certificate of that name, from yesterday on: not all clocks are right.
+/// The parameters of a certificate with the common name `name` and the alternative names `others`. Its validity starts
+/// a day ago, to tolerate clock skew.
 fn params(name: &str, others: Vec<String>, days: u32) -> Result<CertificateParams, Failure> {
     let mut params = CertificateParams::new(others).map_err(Failure::usage)?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
-    // The default is a hash of the key, which a renewal keeps; RFC 5280, 4.1.2.2, demands unique numbers.
+    // The default serial number is a hash of the key, which a renewal keeps, but RFC 5280, 4.1.2.2, requires unique
+    // ones.
     params.serial_number = Some(SerialNumber::from_slice(&meridian_rt::random::next_u128().to_be_bytes()));
     last(&mut params, days);
     Ok(params)
@@ -177,17 +182,17 @@ fn last(params: &mut CertificateParams, days: u32) {
     params.not_after = (now + DAY * days).into();
 }
 
-/// A key on P-256, with which a handshake takes less processor time than with the library's default.
+/// Generates a P-256 key, whose handshakes take less CPU time than those of the library's default.
 fn new_key() -> Result<KeyPair, Failure> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Failure::running)
 }
 
 fn make_authority(place: &CertDirectory, days: u32) -> Result<(), Failure> {
     let (certificate, private) = (place.dir.join("ca.crt"), place.dir.join("ca.key"));
-    place.check(&[&certificate, &private]).map_err(|failure| {
-        failure.with_advice("and with another authority, all certificates have to be made anew")
-    })?;
-    // Authorities of the same name would be taken for each other.
+    place
+        .check(&[&certificate, &private])
+        .map_err(|failure| failure.with_advice("with a new CA, all certificates must be reissued"))?;
+    // The random suffix keeps the CAs of different clusters from being mistaken for each other.
     let name = format!("meridian CA {:08x}", meridian_rt::random::next_u64() as u32);
     let mut params = params(&name, Vec::new(), days)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -198,14 +203,14 @@ fn make_authority(place: &CertDirectory, days: u32) -> Result<(), Failure> {
     write(&private, &key.serialize_pem(), true)?;
     write(&certificate, &made.pem(), false)?;
     output::print(&format!(
-        "{}  for whoever connects to the cluster\n{}  signs certificates: keep it here, and to yourself\nvalid until {}\n",
+        "{}  CA certificate, for all nodes and clients\n{}  CA key, which signs certificates: keep it secret\nvalid until {}\n",
         certificate.display(),
         private.display(),
         params.not_after.date(),
     ))
 }
 
-/// Makes a key, its certificate, and the directory with both.
+/// Generates a key and its certificate, and writes both to the directory `name`, with a copy of the CA certificate.
 fn make(mut params: CertificateParams, place: &CertDirectory, name: &str, kind: &str) -> Result<(), Failure> {
     let authority = CertAuthority::read(&place.dir)?;
     let directory = place.dir.join(name);
@@ -226,7 +231,7 @@ fn make(mut params: CertificateParams, place: &CertDirectory, name: &str, kind: 
 }
 
 impl CertDirectory {
-    /// Makes sure that nothing is lost that nobody wants to lose.
+    /// Fails if one of `files` exists, unless `--overwrite` was given.
     fn check(&self, files: &[&Path]) -> Result<(), Failure> {
         match files.iter().find(|file| file.exists()) {
             Some(file) if !self.overwrite => {
@@ -237,13 +242,13 @@ impl CertDirectory {
     }
 }
 
-/// Who signs certificates.
+/// The CA that signs certificates.
 struct CertAuthority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its certificate, in PEM format.
+    /// The CA certificate, in PEM format.
     text: String,
     file: PathBuf,
-    /// The end of its validity.
+    /// When the CA certificate expires.
     expires: ASN1Time,
 }
 
@@ -252,36 +257,35 @@ impl CertAuthority {
         let (file, private) = (directory.join("ca.crt"), directory.join("ca.key"));
         let read = |path: &Path| {
             fs::read(path).map(|text| without_byte_order_marks(&text)).map_err(|error| {
-                Failure::usage(format!("{}: {error}; `meridian cert ca` makes an authority", path.display()))
+                Failure::usage(format!("{}: {error}; `meridian cert ca` creates a CA", path.display()))
             })
         };
         let (text, key) = (read(&file)?, read(&private)?);
         let wrong = |path: &Path, why: &str| Failure::usage(format!("{}: {why}", path.display()));
         let key = KeyPair::from_pem(&key).map_err(|_| {
-            let why = "this is no key in PKCS #8 of RSA, P-256, P-384 or Ed25519 without a password: \
+            let why = "expected an unencrypted RSA, P-256, P-384 or Ed25519 key in PKCS #8 format: \
                        `openssl pkey -in FILE -out NEW` converts and decrypts one";
             wrong(&private, why)
         })?;
-        let unreadable = || wrong(&file, "there is no certificate of an authority in PEM format in it");
+        let unreadable = || wrong(&file, "there is no CA certificate in PEM format in it");
         let (_, pem) = x509_parser::pem::parse_x509_pem(text.as_bytes()).map_err(|_| unreadable())?;
         let own = pem.parse_x509().map_err(|_| unreadable())?;
         if own.public_key().subject_public_key.data != key.der_bytes() {
             return Err(wrong(
                 &private,
-                &format!("the key belongs to another certificate than {}", file.display()),
+                &format!("the key does not match the certificate {}", file.display()),
             ));
         }
         let expires = own.validity().not_after;
         if expires <= ASN1Time::now() {
-            let why =
-                format!("the authority has expired on {}: {NEW_AUTHORITY}", expires.to_datetime().date());
+            let why = format!("the CA expired on {}: {NEW_AUTHORITY}", expires.to_datetime().date());
             return Err(wrong(&file, &why));
         }
         let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|_| unreadable())?;
         Ok(CertAuthority { issuer, text, file, expires })
     }
 
-    /// Signs a certificate. Its validity is cut to that of the authority, beyond which nobody would accept it.
+    /// Signs a certificate. Its validity is capped at the CA's, because peers would reject it after that anyway.
     fn sign(
         &self,
         params: &mut CertificateParams,
@@ -290,7 +294,7 @@ impl CertAuthority {
         let end = self.expires.to_datetime();
         if params.not_after.date() > end.date() {
             output::note(&format!(
-                "the certificate ends with its authority, on {}; for a longer one, {NEW_AUTHORITY}",
+                "the certificate expires with its CA, on {}; for a longer validity, {NEW_AUTHORITY}",
                 end.date()
             ));
         }
@@ -298,7 +302,8 @@ impl CertAuthority {
         params.signed_by(key, &self.issuer)
     }
 
-    /// Replaces a certificate of this authority by one that is valid for longer.
+    /// Replaces a certificate issued by this CA with one that has the same names and key, and is valid for `days` from
+    /// now.
     fn renew(&self, path: &Path, days: u32) -> Result<(), Failure> {
         let name = path.display();
         let wrong = |error: &dyn std::fmt::Display| Failure::usage(format!("{name}: {error}"));
@@ -310,19 +315,19 @@ impl CertAuthority {
         let own = x509_parser::pem::parse_x509_pem(self.text.as_bytes()).map_err(|error| wrong(&error))?.1;
         let own = own.parse_x509().map_err(|error| wrong(&error))?;
         if old.verify_signature(Some(own.public_key())).is_err() {
-            return Err(wrong(&format!("it is not of the authority {}", self.file.display())));
+            return Err(wrong(&format!("it was not issued by the CA {}", self.file.display())));
         }
         if old.is_ca() {
-            // People name all files of a directory.
-            return output::print(&format!("{name}  is the authority's own, and stays as it is\n"));
+            // Not an error: users pass all certificates of a directory, including `ca.crt`.
+            return output::print(&format!("{name}  skipped: this is the CA certificate\n"));
         }
         let names = old.subject_alternative_name().map_err(|error| wrong(&error))?;
         let common = old.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let mut params = params(common.unwrap_or_default(), Vec::new(), days)?;
         for other in names.iter().flat_map(|names| &names.value.general_names) {
-            params
-                .subject_alt_names
-                .push(same(other).ok_or_else(|| wrong(&format!("{other} cannot be kept")))?);
+            params.subject_alt_names.push(
+                same(other).ok_or_else(|| wrong(&format!("cannot copy the alternative name {other}")))?,
+            );
         }
         let uses = old.extended_key_usage().map_err(|error| wrong(&error))?.map(|uses| uses.value);
         if uses.is_some_and(|uses| uses.server_auth) {
@@ -336,7 +341,8 @@ impl CertAuthority {
     }
 }
 
-/// The same name, for another certificate.
+/// Converts a parsed subject alternative name for use in a new certificate. `None` unless it is a valid DNS name or IP
+/// address.
 fn same(name: &GeneralName<'_>) -> Option<SanType> {
     match name {
         GeneralName::DNSName(name) => Some(SanType::DnsName((*name).try_into().ok()?)),
@@ -352,12 +358,12 @@ fn create(directory: &Path) -> Result<(), Failure> {
     fs::create_dir_all(directory).map_err(|error| Failure::usage(format!("{}: {error}", directory.display())))
 }
 
-/// Writes a whole file or none, in the place of the one that is there. Nobody else can read what is `private`.
+/// Writes a file atomically, replacing any existing one. Only the owner can read a `private` file.
 fn write(path: &Path, text: &str, private: bool) -> Result<(), Failure> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     let written = (|| {
-        // With the rights that it is to have from the beginning.
+        // A leftover file would keep its permissions. A new one has the right ones from the start.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new()
             .write(true)
@@ -385,7 +391,7 @@ mod tests {
         arguments: CertArguments,
     }
 
-    /// Types `meridian cert` with these words.
+    /// Runs `meridian cert` with the arguments in `line`.
     fn cert(line: &str, directory: &Path) -> Result<(), String> {
         let words = ["cert"].into_iter().chain(line.split(' ')).map(str::to_owned);
         let words = words.chain(["--dir".to_owned(), directory.display().to_string()]);
@@ -393,7 +399,7 @@ mod tests {
         run(&cli.arguments).map_err(|failure| failure.to_string())
     }
 
-    /// Names, key and last day of a certificate.
+    /// The alternative names, public key and expiry time of a certificate.
     fn described(path: &Path) -> (Vec<String>, Vec<u8>, i64) {
         let pem = x509_parser::pem::parse_x509_pem(&fs::read(path).unwrap()).unwrap().1;
         let parsed = pem.parse_x509().unwrap();
@@ -407,7 +413,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("certs");
         let missing = cert("node 10.0.0.1", &folder).unwrap_err();
-        assert!(missing.contains("`meridian cert ca` makes an authority"), "{missing}");
+        assert!(missing.contains("`meridian cert ca` creates a CA"), "{missing}");
         cert("ca", &folder).unwrap();
         cert("node 10.0.0.1 db.example", &folder).unwrap();
         cert("admin", &folder).unwrap();
@@ -439,7 +445,7 @@ mod tests {
         assert_eq!(names.len(), 6, "{names:?}");
         let renew = format!("renew {} {}", file.display(), ours.join("db.example/ca.crt").display());
         let refused = cert(&renew, &theirs).unwrap_err();
-        assert!(refused.contains("it is not of the authority"), "{refused}");
+        assert!(refused.contains("it was not issued by the CA"), "{refused}");
         cert(&renew, &ours).unwrap();
         let renewed = described(&file);
         assert_eq!((renewed.0, renewed.1), (names, key));
@@ -466,9 +472,9 @@ mod tests {
         let (mut expired, key) = (params("old", Vec::new(), 1).unwrap(), new_key().unwrap());
         expired.not_after = expired.not_before;
         fs::write(folder.join("ca.crt"), expired.self_signed(&key).unwrap().pem()).unwrap();
-        assert!(cert("admin", folder).unwrap_err().contains("belongs to another certificate"));
+        assert!(cert("admin", folder).unwrap_err().contains("does not match the certificate"));
         fs::write(folder.join("ca.key"), key.serialize_pem()).unwrap();
-        assert!(cert("admin", folder).unwrap_err().contains("the authority has expired"));
+        assert!(cert("admin", folder).unwrap_err().contains("the CA expired"));
     }
 
     #[test]

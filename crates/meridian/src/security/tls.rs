@@ -27,25 +27,25 @@ use crate::{
     output,
 };
 
-/// How often the files are looked at.
+/// How often the certificate files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(15);
-/// How often the log warns of each certificate that expires soon.
+/// How often the warning about a certificate that expires soon is repeated.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// The certificates of a process of a cluster.
+/// The TLS configuration of a server process.
 #[derive(Debug)]
 pub(crate) struct Tls {
-    /// For clients, if any are served with TLS.
+    /// The credentials of the client listeners, if any of them uses TLS.
     pub(crate) clients: Option<Arc<Credentials>>,
-    /// How the other processes of the cluster are reached, and reach this one.
+    /// Connects to the other processes of the cluster. Its credentials also serve their incoming connections.
     pub(crate) dialer: Dialer,
 }
 
 impl Tls {
-    /// Reads the certificates that the settings name.
+    /// Loads the configured certificates.
     ///
     /// # Errors
-    /// If one is missing or cannot be used.
+    /// Fails if one is missing or unusable.
     pub(crate) fn load(config: &Config) -> Result<Tls, Failure> {
         let Config { node_ca, node_cert, node_key, .. } = config;
         let serves = !config.client_tls_listen.is_empty()
@@ -59,8 +59,8 @@ impl Tls {
         if config.has_role(Role::Node) && dialer.tls().is_some_and(|tls| !tls.credentials().is_for_servers())
         {
             return Err(Failure::usage(format!(
-                "node_cert: {} is not for servers, so no other node would connect to this one. It may be an administrator's, \
-                 from MERIDIAN_NODE_CERT; `meridian cert node` makes that of a node",
+                "node_cert: {} is not a server certificate, so other nodes would reject this node. It may be an admin certificate \
+                 from MERIDIAN_NODE_CERT; `meridian cert node` creates a node certificate",
                 node_cert.display()
             )));
         }
@@ -79,7 +79,7 @@ impl Tls {
         self.clients.iter().chain(self.dialer.tls().map(PeerTls::credentials)).cloned().collect()
     }
 
-    /// Checks the certificates as a start does, and names those that expire soon on standard error.
+    /// Validates the certificates as at startup, and lists those that expire soon on standard error.
     ///
     /// # Errors
     /// As [`Tls::load`].
@@ -88,8 +88,8 @@ impl Tls {
         Ok(())
     }
 
-    /// Takes over changed files from now on: at once when SIGHUP comes, otherwise within half a minute. Must be called in a
-    /// runtime.
+    /// Spawns the task that reloads changed certificate files: immediately on SIGHUP, otherwise within half a minute.
+    /// Must be called in a runtime.
     pub(crate) fn follow(&self, hangups: Signal) {
         let clients = self.clients.iter().map(|credentials| WatchedCredentials::new(credentials, "clients"));
         let nodes = self.dialer.tls().map(|tls| WatchedCredentials::new(tls.credentials(), "nodes"));
@@ -97,7 +97,7 @@ impl Tls {
     }
 }
 
-/// Tells the user of a command which certificates expire soon.
+/// Prints a note for each certificate that has expired or expires soon.
 fn note_expiries<'c>(credentials: impl IntoIterator<Item = &'c Arc<Credentials>>) {
     for expiry in tls::expiries(credentials).iter().filter(|expiry| expiry.is_near()) {
         let when = match expiry.days_left() {
@@ -108,7 +108,7 @@ fn note_expiries<'c>(credentials: impl IntoIterator<Item = &'c Arc<Credentials>>
     }
 }
 
-/// What clients with TLS are shown, if the settings say.
+/// Loads the credentials for TLS clients: `tls_cert` if it is set, otherwise `node_cert`. `None` if neither is set.
 fn for_clients(config: &Config) -> Result<Option<Arc<Credentials>>, Failure> {
     let is_set = |path: &Path| !path.as_os_str().is_empty();
     let (certificate, key) = match (is_set(&config.tls_cert), is_set(&config.tls_key)) {
@@ -137,11 +137,11 @@ fn for_clients(config: &Config) -> Result<Option<Arc<Credentials>>, Failure> {
     Ok(Some(Credentials::load(files).map_err(Failure::usage)?))
 }
 
-/// The way to the processes of a cluster: with TLS if there is a certificate. `flag` is what stands before the names of the
-/// settings where they were given.
+/// Creates the dialer for the processes of a cluster, with TLS if `files` (CA, certificate and key) are set. `flag` is
+/// the prefix of the settings' names in error messages: `--` for flags, otherwise empty.
 ///
 /// # Errors
-/// If one of the files is missing or cannot be used.
+/// Fails if one of the files is missing or unusable.
 fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Failure> {
     let is_set = files.map(|path| !path.as_os_str().is_empty());
     let [authority, certificate, key] = files.map(Clone::clone);
@@ -156,7 +156,7 @@ fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Fai
             let missing = names.iter().zip(is_set).find(|(_, is_set)| !is_set).map(|(name, _)| name.as_str());
             let missing = missing.unwrap_or_default();
             return Err(Failure::usage(format!(
-                "{missing} is missing: {} belong together",
+                "{missing} is missing: {} must be set together",
                 names.join(", ")
             )));
         }
@@ -166,22 +166,23 @@ fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Fai
     Ok(Dialer::encrypting(PeerTls::new(credentials, when == NodeTls::Require)))
 }
 
-/// How the commands for administrators reach the processes of a cluster.
+/// The flags with which administration commands authenticate to a cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AdminAccess {
-    /// Certificate of the authority (CA) of the cluster, if its nodes speak TLS
+    /// CA certificate of the cluster, if its nodes use TLS
     #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CA", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
     node_ca: PathBuf,
-    /// Certificate of this administrator; `meridian cert admin` makes one
+    /// Your admin certificate, from `meridian cert admin`
     #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CERT", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
     node_cert: PathBuf,
-    /// Private key of that certificate
+    /// Private key of the admin certificate
     #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_KEY", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
     node_key: PathBuf,
     /// Whether connections to nodes must use TLS
     #[arg(long, value_name = "WHEN", env = "MERIDIAN_NODE_TLS", hide_env = true, default_value = "require")]
     node_tls: NodeTls,
-    /// Token of this administrator, from `meridian admin token create`. Better set MERIDIAN_ADMIN_TOKEN: others can see flags
+    /// Your admin token, from `meridian admin token create`. Prefer MERIDIAN_ADMIN_TOKEN, because other users can see
+    /// flags
     #[arg(
         long,
         value_name = "TOKEN",
@@ -191,7 +192,7 @@ pub(crate) struct AdminAccess {
         hide_default_value = true
     )]
     admin_token: String,
-    /// File that holds that token
+    /// File that contains the admin token
     #[arg(
         long,
         value_name = "FILE",
@@ -201,7 +202,8 @@ pub(crate) struct AdminAccess {
         hide_default_value = true
     )]
     admin_token_file: String,
-    /// The secret of the cluster, if there is no token. Better set MERIDIAN_CLUSTER_SECRET
+    /// Cluster secret, used if no admin token is given. Prefer MERIDIAN_CLUSTER_SECRET, because other users can see
+    /// flags
     #[arg(
         long,
         value_name = "TEXT",
@@ -211,7 +213,7 @@ pub(crate) struct AdminAccess {
         hide_default_value = true
     )]
     cluster_secret: String,
-    /// File that holds that secret
+    /// File that contains the cluster secret
     #[arg(
         long,
         value_name = "FILE",
@@ -224,16 +226,18 @@ pub(crate) struct AdminAccess {
 }
 
 impl AdminAccess {
-    /// The way to the processes of the cluster.
+    /// Creates a dialer that authenticates with these credentials. An admin token takes precedence over the cluster
+    /// secret.
     ///
     /// # Errors
-    /// If a file is missing or cannot be used.
+    /// Fails if a file is missing or unusable, or if the token or the secret is malformed.
     pub(crate) fn dialer(&self) -> Result<Dialer, Failure> {
         let dialer = dialer([&self.node_ca, &self.node_cert, &self.node_key], self.node_tls, "--")?;
-        // A command may ask for its dialer several times.
+        // A command may create several dialers, but should print the notes only once.
         static NOTED: Once = Once::new();
         NOTED.call_once(|| note_expiries(dialer.tls().map(PeerTls::credentials)));
-        let no_token = || Failure::usage("--admin-token: that is no token of `meridian admin token create`");
+        let no_token =
+            || Failure::usage("--admin-token: expected a token from `meridian admin token create`");
         let token = read_cluster_secret("--admin-token", &self.admin_token, &self.admin_token_file);
         let token = if self.admin_token_file.is_empty() { token.map_err(|_| no_token()) } else { token }?;
         if let Some(token) = cluster_secrets(&token).first() {
@@ -248,7 +252,7 @@ impl AdminAccess {
 }
 
 impl fmt::Display for AdminAccess {
-    /// As flags behind others.
+    /// Formats the flags, each with a leading space, for appending to a command line. Secrets are omitted.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let files = [("ca", &self.node_ca), ("cert", &self.node_cert), ("key", &self.node_key)];
         for (name, path) in files.iter().filter(|(_, path)| !path.as_os_str().is_empty()) {
@@ -262,12 +266,12 @@ impl fmt::Display for AdminAccess {
     }
 }
 
-/// Credentials, and what was said of them.
+/// Credentials that are reloaded when their files change, with the state that avoids repeated error messages.
 struct WatchedCredentials {
     credentials: Arc<Credentials>,
-    /// Who sees the certificate.
+    /// The peers to which the certificate is presented, `clients` or `nodes`, for the log.
     seen_by: &'static str,
-    /// Why the files could not be taken over when they were last looked at, and whether that was said.
+    /// The error of the last reload if it failed, and whether that error was logged.
     failure: Option<(String, bool)>,
 }
 
@@ -276,8 +280,10 @@ impl WatchedCredentials {
         WatchedCredentials { credentials: Arc::clone(credentials), seen_by, failure: None }
     }
 
-    /// Takes over what has changed. Files that do not fit together may be on their way: unless `asked` to look, it complains
-    /// of them only the second time.
+    /// Reloads the files if they have changed.
+    ///
+    /// A certificate and a key may mismatch briefly while they are being replaced. A failure is therefore logged only
+    /// on the second attempt, unless the operator `asked` for the reload with SIGHUP.
     async fn look(&mut self, asked: bool) {
         let (credentials, seen_by) = (Arc::clone(&self.credentials), self.seen_by);
         match blocking::offload(move || credentials.reload()).await {
@@ -294,7 +300,7 @@ impl WatchedCredentials {
                     tracing::error!(
                         why,
                         seen_by,
-                        "a changed certificate is not used, the earlier one remains in force"
+                        "a changed certificate is not used: it failed to load, so the previous one stays active"
                     );
                 }
                 self.failure = Some((why, is_said || says));
@@ -307,7 +313,7 @@ impl WatchedCredentials {
     }
 }
 
-/// Warns of each certificate that expires soon, unless it was `reminded` of lately.
+/// Warns about each certificate that expires soon, unless `reminded` records a recent warning about it.
 fn remind(watched: &[WatchedCredentials], reminded: &mut BTreeMap<Expiry, Instant>) {
     reminded.retain(|_, last| last.elapsed() < EXPIRY_WARNING_INTERVAL);
     for expiry in tls::expiries(watched.iter().map(|one| &one.credentials)) {
@@ -316,7 +322,7 @@ fn remind(watched: &[WatchedCredentials], reminded: &mut BTreeMap<Expiry, Instan
         }
         let (Expiry { file, subject, .. }, role) = (&expiry, expiry.role.as_str());
         match expiry.days_left() {
-            ..0 => tracing::warn!(%file, role, subject, "the certificate has expired: others refuse it"),
+            ..0 => tracing::warn!(%file, role, subject, "the certificate has expired: peers reject it"),
             days => tracing::warn!(%file, role, subject, days, "the certificate expires soon"),
         }
         reminded.insert(expiry, Instant::now());
@@ -333,7 +339,7 @@ async fn follow(mut watched: Vec<WatchedCredentials>, mut hangups: Signal) {
             _ = looks.tick() => false,
         };
         if asked {
-            tracing::info!("SIGHUP: reads the certificates again, and no other settings");
+            tracing::info!("SIGHUP: reloading the certificates; other settings are not reloaded");
         }
         for one in &mut watched {
             one.look(asked).await;

@@ -1,4 +1,4 @@
-//! `meridian dev`: a whole cluster in this process, over real groups, logs and connections.
+//! `meridian dev`: runs a whole cluster in one process, with real Raft groups, logs and connections.
 
 mod machine;
 mod ports;
@@ -44,51 +44,52 @@ use settle::settle;
 
 /// How long the cluster may take to form.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Voters of a shard.
+/// The number of voters per shard.
 const REPLICATION: u32 = 3;
-/// A file of the audit log has no more bytes.
+/// The maximum size of an audit log file.
 const AUDIT_LOG_BYTES: u64 = 64 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevArguments {
-    /// Port for Redis clients of the first region; 0 takes any free one. The other regions have the ports that follow, or any
-    /// free ones if those are in use
+    /// Redis port of the first region; 0 picks a free port. The other regions use the following ports, or free ones if
+    /// those are in use
     #[arg(long, default_value_t = CLIENT_PORT)]
     port: u16,
-    /// IP addresses on which clients are served, such as 0.0.0.0 for all of this machine. There is no password: whoever
-    /// gets there can read and write
+    /// IP addresses to listen on for clients, such as 0.0.0.0 for all interfaces. There is no password: anyone who can
+    /// connect can read and write
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', default_values = ["127.0.0.1", "::1"], value_parser = ip)]
     bind: Vec<IpAddr>,
-    /// Port for HTTP clients of the first region, on the first address of --bind; 0 takes any free one. The other regions have
-    /// the ports that follow [default: 8079, or any free one if that is in use]
+    /// HTTP port of the first region, on the first --bind address; 0 picks a free port. The other regions use the
+    /// following ports [default: 8079, or a free port if that is in use]
     #[arg(long, value_name = "PORT")]
     http_port: Option<u16>,
-    /// Port of the first node for clients that know Redis Cluster; 0 takes any free one. The other nodes have the ports that
-    /// follow [default: 7000, or any free one if that is in use]
+    /// Port of the first node for Redis Cluster clients; 0 picks a free port. The other nodes use the following ports
+    /// [default: 7000, or a free port if that is in use]
     #[arg(long, value_name = "PORT")]
     cluster_port: Option<u16>,
-    /// Port for Prometheus (/metrics) and health checks (/healthz, /readyz), on the first address of --bind; 0 takes any free
-    /// one. Without it, there are no metrics
+    /// Port for Prometheus (/metrics) and health checks (/healthz, /readyz), on the first --bind address; 0 picks a
+    /// free port. Metrics are off by default
     #[arg(long, value_name = "PORT")]
     metrics_port: Option<u16>,
-    /// Keep the data in this directory, and go on with it next time. Without it, the data is removed at the end
+    /// Keep the data in this directory, and reuse it on the next start. By default, the data is deleted on exit
     #[arg(long, value_name = "DIR", value_parser = config::directory)]
     data: Option<PathBuf>,
     /// Number of nodes, spread over the regions
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=31))]
     nodes: u64,
-    /// Names of the regions. Clients are served in each of them
+    /// Names of the regions. Each region gets its own client ports
     #[arg(long, value_delimiter = ',', value_name = "NAME,…", default_values = ["us-east", "us-west", "eu-west"])]
     regions: Vec<String>,
-    /// Number of shards at first; `meridian db alter default --spread` changes it. With more than one, commands with keys of
-    /// different shards are refused
+    /// Initial number of shards; change it later with `meridian db alter default --spread`. With more than one,
+    /// commands whose keys are on different shards are rejected
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
-    /// Emulate the round-trip times between the regions. Those of well-known regions are built in; give others as
-    /// a:b=80ms,… or as a TOML file with lines like "a:b" = "80ms"
+    /// Emulate the round-trip times between regions. Times for well-known regions are built in; give others as
+    /// a:b=80ms,… or in a TOML file with lines like "a:b" = "80ms"
     #[arg(long, value_name = "TABLE", num_args = 0..=1, default_missing_value = KNOWN)]
     wan: Option<String>,
-    /// Log level: error, warn, info, debug, trace or off. A module may have its own, as in info,meridian_raft=debug
+    /// Log level: error, warn, info, debug, trace or off. Modules can have their own level, as in
+    /// info,meridian_raft=debug
     #[arg(long, value_name = "LEVEL", default_value = "warn", env = "MERIDIAN_LOG", hide_env = true, value_parser = log_filter)]
     log: String,
     /// Log format
@@ -98,7 +99,7 @@ pub(crate) struct DevArguments {
 
 fn ip(text: &str) -> Result<IpAddr, String> {
     let address = text.trim().trim_start_matches('[').trim_end_matches(']').parse();
-    address.map_err(|_| "write an IP address, like 0.0.0.0, and the port as --port".to_owned())
+    address.map_err(|_| "write an IP address, like 0.0.0.0, and set the port with --port".to_owned())
 }
 
 /// Runs the cluster until a signal ends it.
@@ -117,16 +118,16 @@ pub(crate) fn run(arguments: &DevArguments) -> Result<(), Failure> {
         signals::stop_with_terminal(stop.clone()).map_err(Failure::running)?;
         let begun = Instant::now();
         let data = DataDirectory::open(arguments)?;
-        // The port first: with it in use there is no point in starting anything.
+        // Check the client port first, to fail before anything has started if it is in use.
         let listen = arguments.bind.iter().map(|ip| SocketAddr::new(*ip, arguments.port));
         let listen = process::available(&listen.collect::<Vec<_>>()).await;
-        let listen = listen.map_err(|failure| failure.with_advice("--port takes another port"))?;
+        let listen = listen.map_err(|failure| failure.with_advice("choose another port with --port"))?;
         let telemetry = Telemetry::new(true, stop.clone());
         let metrics = match arguments.metrics_port {
             Some(port) => {
                 let listener = process::listen(SocketAddr::new(listen[0].ip(), port)).await;
-                let advised =
-                    listener.map_err(|failure| failure.with_advice("--metrics-port takes another port"));
+                let advised = listener
+                    .map_err(|failure| failure.with_advice("choose another port with --metrics-port"));
                 Some(telemetry.serve(advised?)?)
             }
             None => None,
@@ -147,12 +148,12 @@ pub(crate) fn run(arguments: &DevArguments) -> Result<(), Failure> {
     })
 }
 
-/// Where the data is.
+/// The directory that holds the data of all nodes.
 struct DataDirectory {
     path: PathBuf,
-    /// Removes the directory at the end.
+    /// Set if the directory is temporary. Dropping it deletes the directory.
     temporary: Option<tempfile::TempDir>,
-    /// None for data that is not kept.
+    /// Disabled if the directory is temporary.
     audit: Audit,
 }
 
@@ -173,7 +174,7 @@ impl DataDirectory {
         let nodes = held.iter().filter(|entry| entry.starts_with("node-")).count() as u64;
         if nodes == 0 && !held.is_empty() {
             return Err(Failure::usage(format!(
-                "--data: {name} holds other files than those of `meridian dev`; give an empty directory or a new one"
+                "--data: {name} contains other files, not data of `meridian dev`; use an empty or new directory"
             )));
         }
         if nodes > arguments.nodes {
@@ -189,13 +190,13 @@ impl DataDirectory {
     }
 }
 
-/// The machines of this process.
+/// The emulated machines that make up the cluster.
 struct DevCluster {
     machines: Vec<Machine>,
 }
 
 impl DevCluster {
-    /// Starts the nodes one after the other: the first founds the cluster, the others join it, unless they belong to it
+    /// Starts the nodes in order. The first bootstraps the cluster and the others join it, unless they are members
     /// already.
     async fn start(
         arguments: &DevArguments,
@@ -254,15 +255,16 @@ impl DevCluster {
             Failure::running("a node could not join the cluster; run it with --log info to see why")
         })?;
         match self.machines[0].node().member_now() {
-            Some(founder) if founder.cluster != member.cluster => {
-                Err(Failure::usage(format!("node {} belongs to another cluster than node 1", member.id)))
-            }
+            Some(founder) if founder.cluster != member.cluster => Err(Failure::usage(format!(
+                "node {} belongs to another cluster, not to that of node 1",
+                member.id
+            ))),
             _ => Ok(()),
         }
     }
 
-    /// Forms the cluster, or waits until it is back, and begins to serve clients: those that know the cluster at every machine,
-    /// others at the first of each region.
+    /// Waits until the cluster has formed or recovered, then starts the proxies. Every machine serves Redis Cluster
+    /// clients, and the first of each region also serves plain Redis and HTTP clients.
     async fn open(
         &mut self,
         arguments: &DevArguments,
@@ -277,7 +279,7 @@ impl DevCluster {
         let shards = map.shards.len() - 1;
         if arguments.shards > 1 && shards != arguments.shards as usize {
             tracing::warn!(
-                "--shards {} has no effect: the data has {shards}; `meridian db alter default --spread` changes that",
+                "--shards {} has no effect: the existing cluster has {shards}; change that with `meridian db alter default --spread`",
                 arguments.shards
             );
         }
@@ -299,12 +301,12 @@ impl DevCluster {
         Ok(map)
     }
 
-    /// Runs until it is told to stop.
+    /// Runs until `stop` is cancelled or a machine cannot continue, then drains the clients.
     async fn live(&mut self, data: &DataDirectory, stop: &CancellationToken) -> Result<ServerExit, Failure> {
         let ending = stop.child_token();
         let lives = self.machines.iter_mut().map(|machine| async {
             let end = machine.live(&ending).await;
-            // If one cannot go on, none does.
+            // When one machine exits, all others stop too.
             ending.cancel();
             end
         });
@@ -343,7 +345,7 @@ impl DevCluster {
             text += &format!("  clients   {}  http://{http}  {region}\n", redis.join("  "));
         }
         if let Some(address) = self.machines.first().and_then(Machine::cluster_address) {
-            text += &format!("  cluster   {address}  for clients that know Redis Cluster\n");
+            text += &format!("  cluster   {address}  for Redis Cluster clients\n");
         }
         if let Some(address) = metrics {
             text += &format!("  metrics   http://{address}/metrics\n");
@@ -351,7 +353,7 @@ impl DevCluster {
         for (node, machine) in map.nodes.values().zip(&self.machines) {
             text += &format!("  node {:<4} {}  {}\n", node.id.0, machine.place.address, node.region);
         }
-        let kept = if data.temporary.is_some() { "  (removed at the end; --data DIR keeps it)" } else { "" };
+        let kept = if data.temporary.is_some() { "  (deleted on exit; --data DIR keeps it)" } else { "" };
         text += &format!("  data      {}{kept}\n\n", data.path.display());
         let (first, (redis, http)) = served().next().ok_or_else(|| Failure::running("there is no proxy"))?;
         text += &format!("  try       redis-cli -p {} set greeting hello\n", redis[0].port());
@@ -365,12 +367,12 @@ impl DevCluster {
     }
 
     async fn stop(mut self) {
-        // Nobody is left to hand anything over to.
+        // All nodes stop together, so leadership transfers would be pointless.
         join_all(self.machines.iter_mut().map(Machine::halt)).await;
     }
 }
 
-/// A listener for a node. The first is where `meridian status` looks by default, if that port is free.
+/// Binds a node's listener. The first node gets the default address of `meridian status`, if that port is free.
 async fn listen(is_first: bool) -> Result<TcpListener, Failure> {
     if is_first && let Ok(listener) = TcpListener::bind(process::DEFAULT_ADDRESS).await {
         return Ok(listener);
@@ -378,12 +380,12 @@ async fn listen(is_first: bool) -> Result<TcpListener, Failure> {
     process::listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await
 }
 
-/// So many of what is called so.
+/// Formats a count with its noun, such as `1 node` or `3 nodes`.
 fn counted(count: usize, name: &str) -> String {
     format!("{count} {name}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Zones are called a, b, c, …
+/// The name of a zone by its index: a, b, c, …
 fn zone(number: usize) -> String {
     let letter = u8::try_from(number).ok().and_then(|number| b'a'.checked_add(number)).unwrap_or(b'z');
     char::from(letter).to_string()

@@ -1,4 +1,4 @@
-//! Logs go to standard error, as text or JSON.
+//! Sets up logging to standard error, as text or JSON.
 
 use std::{
     fmt,
@@ -18,29 +18,29 @@ use tracing_subscriber::{
 
 use crate::{failure::Failure, server::telemetry::span_layer};
 
-/// How a line of the log looks.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
-    /// Lines for people
+    /// Human-readable lines
     #[default]
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
-/// Libraries that tell more than an operator wants to know; a filter that names them counts over this. What is off calls
-/// it an error that a replica was closed while something was still under way.
+/// Default filters for libraries that log more than an operator needs. The user's filter overrides them. The openraft
+/// modules that are off log an error when a replica is closed with a request in flight.
 const QUIET: &str = "openraft=error,openraft::core::heartbeat=off,openraft::raft::api::management=off,\
                      openraft::raft::raft_inner=off,h2=warn,meridian_trace=off";
 
-/// Begins to log what `filter` lets through: `info`, `warn`, or finer, like `info,meridian_raft=debug`. `default` is the
-/// level of modules that it does not mention.
+/// Installs the logger and the panic hook. `filter` is a level such as `info` or `warn`, or per-module directives such
+/// as `info,meridian_raft=debug`. `default` is the level of modules that `filter` does not cover.
 pub(crate) fn begin(format: LogFormat, filter: &str, default: &str) -> Result<(), Failure> {
     let filter = if filter == "off" { filter.to_owned() } else { format!("{default},{QUIET},{filter}") };
     let filter = EnvFilter::try_new(filter).map_err(|error| Failure::usage(format!("log: {error}")))?;
     let builder = tracing_subscriber::fmt::layer().with_writer(io::stderr);
-    // Standard error may be a terminal or a pipe that was closed: to complain about that there would panic.
+    // Standard error may be a closed terminal or pipe, and reporting that failure to it would panic.
     let builder = builder.log_internal_errors(false);
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let log = match format {
@@ -51,8 +51,8 @@ pub(crate) fn begin(format: LogFormat, filter: &str, default: &str) -> Result<()
     };
     let begun =
         tracing_subscriber::registry().with(log.with_filter(filter)).with(span_layer::layer()).try_init();
-    begun.map_err(|error| Failure::running(format!("the log cannot be begun: {error}")))?;
-    // A panic is a bug: it ends the task that has it, and the operator must hear of it as of anything else.
+    begun.map_err(|error| Failure::running(format!("cannot set up logging: {error}")))?;
+    // A panic is a bug that ends only its task. Log it, so that the operator sees it like any other error.
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or("no message");
@@ -61,7 +61,8 @@ pub(crate) fn begin(format: LogFormat, filter: &str, default: &str) -> Result<()
     Ok(())
 }
 
-/// Writes a field so that no text in it can end the line or steer a terminal.
+/// Writes a field with control characters escaped, so that its text cannot inject log lines or terminal escape
+/// sequences.
 fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
     let value = printable(format!("{value:?}").as_bytes());
     if field.name() == "message" { writer.write_str(&value) } else { write!(writer, "{field}={value}") }

@@ -13,25 +13,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{failure::Failure, signals};
 
-/// What is to be done when a server has ended well.
+/// The action to take after a server has exited without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerExit {
-    /// It was asked to stop.
+    /// Exit: the server was asked to stop.
     Stop,
-    /// It was out of service, and can go on if it begins anew.
+    /// Restart the process: the server is out of service after a disk problem, and a restart can recover it.
     Restart,
-    /// It was asked to begin anew after so long.
+    /// Restart the process after this pause, as ordered by a drill.
     Pause(Duration),
 }
 
-/// For how many milliseconds a process that was started anew waits before it does anything.
+/// The environment variable that tells a restarted process how many milliseconds to wait before it starts.
 const PAUSE: &str = "_MERIDIAN_PAUSE_MS";
 
-/// A server whose disk fails again and again starts no more often than this.
+/// The minimum time between starts, which limits the restart loop of a server whose disk keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs a server on so many threads, 0: as many as are best, until it ends. The first signal cancels the token that it
-/// gets.
+/// Runs `server` on a runtime with `threads` workers (0: chosen by the number of cores), then returns or restarts the
+/// process as its result says. The first shutdown signal cancels the token that `server` receives.
 pub(crate) fn run_server(
     threads: usize,
     server: impl AsyncFnOnce(CancellationToken) -> Result<ServerExit, Failure>,
@@ -50,30 +50,33 @@ pub(crate) fn run_server(
     })?;
     match end {
         ServerExit::Stop => Ok(()),
-        ServerExit::Restart => Err(start_anew(Duration::ZERO)),
-        ServerExit::Pause(pause) => Err(start_anew(pause)),
+        ServerExit::Restart => Err(restart_process(Duration::ZERO)),
+        ServerExit::Pause(pause) => Err(restart_process(pause)),
     }
 }
 
-/// Puts this program, called as it was, in the place of this process, and lets it wait before it does anything. All threads end
-/// at once and all connections are closed, as by `kill -9`. Returns only if that fails.
-pub(crate) fn start_anew(pause: Duration) -> Failure {
-    tracing::info!(?pause, "starting anew");
+/// Re-executes this program with the same arguments; the new process waits for `pause` before it starts. As with `kill
+/// -9`, all threads end at once and all connections close. Returns only on failure.
+pub(crate) fn restart_process(pause: Duration) -> Failure {
+    tracing::info!(?pause, "restarting");
     let millis = pause.as_millis().to_string();
     replace(env::args_os().collect(), (!pause.is_zero()).then_some((PAUSE, millis.as_str())))
 }
 
-/// Waits for as long as the process that was here before wanted.
+/// Sleeps for the pause that this process requested before it restarted, if any.
 pub(crate) fn wait_to_start() {
     let millis = env::var(PAUSE).ok().and_then(|millis| millis.parse().ok());
     thread::sleep(Duration::from_millis(millis.unwrap_or(0)));
 }
 
-/// Puts this program in the place of this process: nothing of the old one is left but its number. `arguments` begin with the
-/// name of the program; the variable is added to the environment, and none names a file with its value. Returns only if that
-/// fails.
+/// Replaces this process with a new run of this program (`exec`), keeping only the process id. Returns only on
+/// failure.
+///
+/// `arguments` starts with the program name. `variable` is added to the environment, and its `_FILE` counterpart is
+/// removed.
 pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<(&str, &str)>) -> Failure {
-    // The link leads to the program even if its file was replaced; the name is what process lists show.
+    // `/proc/self/exe` works even if the executable was replaced, but process lists show the name, so the path is
+    // preferred.
     let program = env::current_exe().ok().filter(|program| program.exists());
     let program = program.unwrap_or_else(|| PathBuf::from("/proc/self/exe"));
     let mut arguments = arguments.into_iter();
@@ -86,16 +89,17 @@ pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<(&str, &str)>) 
         command.env(name, value).env_remove(format!("{name}_FILE"));
     }
     let error = command.args(arguments).exec();
-    Failure::running(format!("{} cannot be started anew: {error}", program.display()))
+    Failure::running(format!("cannot restart {}: {error}", program.display()))
 }
 
-/// Scripts need 3 MiB free on the stack, and get another stack where there is less. Only what is used takes memory.
+/// The stack size of runtime threads. Scripts need 3 MiB of free stack, and switch to another stack if there is less.
+/// Only the part in use takes memory.
 const STACK_BYTES: usize = 8 << 20;
 
-/// A runtime with so many threads that run tasks; 0: one for every core but one.
+/// Builds a runtime with `threads` workers; 0 means one per core, minus one.
 ///
-/// The last core is for the log's thread and for what the kernel does for sockets and disk. Measured with two cores: one
-/// thread instead of two answers 14 to 38 % more requests, because tasks do not move between them.
+/// The spare core is for the log writer thread and for the kernel's socket and disk work. Measured on two cores, one
+/// worker serves 14 to 38 % more requests than two, because tasks do not migrate between threads.
 fn runtime(threads: usize) -> Result<Runtime, Failure> {
     let spare = || available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1));
     let threads = if threads > 0 { threads } else { spare() };

@@ -1,4 +1,4 @@
-//! A proxy in this process: the router, and the listeners for clients.
+//! Starts and stops the proxy of a process: its router and its client listeners.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,11 +16,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{failure::Failure, process};
 
-/// How long connections that are cut off may take to end.
+/// How long a killed proxy waits for its connections to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where clients are served, by what they speak. Each may be several addresses of one host: if the port is 0, the others take
-/// that of the first, and are left out where it is taken.
+/// The listen addresses for clients, by protocol.
+///
+/// Each list may hold several addresses of one host. If the port is 0, the later addresses use the port that the first
+/// one got, and are skipped if they cannot bind it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListenAddresses {
     pub(crate) redis: Vec<SocketAddr>,
@@ -30,27 +32,27 @@ pub(crate) struct ListenAddresses {
     pub(crate) named: Vec<NamedAddresses>,
 }
 
-/// One more listener for Redis clients.
+/// An additional, named listener for Redis clients.
 #[derive(Clone, Debug)]
 pub(crate) struct NamedAddresses {
-    /// What it is to its clients.
+    /// The listener's name and kind, which determine how it serves clients.
     pub(crate) listener: Arc<meridian_proxy::Listener>,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) tls: bool,
 }
 
 impl ListenAddresses {
-    /// The first for Redis clients, without TLS if there is one.
+    /// The first address for Redis clients, preferring one without TLS.
     pub(crate) fn first(&self) -> SocketAddr {
         let first = self.redis.first().or(self.redis_tls.first());
         *first.expect("the settings were checked: there is a listener for Redis clients")
     }
 }
 
-/// What a proxy is made of.
+/// The settings and services that a proxy starts with.
 pub(crate) struct ProxyOptions {
     pub(crate) listen: ListenAddresses,
-    /// What clients with TLS are shown. Needed if there is a listener for them.
+    /// The credentials presented to TLS clients. Required if a listener uses TLS.
     pub(crate) tls: Option<Arc<Credentials>>,
     pub(crate) settings: Settings,
     pub(crate) map: watch::Receiver<Arc<ClusterMap>>,
@@ -63,13 +65,13 @@ pub(crate) struct ProxyOptions {
 
 /// A running proxy.
 pub(crate) struct Proxy {
-    /// Those that are listened on.
+    /// The bound addresses for Redis clients.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// The first for HTTP clients.
+    /// The first bound address for HTTP clients.
     pub(crate) http_address: Option<SocketAddr>,
-    /// Those of each listener with a name, as in [`ListenAddresses::named`].
+    /// The bound addresses of each named listener, in the order of [`ListenAddresses::named`].
     pub(crate) named: Vec<Vec<SocketAddr>>,
-    /// What its clients share.
+    /// The state of the default database, which also leads to that of the process.
     pub(crate) db: Arc<DatabaseState>,
     drain: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
@@ -85,7 +87,7 @@ impl Proxy {
             deadline: options.command_timeout,
         });
         let mut settings = options.settings;
-        settings.max_clients = process::possible_clients(settings.max_clients);
+        settings.max_clients = process::client_limit(settings.max_clients);
         let server = ServerOptions {
             identity: Identity::new(env!("CARGO_PKG_VERSION"), options.config_file),
             settings,
@@ -120,15 +122,15 @@ impl Proxy {
         Ok(Proxy { addresses, http_address, named, db, drain, tasks })
     }
 
-    /// Ends as by `kill -9`: clients see their connections break.
+    /// Stops as if by `kill -9`: client connections are closed without draining.
     pub(crate) async fn kill(self) {
         self.drain.cancel();
         self.db.cut_off();
-        // Nobody listens any more. What an HTTP client still waits for comes to its end by itself.
+        // The listeners are closed. An HTTP request that outlasts the timeout ends on its own.
         drop(timeout(KILL_TIMEOUT, self.end()).await);
     }
 
-    /// Lets clients finish what is under way, and ends.
+    /// Lets clients finish their commands in flight, then stops.
     pub(crate) async fn drain(self) {
         self.drain.cancel();
         self.end().await;
@@ -139,7 +141,8 @@ impl Proxy {
         self.db.process().begin_departure();
     }
 
-    /// The same for a node that has handed its leaders over: clients of cluster listeners are sent to other nodes first.
+    /// Drains the proxy of a node that has transferred its leaderships. Clients of cluster listeners are first
+    /// redirected to other nodes.
     pub(crate) async fn leave(self) {
         self.db.process().begin_redirecting_clients();
         self.drain().await;
@@ -168,7 +171,8 @@ fn ports(redis: &[Listener], http: &[Listener]) -> ClientPorts {
     }
 }
 
-/// Listens at all of the addresses, but for those that are left out.
+/// Binds all addresses to the port of the first. If any port was allowed (0), later addresses that cannot be bound are
+/// skipped.
 async fn listen(addresses: &[SocketAddr], tls: Option<&Arc<Credentials>>) -> Result<Vec<Listener>, Failure> {
     let mut listeners: Vec<Listener> = Vec::new();
     for wanted in addresses {
@@ -178,7 +182,9 @@ async fn listen(addresses: &[SocketAddr], tls: Option<&Arc<Credentials>>) -> Res
         }
         match meridian_proxy::listen(ListenEndpoint { address, tls: tls.cloned() }).await {
             Ok(listener) => listeners.push(listener),
-            Err(error) if wanted.port() == 0 && !listeners.is_empty() => tracing::info!(%error, "left out"),
+            Err(error) if wanted.port() == 0 && !listeners.is_empty() => {
+                tracing::info!(%error, "skipping a listen address")
+            }
             Err(error) => return Err(process::cannot_listen(error.address, &error.source)),
         }
     }

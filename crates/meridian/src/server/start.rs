@@ -1,4 +1,4 @@
-//! `meridian start`: one process of a cluster.
+//! `meridian start`: runs one process of a cluster, as a node, a proxy or both.
 
 mod addresses;
 
@@ -24,7 +24,7 @@ use crate::{
     security::{audit, tls::Tls},
     server::{
         logging,
-        run::{ServerExit, run_server, start_anew},
+        run::{ServerExit, restart_process, run_server},
         serve::{ListenAddresses, Proxy, ProxyOptions},
         telemetry::{Telemetry, traces},
         wan::{NodeRegions, Wan},
@@ -35,13 +35,13 @@ use crate::{
 /// The settings and services that a node and a proxy both run with.
 struct StartContext<'a> {
     config: &'a Config,
-    /// The path of the file with the settings; empty if there is none.
+    /// The path of the configuration file; empty if there is none.
     config_file: String,
     tls: &'a Tls,
     telemetry: &'a Telemetry,
-    /// Not opened yet.
+    /// The audit log, whose file is not open yet.
     audit: Audit,
-    /// Cancelled by a signal.
+    /// Cancelled by a shutdown signal.
     stop: CancellationToken,
 }
 
@@ -82,7 +82,8 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
     })
 }
 
-/// Makes other regions as far away as the settings say.
+/// Adds the emulated latency of the setting `wan` to the dialer of a node. Returns `None` if there is nothing to
+/// emulate.
 fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<NodeRegions>, Failure> {
     if config.wan.is_empty() || !config.has_role(Role::Node) {
         return Ok(None);
@@ -91,7 +92,7 @@ fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<NodeRegions>, Failur
         return Err(Failure::usage("wan cannot be used together with node_cert"));
     }
     let wan = Wan::parse(&config.wan, std::slice::from_ref(&config.region))?;
-    tracing::warn!("distances between regions are emulated, because of the setting wan");
+    tracing::warn!("the setting wan is on: latency between regions is emulated");
     let (dialer, places) = wan.stretch(tls.dialer.clone(), &config.region);
     tls.dialer = dialer;
     Ok(Some(places))
@@ -114,7 +115,7 @@ async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Re
         client_address: clients.as_ref().map(|clients| clients.advertised.usual.clone()).unwrap_or_default(),
         region: Region(config.region.as_str().into()),
         zone: Zone(config.zone.as_str().into()),
-        // The list may be the same on every node, and name this one.
+        // All nodes may share one `join` list, so it may include this node.
         join: config
             .join
             .iter()
@@ -149,7 +150,7 @@ async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Re
     result
 }
 
-/// How drills can break this process, if they may.
+/// The hooks with which drills inject faults into this process. `None` unless the setting `drills` is on.
 fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<FaultHooks> {
     let ordered = ordered.clone();
     let stop = move |order: StopOrder| {
@@ -157,9 +158,9 @@ fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<Fa
             ordered.send_replace(Some(order));
             return;
         }
-        // It comes back only if that has failed.
-        let failure = start_anew(order.pause);
-        tracing::error!(%failure, "a drill cannot end this process");
+        // The call returns only if the restart failed.
+        let failure = restart_process(order.pause);
+        tracing::error!(%failure, "a drill failed to restart this process");
     };
     Some(FaultHooks {
         cuts: tls.dialer.cuts()?.clone(),
@@ -169,7 +170,7 @@ fn breakable(tls: &Tls, ordered: &watch::Sender<Option<StopOrder>>) -> Option<Fa
     })
 }
 
-/// Serves clients once the node belongs to a cluster, until the process is asked to stop.
+/// Serves clients once the node has joined a cluster, until the process must stop or restart.
 async fn serve(
     context: &StartContext<'_>,
     node: &Node,
@@ -188,7 +189,7 @@ async fn serve(
     }
     let proxy = match clients {
         Some(clients) => {
-            // Somebody who may not log in any more must not do so with an old map.
+            // Wait for a fresh map: a stale one could accept credentials that have been revoked.
             tokio::select! {
                 () = member.fresh_map() => {}
                 () = stop.cancelled() => return Ok(ServerExit::Stop),
@@ -211,7 +212,7 @@ async fn serve(
             Ok(ServerExit::Pause(order.map(|order| order.pause).unwrap_or_default()))
         }
         task = member.failed() => {
-            Err(Failure::running(format!("the internal task {task} has failed. This is a bug, the log says more")))
+            Err(Failure::running(format!("the internal task {task} has failed. This is a bug; see the log for details")))
         }
         stranger = member.incompatibility() => {
             let data = config.data.display();
@@ -219,7 +220,7 @@ async fn serve(
         }
     };
     proxy.iter().for_each(Proxy::begin_departure);
-    // Leaders first: clients that are still here follow them to where they go.
+    // Transfer the leaderships before draining, so that the remaining clients follow them to the new leaders.
     member.hand_over().await;
     if let Some(proxy) = proxy {
         proxy.leave().await;
@@ -291,7 +292,7 @@ fn proxy_options(
     }
 }
 
-/// Says so if the password of the settings is not the one that counts.
+/// Warns if the setting `password` is overridden by a user `default` that is stored in the cluster.
 fn check_password(config: &Config, map: &ClusterMap) {
     let is_kept = |database: &Database| database.users.contains_key(b"default".as_slice());
     if !config.password.is_empty() && map.databases.values().any(|database| is_kept(database)) {

@@ -32,23 +32,23 @@ use tokio_util::sync::CancellationToken;
 use crate::failure::Failure;
 use metrics::Samples;
 
-/// See the module. Its parts are added as the process starts them.
+/// The source of a process's metrics and health checks. Components are registered as the process starts them.
 pub(crate) struct Telemetry {
-    /// In seconds since 1970.
+    /// The start time of the process, in seconds since 1970.
     started: f64,
     /// Cancelled when the process is asked to stop.
     stop: CancellationToken,
-    /// Whether the process is to serve clients.
+    /// Whether the process is configured to serve clients.
     is_proxy: bool,
     nodes: RwLock<Vec<Observer>>,
     proxy: RwLock<Weak<DatabaseState>>,
     credentials: RwLock<Vec<Arc<Credentials>>>,
-    /// The node of the process, for traces. Set once it belongs to a cluster.
+    /// The id of this process's node, for traces. Set once the node has joined a cluster.
     pub(crate) node: OnceLock<NodeId>,
 }
 
 impl Telemetry {
-    /// Of a process that has nothing yet.
+    /// Creates the telemetry, with no components registered yet.
     pub(crate) fn new(is_proxy: bool, stop: CancellationToken) -> Arc<Telemetry> {
         let started = wall_ms() as f64 / 1e3;
         Arc::new(Telemetry {
@@ -62,28 +62,28 @@ impl Telemetry {
         })
     }
 
-    /// Answers at this listener for as long as the process runs. Returns its address.
+    /// Serves metrics and health checks on `listener` until the process exits. Returns the bound address.
     pub(crate) fn serve(self: &Arc<Telemetry>, listener: TcpListener) -> Result<SocketAddr, Failure> {
         let address = listener.local_addr().map_err(Failure::running)?;
         tracing::info!(%address, "listening for metrics and health checks");
         let operated: Arc<dyn MonitoredProcess> = Arc::<Telemetry>::clone(self);
-        tokio::spawn(meridian_http::serve_operators(listener, operated));
+        tokio::spawn(meridian_http::serve_monitoring(listener, operated));
         Ok(address)
     }
 
-    /// Adds a node of the process. Those that have ended are forgotten.
+    /// Registers a node of this process, and drops the nodes that have stopped.
     pub(crate) fn watch_node(&self, node: Observer) {
         let mut nodes = self.nodes.write();
         nodes.retain(|node| !node.has_ended());
         nodes.push(node);
     }
 
-    /// Takes the proxy of the process, in the place of an earlier one.
+    /// Registers the proxy of this process, replacing any previous one.
     pub(crate) fn watch_proxy(&self, db: &Arc<DatabaseState>) {
         *self.proxy.write() = Arc::downgrade(db);
     }
 
-    /// Takes the certificates of the process.
+    /// Registers the certificates of this process.
     pub(crate) fn watch_certificates(&self, credentials: Vec<Arc<Credentials>>) {
         *self.credentials.write() = credentials;
     }
@@ -125,15 +125,15 @@ impl MonitoredProcess for Telemetry {
                 None if self.is_proxy || self.nodes().is_empty() => {
                     Err("the process belongs to no cluster yet".to_owned())
                 }
-                None => self.nodes().iter().try_for_each(serves_others),
+                None => self.nodes().iter().try_for_each(check_node_readiness),
             }
         }
         .boxed()
     }
 }
 
-/// Whether a node does its part for the proxies of other processes: its replicas are open and know a leader.
-fn serves_others(node: &Observer) -> Result<(), String> {
+/// The readiness check of a node without a proxy: all its replicas are running and know their leader.
+fn check_node_readiness(node: &Observer) -> Result<(), String> {
     let (Some(member), Some(status)) = (node.member(), node.status()) else {
         return Err("the process belongs to no cluster yet".to_owned());
     };

@@ -1,4 +1,4 @@
-//! Emulated distances between regions.
+//! Emulates the network latency between regions, for `--wan`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,20 +13,20 @@ use tokio::sync::watch;
 
 use crate::{config::Span, failure::Failure};
 
-/// Round trips between regions, both ways round.
+/// A symmetric table of round-trip times between regions.
 #[derive(Clone, Debug)]
 pub(crate) struct Wan {
-    /// Those that are not the well-known ones.
+    /// The times given by the user, which override the built-in ones.
     given: Arc<RoundTripTable>,
     longest: Duration,
 }
 
-/// The table that stands for the well-known regions alone.
+/// The value of `--wan` that selects only the built-in round-trip times.
 pub(crate) const KNOWN: &str = "known";
-/// To a node whose region is not known yet.
+/// The round-trip time to a node whose region is not known yet.
 const UNKNOWN_REGION_DELAY: Duration = Duration::from_nanos(1);
 
-/// Regions that everybody knows, by the names under which providers sell them.
+/// The well-known regions, each with the names that cloud providers use for it.
 const REGIONS: [(&str, &[&str]); 8] = [
     ("us-east", &["us-east-1", "us-east-2", "us-east1", "eastus", "iad1", "iad", "cle1"]),
     ("us-west", &["us-west-1", "us-west-2", "us-west1", "westus", "sfo1", "sfo", "pdx1"]),
@@ -38,8 +38,8 @@ const REGIONS: [(&str, &[&str]); 8] = [
     ("sa-east", &["sa-east-1", "southamerica-east1", "gru1", "gru"]),
 ];
 
-/// Usual round trips between them over the public clouds' own networks, in milliseconds: row and column as in
-/// [`REGIONS`], below the diagonal.
+/// Typical round-trip times between the well-known regions over the public clouds' own networks, in milliseconds. This
+/// is the lower triangle of a matrix whose rows and columns are in the order of [`REGIONS`].
 const MILLISECONDS: [&[u64]; 8] = [
     &[],
     &[62],
@@ -63,10 +63,10 @@ fn well_known(one: &str, other: &str) -> Option<Duration> {
 }
 
 impl Wan {
-    /// The table: [`KNOWN`], `a:b=80ms,…`, or the name of a TOML file.
+    /// Parses the value of `--wan`: [`KNOWN`], `a:b=80ms,…`, or the path of a TOML file.
     ///
     /// # Errors
-    /// If it is none of them, or lacks two of `regions`.
+    /// Fails if the value is none of these, or if the round-trip time between two of `regions` is unknown.
     pub(crate) fn parse(table: &str, regions: &[String]) -> Result<Wan, Failure> {
         let given = match table {
             "" | KNOWN => BTreeMap::new(),
@@ -91,12 +91,12 @@ impl Wan {
         given(one, other).or_else(|| given(other, one)).or(same).or_else(|| well_known(one, other))
     }
 
-    /// The longest round trip between the regions that were named.
+    /// The longest round-trip time between the regions that the table was parsed for.
     pub(crate) fn longest(&self) -> Duration {
         self.longest
     }
 
-    /// Reaches addresses as a process in `region` would; `regions` says where they are.
+    /// A dialer with the latencies of a process in `region`. `regions` maps each address to its region.
     pub(crate) fn dialer(&self, region: &str, regions: BTreeMap<String, String>) -> Dialer {
         let (wan, from) = (self.clone(), region.to_owned());
         Dialer::direct().emulating(Arc::new(move |address: &str| {
@@ -105,7 +105,8 @@ impl Wan {
         }))
     }
 
-    /// The same for a process that learns from the cluster map where the others are.
+    /// Adds the latencies of a process in `region` to `dialer`. The regions of the other nodes come from the cluster
+    /// map, which the caller passes to the second result once it has one.
     pub(crate) fn stretch(self, dialer: Dialer, region: &str) -> (Dialer, NodeRegions) {
         let places = NodeRegions { wan: self, region: region.to_owned(), map: Arc::default() };
         let known = places.clone();
@@ -121,17 +122,17 @@ fn unknown(one: &str, other: &str) -> String {
     )
 }
 
-/// Where the nodes of the cluster are.
+/// Looks up the regions of nodes in the cluster map, to find their emulated latency.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeRegions {
     wan: Wan,
-    /// That of this process.
+    /// The region of this process.
     region: String,
     map: Arc<OnceLock<watch::Receiver<Arc<ClusterMap>>>>,
 }
 
 impl NodeRegions {
-    /// From now on distances are those of the map.
+    /// Uses `map` for all later lookups, and warns about regions whose round-trip time is unknown.
     pub(crate) fn follow(&self, map: watch::Receiver<Arc<ClusterMap>>) {
         let regions: BTreeSet<_> = map.borrow().nodes.values().map(|node| node.region.clone()).collect();
         for region in regions.iter().filter(|region| self.wan.round_trip(&self.region, &region.0).is_none()) {
@@ -154,7 +155,9 @@ type RoundTripTable = BTreeMap<(String, String), Duration>;
 
 fn parse_inline(text: &str) -> Result<RoundTripTable, Failure> {
     let wrong = |entry: &str| {
-        Failure::usage(format!("--wan: {entry:?} is no round trip, write it like us-east:eu-west=80ms"))
+        Failure::usage(format!(
+            "--wan: {entry:?} is not a round-trip time; write it like us-east:eu-west=80ms"
+        ))
     };
     let pairs = text.split(',').map(|entry| entry.split_once('=').ok_or_else(|| wrong(entry)));
     pairs.map(|pair| pair.and_then(|(regions, span)| entry(regions, span))).collect()
@@ -163,7 +166,7 @@ fn parse_inline(text: &str) -> Result<RoundTripTable, Failure> {
 fn entry(regions: &str, span: &str) -> Result<((String, String), Duration), Failure> {
     let pair = regions.split_once(':');
     let (one, other) = pair.ok_or_else(|| {
-        Failure::usage(format!("--wan: {regions:?} is no pair of regions, write it like us-east:eu-west"))
+        Failure::usage(format!("--wan: {regions:?} is not a pair of regions; write it like us-east:eu-west"))
     })?;
     let span: Span = span.parse().map_err(|error| Failure::usage(format!("--wan: {span:?}: {error}")))?;
     Ok(((one.trim().to_owned(), other.trim().to_owned()), span.0))

@@ -1,4 +1,5 @@
-//! The machine's disk: positioned reads and writes, `fdatasync`, and `fsync` of directories.
+//! Implements the disk on the machine's file system, with positioned reads and writes, `fdatasync`, and `fsync` of
+//! directories.
 
 #[cfg(target_os = "linux")]
 mod direct;
@@ -11,10 +12,10 @@ use std::{
 
 use super::{Disk, File, Lock, OpenedScratch, Space, scratch};
 
-/// Rights of new directories and files: the data in them is nobody else's business.
+/// The modes of new directories and files. They hold user data, so only the owner has access.
 const OWNERS_DIRECTORY: u32 = 0o700;
 const OWNERS_FILE: u32 = 0o600;
-/// The rights of everybody but the owner.
+/// The permission bits of the group and of others.
 const OTHERS: u32 = 0o077;
 
 /// The machine's file system.
@@ -205,7 +206,7 @@ mod tests {
         assert!(RealDisk.make_private(&root, &["x", "lock"]).unwrap());
         assert_eq!(fs::metadata(&root).unwrap().mode() & 0o7777, 0o2700);
         assert!(!RealDisk.make_private(&root, &["x", "lock"]).unwrap());
-        // What lies above belongs to others too.
+        // Parent directories may be shared, so they get the default permissions.
         let usual = directory.path().join("usual");
         fs::create_dir(&usual).unwrap();
         assert_eq!(others(&above), others(&usual));

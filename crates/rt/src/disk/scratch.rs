@@ -1,4 +1,4 @@
-//! Scratch files on the machine's disk: mapped into memory where that is safe.
+//! Implements scratch files on the real disk, memory-mapped where that is safe.
 
 use std::{
     fs,
@@ -23,12 +23,14 @@ pub(super) fn open(file: fs::File, words: usize) -> io::Result<OpenedScratch> {
         return Ok((Arc::new(Written(file)), before));
     }
     #[expect(unsafe_code, reason = "a write call for every log entry would cost more than applying it")]
-    // SAFETY: the file lies in a directory that this process has locked, so nobody shortens it. The mapping is only written.
+    // SAFETY: the file is in a directory that this process has locked, so no other process truncates it. The mapping
+    // is only written.
     let map = unsafe { MmapMut::map_mut(&file) }?;
     Ok((Arc::new(Mapped(Mutex::new(map))), before))
 }
 
-/// A file system that copies on write ends the process when a mapped page is written while the disk is full.
+/// Whether the file system overwrites in place. On a copy-on-write file system, writing a mapped page kills the
+/// process if the disk is full.
 #[cfg(target_os = "linux")]
 fn overwrites_in_place(file: &fs::File) -> bool {
     let in_place = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::TMPFS_MAGIC];

@@ -1,8 +1,8 @@
-//! A disk in memory that forgets, when its host crashes, what a real disk may forget.
+//! An in-memory disk that simulates the data loss of a real disk in a crash.
 //!
-//! What survives [`SimDisk::crash`]: everything synced, and of the rest what the seed says: each write whole, not at
-//! all, cut at any byte or with any of its sectors; of the changes to a directory a prefix. Names and contents are
-//! apart: a synced file whose directory was not synced may be gone.
+//! All synced data survives [`SimDisk::crash`]. The seed decides the fate of each unsynced write: it is kept, lost,
+//! cut at any byte, or reduced to any subset of its sectors. Of a directory's unsynced changes, a prefix survives.
+//! Names and contents become durable independently, so a synced file may vanish if its directory was not synced.
 
 mod inode;
 
@@ -30,7 +30,7 @@ struct SimDiskState {
 
 struct World {
     draw: Draw,
-    /// Counts the lives of the host; what was opened in an earlier one is dead.
+    /// Incremented by every crash or kill. Mounts and files that were opened before then fail.
     life: u64,
     directories: BTreeMap<PathBuf, Directory>,
     locks: BTreeSet<PathBuf>,
@@ -44,7 +44,7 @@ struct World {
 }
 
 impl SimDisk {
-    /// An empty disk; the seed decides what crashes leave.
+    /// An empty disk. The seed decides which unsynced changes survive a crash.
     pub fn new(seed: u64) -> SimDisk {
         let world = World {
             draw: Draw(seed),
@@ -62,40 +62,40 @@ impl SimDisk {
         SimDisk(Arc::new(SimDiskState { world: Mutex::new(world), released: Condvar::new() }))
     }
 
-    /// The disk as a host uses it, from now to its next crash.
+    /// A host's view of the disk, valid until the next crash or kill.
     pub fn mount(&self) -> Arc<dyn Disk> {
         let life = self.0.world.lock().life;
         Arc::new(Mount { shared: self.0.clone(), life })
     }
 
-    /// Cuts the power: what is not durable is lost, or partly kept, and every mount and open file is dead.
+    /// Simulates a power failure: unsynced changes may be lost or torn, and all mounts and open files become invalid.
     pub fn crash(&self) {
         self.0.world.lock().crash();
         self.0.released.notify_all();
     }
 
-    /// Kills the process: every mount and open file is dead, but nothing is lost, synced or not.
+    /// Simulates killing the process: all mounts and open files become invalid, but even unsynced changes are kept.
     pub fn kill(&self) {
         self.0.world.lock().end_life();
         self.0.released.notify_all();
     }
 
-    /// Crashes instead of the change or sync that comes after `changes` more.
+    /// Allows `changes` more changes or syncs, and crashes instead of performing the next one.
     pub fn crash_after(&self, changes: u64) {
         self.0.world.lock().crash_after = Some(changes);
     }
 
-    /// Limits the bytes of all files; writing more fails with [`io::ErrorKind::StorageFull`].
+    /// Limits the total size of all files. Growing beyond it fails with [`io::ErrorKind::StorageFull`].
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.world.lock().capacity = bytes;
     }
 
-    /// Lets the next sync of one file fail. What it covered stays readable, but is never durable.
+    /// Makes the next sync of a file fail. The affected writes stay readable, but no later sync makes them durable.
     pub fn fail_sync(&self, path: &Path) {
         self.0.world.lock().failing = Some(path.to_owned());
     }
 
-    /// Lets one file not be opened, as if there were too many open ones.
+    /// Makes opening this file fail, as if the process had run out of file descriptors. `None` clears the fault.
     pub fn refuse(&self, path: Option<&Path>) {
         self.0.world.lock().refused = path.map(Path::to_owned);
     }
@@ -105,13 +105,13 @@ impl SimDisk {
         self.0.world.lock().sync_delay = delay;
     }
 
-    /// Blocks the threads that sync until it is called with `false`. Not for simulations, which have one thread.
+    /// Blocks all file syncs until it is called with `false`. Not for simulations, which have only one thread.
     pub fn hold_syncs(&self, held: bool) {
         self.0.world.lock().syncs_held = held;
         self.0.released.notify_all();
     }
 
-    /// How many syncs of files there were.
+    /// The number of file syncs so far.
     pub fn syncs(&self) -> u64 {
         self.0.world.lock().syncs
     }
@@ -127,7 +127,7 @@ struct Hosts {
 }
 
 impl SimDisks {
-    /// No disks yet; each is seeded from `seed`.
+    /// An empty set of disks. Each disk's seed is derived from `seed`.
     pub fn new(seed: u64) -> SimDisks {
         SimDisks(Arc::new(Mutex::new(Hosts { draw: Draw(seed), disks: BTreeMap::new() })))
     }
@@ -158,7 +158,7 @@ impl World {
         self.crash_after = None;
     }
 
-    /// Called before each change and sync.
+    /// Counts down to a scheduled crash. Called before each change and sync.
     fn step(&mut self) -> io::Result<()> {
         match &mut self.crash_after {
             Some(0) => {
@@ -180,7 +180,7 @@ impl World {
         Ok((directory, name))
     }
 
-    /// Whether this sync of a file is the one that is to fail.
+    /// Whether this sync of a file has an injected failure. A match consumes the failure.
     fn fails(&mut self, file: &Arc<Mutex<Inode>>) -> bool {
         let Some(path) = self.failing.take() else { return false };
         let found = self.directory(&path).ok().and_then(|(directory, name)| directory.get(&name));
@@ -333,7 +333,7 @@ impl File for SimFile {
         let room = world.check_room(growth);
         let mut inode = self.inode.lock();
         if room.is_err() {
-            // As a real disk does, it takes what fits into the blocks that the file has.
+            // Like a real disk, a full one still writes the part that fits within the file's current length.
             let fits = inode.len().saturating_sub(offset).min(bytes.len() as u64) as usize;
             inode.write(&bytes[..fits], offset);
             return room;

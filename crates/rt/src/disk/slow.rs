@@ -1,4 +1,4 @@
-//! A disk that can be made slow: for drills.
+//! A disk wrapper that injects sync latency, for drills.
 
 use std::{
     io,
@@ -12,14 +12,14 @@ use std::{
 
 use super::{Disk, File, Lock, OpenedScratch, Space};
 
-/// Another disk, on which every sync of a log takes longer while somebody says so.
+/// Wraps a disk, and adds an adjustable delay to every log sync.
 pub struct SlowDisk {
     disk: Arc<dyn Disk>,
     delay_micros: AtomicU64,
 }
 
 impl SlowDisk {
-    /// As fast as that disk.
+    /// Wraps `disk`, initially without a delay.
     pub fn new(disk: Arc<dyn Disk>) -> SlowDisk {
         SlowDisk { disk, delay_micros: AtomicU64::new(0) }
     }

@@ -9,22 +9,23 @@ use tonic::{
     service::Interceptor,
 };
 
-/// The header that carries it.
+/// The header that carries the credential.
 pub const AUTHORIZATION: &str = "authorization";
 
-/// The SHA-256 of something, in hexadecimal digits.
+/// The SHA-256 of `bytes`, in hexadecimal.
 pub fn sha256(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A cluster secret, a token of an administrator, or nothing.
+/// A gRPC interceptor that sends a cluster secret, an administrator's token, or no credential.
 #[derive(Clone, Default)]
 pub struct Bearer(Option<AsciiMetadataValue>);
 
 impl Bearer {
-    /// The scheme of the header for the token of an administrator.
+    /// The authorization scheme for an administrator's token.
     pub const TOKEN_SCHEME: &str = "Bearer ";
-    /// The header by which a caller asks to be refused unless it has this role, so that a long command fails at its start.
+    /// The header with which a caller asks to be rejected unless it has the named role, so that a long command fails
+    /// at its start.
     pub const ROLE_HEADER: &str = "meridian-role";
 
     /// The value of the header for a cluster secret. It is a hash, so that a secret may have any characters.
@@ -32,15 +33,15 @@ impl Bearer {
         format!("Secret {}", sha256(format!("meridian cluster secret {secret}").as_bytes()))
     }
 
-    /// Sends a cluster secret.
+    /// An interceptor that sends a cluster secret.
     pub fn secret(secret: &str) -> Bearer {
         Bearer::of(&Bearer::header_of_secret(secret)).expect("a hash is text")
     }
 
-    /// Sends the token of an administrator.
+    /// An interceptor that sends an administrator's token.
     ///
     /// # Errors
-    /// If it has characters that no token has.
+    /// If the token has characters that are invalid in a header.
     pub fn token(token: &str) -> Result<Bearer, InvalidMetadataValue> {
         Bearer::of(&format!("{}{token}", Bearer::TOKEN_SCHEME))
     }
@@ -62,7 +63,7 @@ impl Interceptor for Bearer {
 }
 
 impl fmt::Debug for Bearer {
-    /// Without the credential.
+    /// Omits the credential.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Bearer").field(&self.0.is_some()).finish()
     }

@@ -1,4 +1,4 @@
-//! Makes gRPC channels to other processes, over links that may be emulated to be long.
+//! Creates gRPC channels to other processes, optionally with TLS, injected partitions or emulated latency.
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
@@ -23,19 +23,21 @@ use super::{
     tls::{MaybeTls, PeerTls},
 };
 
-/// Chunks on their way through an emulated link.
+/// The maximum number of chunks in flight in one direction of an emulated link.
 const CHUNKS_UNDER_WAY: usize = 16 << 10;
-/// Largest chunk.
+/// The maximum size of a chunk.
 const CHUNK_BYTES: usize = 64 << 10;
-/// A timer wakes about so much too late: its ticks are a millisecond long, and so are those of what it waits with.
+/// How late a timer typically fires: both its ticks and the underlying wait have a granularity of a millisecond.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
-/// Without TLS a connection takes one round trip. With TLS it takes three, and one more where that fails and is not required.
+/// The round trips that connecting with TLS may take: three instead of one, and one more for the plaintext fallback if
+/// TLS is optional.
 const TLS_ROUND_TRIPS: u32 = 4;
 
-/// The round trip to an address. Zero means for good that the address is near. Any other time may change while a connection lasts.
+/// Returns the emulated round-trip time to an address. Zero when a channel is created disables emulation for that
+/// channel. Any other value may change during a connection.
 pub type RoundTrip = Arc<dyn Fn(&str) -> Duration + Send + Sync>;
 
-/// How this process reaches others.
+/// The settings with which this process connects to others.
 #[derive(Clone, Default)]
 pub struct Dialer {
     round_trip: Option<RoundTrip>,
@@ -56,45 +58,46 @@ impl fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Over the network as it is.
+    /// A dialer without TLS or emulated latency.
     pub fn direct() -> Dialer {
         Dialer::default()
     }
 
-    /// As if every address were that far away: half of the round trip is spent in each direction, in order. Not with TLS.
+    /// Emulates latency: delays each direction by half of the round-trip time, and preserves order. Not compatible
+    /// with TLS.
     #[must_use]
     pub fn emulating(self, round_trip: RoundTrip) -> Dialer {
         Dialer { round_trip: Some(round_trip), ..self }
     }
 
-    /// Over the network as it is, with TLS.
+    /// A dialer with TLS, and without emulated latency.
     pub fn encrypting(tls: PeerTls) -> Dialer {
         Dialer { tls: Some(tls), ..Dialer::default() }
     }
 
-    /// The same, with connections that can be cut.
+    /// Lets drills cut this dialer's connections through `cuts`.
     #[must_use]
     pub fn with_cuts(self, cuts: Partitions) -> Dialer {
         Dialer { cuts: Some(cuts), ..self }
     }
 
-    /// The same, with a credential in every call.
+    /// Adds a credential to every call.
     #[must_use]
     pub fn bearing(self, bearer: Bearer) -> Dialer {
         Dialer { bearer, ..self }
     }
 
-    /// Which connections are cut, if any can be.
+    /// The handle for injecting partitions, if this dialer has one.
     pub fn cuts(&self) -> Option<&Partitions> {
         self.cuts.as_ref()
     }
 
-    /// How connections are encrypted, if they are.
+    /// The TLS settings, if TLS is enabled.
     pub fn tls(&self) -> Option<&PeerTls> {
         self.tls.as_ref()
     }
 
-    /// The connections that others make to `listener`, encrypted as those to them are, for
+    /// Accepts connections on `listener`, with the same TLS settings as outgoing ones, for
     /// [`tonic::transport::Server::serve_with_incoming`].
     pub fn incoming(
         &self,
@@ -106,7 +109,7 @@ impl Dialer {
     /// A channel to `host:port` that connects on first use and reconnects by itself.
     ///
     /// # Errors
-    /// If the address is no `host:port`.
+    /// If the address is not a `host:port`.
     pub fn channel(&self, address: &str) -> Result<super::Channel, tonic::transport::Error> {
         Ok(super::Channel::new(self.transport(address)?, self.bearer.clone()))
     }
@@ -119,7 +122,7 @@ impl Dialer {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_while_idle(true);
         let cuts = self.cuts.clone();
-        // What is not far away needs no emulated link, which would add a little to each message.
+        // An address without latency skips the emulated link, which would add overhead to each message.
         let far = self.round_trip.as_ref().filter(|round_trip| !round_trip(address).is_zero());
         Ok(match (far, &self.tls) {
             (None, None) => {
@@ -175,10 +178,10 @@ fn connect(endpoint: Endpoint, address: &str) -> Channel {
     }))
 }
 
-/// What holds a new connection to an address, if it can be cut.
+/// The partition guard for a new connection to an address, if partitions can be injected.
 ///
 /// # Errors
-/// If it is cut now.
+/// If the address is currently cut off.
 fn hold(cuts: Option<&Partitions>, address: &str) -> io::Result<Option<PartitionGuard>> {
     cuts.map(|cuts| cuts.hold(Some(address))).transpose()
 }
@@ -236,14 +239,15 @@ fn connect_far(
             let hold = hold(cuts.as_ref(), &address)?;
             let stream = TcpStream::connect(address.clone()).await?;
             stream.set_nodelay(true)?;
-            // The handshake of TCP.
+            // Emulates the TCP handshake.
             tokio::time::sleep(round_trip(&address)).await;
             Ok::<_, io::Error>(TokioIo::new(stretch(stream, move || round_trip(&address) / 2, hold)))
         }
     }))
 }
 
-/// A stream whose bytes take `one_way` in each direction, until it is cut. Must be called inside a tokio runtime.
+/// Wraps a stream so that its bytes are delayed by `one_way` in each direction, until `hold` cuts it. Must be called
+/// inside a tokio runtime.
 fn stretch(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     one_way: impl Fn() -> Duration + Send + Sync + 'static,
@@ -277,7 +281,7 @@ async fn carry(
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES);
-            // An error ends the link as the end of the stream does: the other side sees it closed.
+            // An error is treated as the end of the stream, so the other side sees the link closed.
             let count = from.read_buf(&mut buffer).await.unwrap_or(0);
             let due = Instant::now() + one_way();
             if count == 0 || sender.send((due, buffer.split().freeze())).await.is_err() {

@@ -1,8 +1,8 @@
-//! A socket that tells a slow link from one that is gone.
+//! Detects dead peers without mistaking a slow link for one.
 //!
-//! HTTP/2 asks a silent peer whether it is there ([`KEEPALIVE_INTERVAL`]). Its question stands behind all that the socket has
-//! taken, which may be megabytes. So the time for the answer runs from when the peer's machine has confirmed what was before
-//! the question, or has stopped to confirm anything.
+//! HTTP/2 pings a silent peer ([`KEEPALIVE_INTERVAL`]). The ping is queued behind all data in the socket, which may be
+//! megabytes. The timeout therefore starts only when the peer's TCP stack has acknowledged the data before the ping,
+//! or has stopped acknowledging.
 
 use std::{
     io,
@@ -19,26 +19,27 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use super::{KEEPALIVE_INTERVAL, TcpStream, partition::PartitionGuard, unconfirmed};
 
-/// How often a question without an answer is looked after.
+/// How often the progress of an unanswered ping is checked.
 const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A socket that gives an error once the peer is gone. One task reads and writes it, as HTTP/2 does: it has one timer.
+/// A socket that fails once its peer is dead. It has a single timer, so one task must both read and write it, as
+/// HTTP/2 does.
 #[derive(Debug)]
 pub struct KeepaliveStream {
     stream: TcpStream,
     watch: KeepaliveState,
-    /// Where drills may cut the connection.
+    /// Set if drills may cut the connection.
     hold: Option<PartitionGuard>,
 }
 
 impl KeepaliveStream {
-    /// `patience` is how long a peer may take to answer.
+    /// Wraps a socket. `patience` is the timeout for the answer to a ping.
     pub(super) fn new(stream: TcpStream, patience: Duration) -> KeepaliveStream {
         unconfirmed::limit(&stream);
         KeepaliveStream { stream, watch: KeepaliveState::new(patience), hold: None }
     }
 
-    /// The same, which ends when it is cut.
+    /// Makes the stream fail once `hold` reports a partition.
     pub(super) fn held_by(self, hold: Option<PartitionGuard>) -> KeepaliveStream {
         KeepaliveStream { hold, ..self }
     }
@@ -47,7 +48,7 @@ impl KeepaliveStream {
         self.hold.as_mut().map_or(Ok(()), |hold| hold.check(cx))
     }
 
-    /// To be called when the socket has nothing to read or no room: an error if the peer is gone.
+    /// Fails if the peer is dead. Called whenever a read or a write would block.
     fn look(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let stream = &self.stream;
         self.watch.look(cx, || unconfirmed::bytes(stream))
@@ -57,23 +58,23 @@ impl KeepaliveStream {
 #[derive(Debug)]
 struct KeepaliveState {
     patience: Duration,
-    /// When bytes have last arrived.
+    /// When bytes last arrived.
     heard: Instant,
-    /// Bytes that the socket has taken.
+    /// The total number of bytes written to the socket.
     written: u64,
-    /// What HTTP/2 has asked since.
+    /// The ping that HTTP/2 is assumed to have sent since `heard`.
     question: Option<KeepaliveProbe>,
     timer: Pin<Box<Sleep>>,
 }
 
-/// A question on its way, in bytes of the connection.
+/// An unanswered ping. Positions are byte offsets in the outgoing stream.
 #[derive(Debug)]
 struct KeepaliveProbe {
-    /// What it stands behind.
+    /// The end of the data that is queued before the ping.
     behind: u64,
-    /// How much the peer's machine has confirmed.
+    /// The offset up to which the peer's TCP stack has acknowledged.
     confirmed: u64,
-    /// When that has last grown, as long as the question was not there.
+    /// The start of the timeout: when `confirmed` last advanced while the ping had not arrived yet.
     since: Instant,
 }
 
@@ -89,7 +90,8 @@ impl KeepaliveState {
         self.question = None;
     }
 
-    /// The socket has no room: what is to be written next comes before the question too.
+    /// Notes that the socket is full. The ping may then not be written yet, so all data written so far counts as
+    /// preceding it.
     fn is_full(&mut self) {
         if let Some(question) = &mut self.question {
             question.behind = self.written;
@@ -158,7 +160,7 @@ impl KeepaliveStream {
         match written {
             Poll::Ready(Ok(count)) => self.watch.written += *count as u64,
             Poll::Ready(Err(_)) => {}
-            // HTTP/2 reads nothing while it has an answer to write.
+            // Liveness is checked here too, because HTTP/2 does not read while it has an answer to write.
             Poll::Pending => {
                 self.check_hold(cx)?;
                 self.watch.is_full();
@@ -211,7 +213,7 @@ mod tests {
 
     const TEST_TIMEOUT: Duration = Duration::from_millis(400);
 
-    /// A watched socket, and its peer that takes little at a time.
+    /// A keepalive stream, and its peer with a small receive buffer.
     async fn pair() -> (KeepaliveStream, TcpStream) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(16 << 10).unwrap();
@@ -228,7 +230,7 @@ mod tests {
         let began = Instant::now();
         let writes = async { while writer.write_all(&[7; 64 << 10]).await.is_ok() {} };
         let answers = async {
-            // What the socket has taken before the question alone takes longer than the peer may.
+            // Draining the data that is queued before the ping takes longer than the timeout.
             while began.elapsed() < KEEPALIVE_INTERVAL + TEST_TIMEOUT * 5 {
                 peer.read_exact(&mut [0; 8 << 10]).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(25)).await;
@@ -237,7 +239,7 @@ mod tests {
         };
         let reads = async {
             assert_eq!(reader.read_u8().await.unwrap(), b'!');
-            // Not a byte more is taken.
+            // The peer has stopped reading, so the stream times out.
             assert_eq!(reader.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         };
         tokio::join!(reads, writes, answers);

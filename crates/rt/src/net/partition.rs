@@ -1,4 +1,4 @@
-//! Connections between processes that can be cut, as if the network had failed or a process had died: for drills.
+//! Injects network partitions for drills, by cutting connections as if the network had failed or the process had died.
 
 use std::{
     collections::BTreeSet,
@@ -12,15 +12,15 @@ use std::{
 
 use tokio::sync::watch;
 
-/// Which connections of a process are cut. Clones share it.
+/// Controls which connections of a process are cut. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Partitions(Arc<watch::Sender<PartitionState>>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum PartitionState {
-    /// Those that this process makes to these addresses.
+    /// Outgoing connections to these addresses are cut.
     To(BTreeSet<String>),
-    /// All, whoever has made them.
+    /// All connections are cut, both incoming and outgoing.
     All,
 }
 
@@ -41,8 +41,8 @@ impl Default for Partitions {
 }
 
 impl Partitions {
-    /// Drops the connections to these addresses, `host:port`, and makes no new ones. Those that were named before and are not
-    /// now can be reached again.
+    /// Drops the connections to these `host:port` addresses, and refuses new ones. Replaces the previous set, so
+    /// addresses that are no longer listed become reachable again.
     pub fn cut_off(&self, addresses: BTreeSet<String>) {
         self.0.send_if_modified(|cut| {
             let next = PartitionState::To(addresses);
@@ -54,12 +54,12 @@ impl Partitions {
         });
     }
 
-    /// Drops all connections and makes and accepts no new ones, for good.
+    /// Permanently drops all connections, and refuses new ones in both directions.
     pub fn sever(&self) {
         self.0.send_replace(PartitionState::All);
     }
 
-    /// What a new connection is held by: one to this address, or one that somebody else makes.
+    /// The guard for a new connection: an outgoing one to `address`, or an incoming one for `None`.
     ///
     /// # Errors
     /// If such connections are cut.
@@ -70,7 +70,7 @@ impl Partitions {
         }
         let address = address.map(str::to_owned);
         Ok(PartitionGuard(Some(Box::pin(async move {
-            // The sender may go before the connection: then nobody is left to cut it.
+            // If the sender is dropped before the connection, the connection can never be cut.
             if cuts.wait_for(|cut| cut.hits(address.as_deref())).await.is_err() {
                 std::future::pending().await
             }
@@ -78,11 +78,11 @@ impl Partitions {
     }
 }
 
-/// What a connection is held by. `None` inside: it is cut.
+/// Tells a connection when it is cut. Holds `None` from then on.
 pub(super) struct PartitionGuard(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
 
 impl PartitionGuard {
-    /// An error once the connection is cut. Until then the task is woken when that happens.
+    /// Fails if the connection is cut. Otherwise registers the task to be woken when that happens.
     pub(super) fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.0.as_mut().is_some_and(|cut| cut.as_mut().poll(cx).is_pending()) {
             return Ok(());

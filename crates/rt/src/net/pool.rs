@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Channel, Dialer};
 
-/// A channel that no caller has asked for during this time leaves the pool. Calls in flight on it continue.
+/// A channel that has not been requested for this long leaves the pool. Calls in flight on it continue.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Shares one channel per `host:port` between callers. Clones share the pool.

@@ -1,7 +1,7 @@
-//! TLS: certificates that may change while a process runs, and connections with and without encryption.
+//! TLS for clients and between processes, with certificates that can be reloaded at runtime.
 //!
-//! [`Credentials`] are read from PEM files and read again whenever somebody asks. A connection keeps what it began with.
-//! Clients are served by [`accept::Listener`]; processes of a cluster reach each other by [`peers::PeerTls`].
+//! [`Credentials`] are read from PEM files, and reloaded on request. An established connection keeps the credentials
+//! of its handshake. [`accept::Listener`] serves clients, and [`peers::PeerTls`] connects the processes of a cluster.
 
 mod accept;
 mod certificate;
@@ -33,39 +33,39 @@ pub use peers::{NO_TLS, PeerTls};
 pub use pem::without_byte_order_marks;
 pub use stream::{MaybeTls, Reader, Writer};
 
-/// Protocols that HTTP clients may choose, the best first.
+/// The ALPN protocols offered to HTTP clients, in order of preference.
 const HTTP: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// The PEM files that credentials are made of.
+/// The PEM files from which credentials are loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// The certificate, and those between it and the authority's.
+    /// The certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// Certificates of the authorities whose certificates are accepted. Without it, nobody is asked for one.
+    /// The certificates of the trusted authorities. Without them, no client certificate is requested.
     pub authority: Option<PathBuf>,
 }
 
-/// What a process shows to others, and whom it believes.
+/// A process's certificate and key, and the authorities that it trusts.
 pub struct Credentials {
     files: Files,
-    /// Other processes of the cluster verify them.
+    /// Other processes of the cluster verify these credentials, which restricts the kinds of key and certificate.
     for_peers: bool,
     current: RwLock<Arc<Loaded>>,
     clients: expiry::Clients,
 }
 
-/// Credentials as they were when the files were read.
+/// The TLS configurations built from one reading of the files.
 struct Loaded {
-    /// What was in the files.
+    /// The contents of the files, to detect changes.
     texts: Texts,
-    /// For servers of a protocol that needs no name.
+    /// The server configuration without ALPN.
     server: Arc<ServerConfig>,
     http_server: Arc<ServerConfig>,
-    /// For those who connect to others. Only with an authority.
+    /// The configuration for outgoing connections. `None` without an authority.
     client: Option<Arc<ClientConfig>>,
-    /// Of all certificates in the files, the process's own first.
+    /// The expiries of all certificates in the files, the process's own first.
     expiries: Vec<Expiry>,
     is_for_servers: bool,
 }
@@ -78,18 +78,18 @@ struct Texts {
 }
 
 impl Credentials {
-    /// Reads the files, to serve clients with them.
+    /// Loads credentials for serving clients.
     ///
     /// # Errors
-    /// If one cannot be read, or if they do not fit together. The text names the file.
+    /// If a file cannot be read, or the files do not match. The message names the file.
     pub fn load(files: Files) -> io::Result<Arc<Credentials>> {
         Credentials::new(files, false)
     }
 
-    /// Reads the files, for connections between the processes of a cluster.
+    /// Loads credentials for connections between the processes of a cluster.
     ///
     /// # Errors
-    /// As [`Credentials::load`], and if the certificate is of a kind that those do not accept.
+    /// As [`Credentials::load`], and if other processes would not accept this kind of certificate.
     pub fn load_for_peers(files: Files) -> io::Result<Arc<Credentials>> {
         Credentials::new(files, true)
     }
@@ -99,10 +99,10 @@ impl Credentials {
         Ok(Arc::new(Credentials { files, for_peers, current, clients: expiry::Clients::default() }))
     }
 
-    /// Reads the files again. New connections use what is in them; whether that is anything new.
+    /// Reloads the files for new connections, and returns whether they have changed.
     ///
     /// # Errors
-    /// As [`Credentials::load`]. What was in force remains so.
+    /// As [`Credentials::load`]. The previous credentials then stay in use.
     pub fn reload(&self) -> io::Result<bool> {
         let texts = Texts::read(&self.files)?;
         if texts == self.current.read().texts {
@@ -110,7 +110,7 @@ impl Credentials {
         }
         let loaded = Loaded::new(&self.files, texts, self.for_peers)?;
         if self.is_for_servers() && !loaded.is_for_servers {
-            return Err(about(&self.files.certificate, "it is not for servers"));
+            return Err(about(&self.files.certificate, "it is not valid for server authentication"));
         }
         *self.current.write() = Arc::new(loaded);
         Ok(true)
@@ -121,7 +121,7 @@ impl Credentials {
         self.current.read().is_for_servers
     }
 
-    /// Whether others have to show a certificate.
+    /// Whether clients must present a certificate.
     pub fn asks_for_certificates(&self) -> bool {
         self.files.authority.is_some()
     }
@@ -131,12 +131,12 @@ impl Credentials {
         &self.files.certificate
     }
 
-    /// The end of the certificate's life, in seconds since 1970.
+    /// The expiry of the process's own certificate, as a Unix time in seconds.
     pub fn expires(&self) -> i64 {
         self.current.read().expiries[0].at
     }
 
-    /// The expiry of every certificate in the files, and of those of clients that expire soon.
+    /// The expiries of all certificates in the files, and of recently seen client certificates that expire soon.
     pub fn expiries(&self) -> Vec<Expiry> {
         [self.current.read().expiries.clone(), self.clients.expiries()].concat()
     }
@@ -146,7 +146,8 @@ impl Credentials {
     }
 }
 
-/// The [`Credentials::expiries`] of a process, the earliest first. Of those with the same role, file and subject, only the earliest.
+/// Merges the [`Credentials::expiries`] of a process, the earliest first. Keeps only the earliest for each role, file
+/// and subject.
 pub fn expiries<'c>(all: impl IntoIterator<Item = &'c Arc<Credentials>>) -> Vec<Expiry> {
     let mut expiries: Vec<Expiry> = all.into_iter().flat_map(|one| one.expiries()).collect();
     expiries.sort();
@@ -158,7 +159,7 @@ pub fn expiries<'c>(all: impl IntoIterator<Item = &'c Arc<Credentials>>) -> Vec<
 }
 
 impl fmt::Debug for Credentials {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("files", &self.files).finish_non_exhaustive()
     }
@@ -205,7 +206,7 @@ impl Loaded {
     }
 }
 
-/// Keys and ciphers by `ring`.
+/// The cryptography provider, `ring`.
 #[expect(
     deprecated,
     reason = "the other choice has key exchange that quantum computers do not break, and builds for minutes"
@@ -236,7 +237,7 @@ fn server(
     Ok(builder.with_cert_resolver(own))
 }
 
-/// For gRPC, which is HTTP/2.
+/// The client configuration for gRPC, which negotiates HTTP/2.
 fn client(
     provider: &Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
@@ -249,7 +250,7 @@ fn client(
     Ok(config)
 }
 
-/// An error that says which file it is about.
+/// An error whose message names the file.
 fn about(path: &Path, error: impl fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()))
 }

@@ -1,17 +1,17 @@
-//! What the system knows of bytes that a socket has taken.
+//! Measures and limits the kernel's send queue of a TCP socket.
 
 #![cfg_attr(
     all(target_os = "linux", not(feature = "sim")),
-    expect(unsafe_code, reason = "no library tells how much a peer has not confirmed")
+    expect(unsafe_code, reason = "no library exposes the number of unacknowledged bytes")
 )]
 
 use super::TcpStream;
 
-/// Unsent bytes beyond which a socket takes no more. What is written next waits behind them: heartbeats behind a snapshot.
+/// The limit of unsent bytes in a socket. Later writes queue behind them, such as heartbeats behind a snapshot.
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// How many bytes the socket has taken that the peer's machine has not confirmed. 0 if that is not known.
+/// The number of bytes written to the socket that the peer has not acknowledged; 0 if unknown.
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 pub(super) fn bytes(stream: &TcpStream) -> u64 {
     use std::os::fd::AsRawFd;
@@ -22,7 +22,7 @@ pub(super) fn bytes(stream: &TcpStream) -> u64 {
     if asked == 0 { u64::try_from(bytes).unwrap_or(0) } else { 0 }
 }
 
-/// Keeps what waits in the socket short.
+/// Limits the unsent bytes in the socket, to bound the queueing delay.
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 pub(super) fn limit(stream: &TcpStream) {
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES) {

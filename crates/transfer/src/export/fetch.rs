@@ -10,7 +10,7 @@ use crate::{
     file::snapshot::{InputFile, no_room, temporary},
 };
 
-/// How often the copy begins, if a shard loses its leader meanwhile.
+/// The maximum number of attempts. The copy restarts when a shard loses its leader.
 const ATTEMPTS_MAX: u32 = 5;
 
 impl VerifiedSnapshot {

@@ -105,7 +105,7 @@ fn listed(manifest: &Path) -> Result<Vec<PathBuf>, TransferError> {
 /// The file names in a manifest of append-only files: the base file, then the incremental ones.
 ///
 /// # Errors
-/// [`TransferError::Invalid`] if the text is no such manifest, or lists no files.
+/// [`TransferError::Invalid`] if the text is not such a manifest, or lists no files.
 pub fn parse_aof_manifest(text: &[u8]) -> Result<Vec<String>, TransferError> {
     let text = [text, b"\n"].concat();
     // Its lines are quoted like inline commands.
@@ -122,7 +122,7 @@ pub fn parse_aof_manifest(text: &[u8]) -> Result<Vec<String>, TransferError> {
             (Some(name), Some(b"b")) => parts.insert(0, name.to_owned()),
             (Some(name), Some(b"i")) => parts.push(name.to_owned()),
             (Some(_), Some(b"h")) => {}
-            _ => return Err(TransferError::invalid("this is no manifest of append-only files")),
+            _ => return Err(TransferError::invalid("this is not a manifest of append-only files")),
         }
     }
     if parts.is_empty() { Err(TransferError::invalid("the manifest lists no files")) } else { Ok(parts) }
@@ -223,7 +223,7 @@ impl AofReplay {
             (b"PING" | b"PUBLISH" | b"SPUBLISH", _) => {}
             _ => match resolve(words).map_err(|error| error.text().into_owned())? {
                 (Command::Engine(command), name_len) => return self.execute(command, &words[name_len..]),
-                (Command::Proxy(_), _) => return Err("it is no command on data".to_owned()),
+                (Command::Proxy(_), _) => return Err("it is not a data command".to_owned()),
             },
         }
         Ok(())

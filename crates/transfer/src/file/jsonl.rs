@@ -17,7 +17,7 @@ pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 const VERSION: u32 = 1;
 const LINE_BYTES_MAX: u64 = 8 << 30;
 
-/// Bytes: a string if they are UTF-8.
+/// A byte string in JSON: a plain string if it is UTF-8, otherwise base64.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(untagged, expecting = "a string or {\"base64\": …}")]
 enum Text {
@@ -202,7 +202,7 @@ pub(crate) fn write(out: &mut dyn Write, key: &super::DumpedKey, value: Plain) -
     put(out, &line)
 }
 
-/// The bytes of a snapshot file for a key.
+/// Encodes a key's line as an RDB item.
 fn item<T>(keyed: KeyLine<T>, plain: impl FnOnce(T) -> Result<Plain, String>) -> Result<Vec<u8>, String> {
     let value = Plain::of_payload(&plain(keyed.value)?.payload(Dialect::Redis));
     let value = value.ok_or("the value is empty, has a member twice, or has entries out of order")?;
@@ -226,7 +226,7 @@ fn sorted_set(members: Vec<(Text, Score)>) -> Result<Plain, String> {
     let members = members.into_iter().map(|(member, score)| match score {
         Score::Number(score) => Ok((member.bytes()?, score)),
         Score::Text(text) => {
-            Ok((member.bytes()?, text.parse().map_err(|_| format!("{text:?} is no score"))?))
+            Ok((member.bytes()?, text.parse().map_err(|_| format!("{text:?} is not a valid score"))?))
         }
     });
     members.collect::<Result<_, String>>().map(Plain::SortedSet)
@@ -268,7 +268,7 @@ struct JsonlReader {
 }
 
 impl JsonlReader {
-    /// The bytes of a snapshot file for this line; none unless it is a key.
+    /// Parses a line, and returns its RDB item. The result is empty unless the line is a key.
     fn take(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
         match serde_json::from_slice(text)
             .map_err(|error| error.to_string().replace(" at line 1 column", " at column"))?
@@ -291,7 +291,7 @@ impl JsonlReader {
                 return item(key, |text| {
                     PlainJson::parse(text.as_bytes())
                         .map(Plain::Json)
-                        .ok_or("the value is no JSON".to_owned())
+                        .ok_or("the value is not valid JSON".to_owned())
                 });
             }
         }
@@ -299,8 +299,10 @@ impl JsonlReader {
     }
 }
 
+/// Converts a JSON Lines file into a verified snapshot.
+///
 /// # Errors
-/// The first wrong line, by its number; or if the last line of an export is missing.
+/// At the first invalid line, with its number; or if the last line of an export is missing.
 pub(super) fn read(input: &InputFile) -> Result<VerifiedSnapshot, TransferError> {
     let (mut reading, mut reader, mut line) = (JsonlReader::default(), input.reader()?, Vec::new());
     let mut keys = spool(input.scratch(&input.name)?, &[], |add| {

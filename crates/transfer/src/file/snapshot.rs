@@ -17,9 +17,10 @@ use super::DumpedKey;
 use crate::TransferError;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
-/// `redis-cli --rdb -` cannot take the mark that ends a replication stream back, which has so many hex digits.
+/// The length of the hexadecimal mark that ends a replication stream. `redis-cli --rdb -` cannot remove it from its
+/// output.
 const END_MARK_BYTES: usize = 40;
-/// The version of temporary files: one that holds every type.
+/// The RDB version of temporary files, which supports every type.
 const TEMPORARY_VERSION: u32 = 14;
 
 /// The storage of an [`InputFile`].
@@ -130,7 +131,8 @@ pub struct VerifiedSnapshot {
 }
 
 impl VerifiedSnapshot {
-    /// `Ok(Err(input))` if commands follow the snapshot, as in an append-only file.
+    /// Reads and verifies a snapshot file. Returns `Ok(Err(input))` if commands follow the snapshot, as in an
+    /// append-only file.
     ///
     /// # Errors
     /// If the file is damaged, or other bytes follow.
@@ -146,7 +148,7 @@ impl VerifiedSnapshot {
         }
     }
 
-    /// For a file that this program has written.
+    /// Verifies a file that this program has written, in which no commands may follow the snapshot.
     pub(crate) fn own(input: InputFile) -> Result<VerifiedSnapshot, TransferError> {
         VerifiedSnapshot::check(input)?.map_err(|input| input.failed("commands follow the snapshot"))
     }

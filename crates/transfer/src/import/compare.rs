@@ -22,7 +22,7 @@ pub(super) enum KeyDifference {
     Missing,
     Value,
     Expiry,
-    /// The target's refusal to show it.
+    /// The target refused to return the key, with this error.
     Unknown(String),
 }
 
@@ -31,7 +31,7 @@ pub(super) enum KeyDifference {
 pub(super) struct TargetClock(pub(super) i64);
 
 impl TargetClock {
-    /// That of this machine, if the server does not report its time.
+    /// Derives the offset from INFO. It is 0 if the server does not report its time.
     pub(super) fn of(server: &ServerClient) -> TargetClock {
         let micros = server.field("server_time_usec").and_then(|micros| micros.parse::<i64>().ok());
         TargetClock(micros.map_or(0, |micros| micros / 1000 - server.info_at_ms.cast_signed()))

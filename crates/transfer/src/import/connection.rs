@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::url::{ServerAddress, UrlLogin};
 
-/// Also the idle timeout until the login is answered.
+/// The timeout for connecting, and the idle timeout until the login is answered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server may neither read nor write once the connection works.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

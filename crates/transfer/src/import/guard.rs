@@ -32,13 +32,15 @@ fn field<'t>(info: &'t str, name: &str) -> Option<&'t str> {
 /// The state of a source, to be compared with a later one.
 #[derive(Debug)]
 pub(super) struct SourceState {
-    /// Of its masters. A meridian keeps its data through restarts, so it has none here.
+    /// The run ids of its masters, which reveal a restart. Empty for meridian, which keeps its data through restarts.
     run_ids: BTreeMap<ServerAddress, String>,
     /// Keys without an expiry, in the numbered databases that are imported.
     lasting_keys: u64,
 }
 
 impl SourceState {
+    /// Reads the current state of the source.
+    ///
     /// # Errors
     /// If the source is a replica without its master's data.
     pub(super) fn read(source: &mut ServerClient, only: Option<u64>) -> Result<SourceState, TransferError> {
@@ -61,6 +63,8 @@ impl SourceState {
         Ok(state)
     }
 
+    /// Checks that the source has not lost keys since this state was read.
+    ///
     /// # Errors
     /// If keys that the source had in this state may have vanished before they were read.
     pub(super) fn check_kept(
@@ -125,7 +129,8 @@ pub(super) fn check_distinct(
     {
         Some(from == into)
     } else {
-        // The nodes of a meridian have different ids, and its databases share one. Only a key tells.
+        // The nodes of a meridian cluster have different run ids, and its databases share one, so only a probe key can
+        // decide.
         let are_told_apart = run_id.is_some() || source.is_meridian() != target.is_meridian();
         probe(source, target, from, into)?.or(are_told_apart.then_some(false))
     };
@@ -167,7 +172,7 @@ fn probe(
     Ok(None)
 }
 
-/// How many keys the target has evicted; `None` if it never evicts, or does not tell.
+/// The number of keys that the target has evicted; `None` if it never evicts, or does not report the number.
 pub(super) fn evicted(target: &mut ServerClient) -> Result<Option<u64>, TransferError> {
     if target.field("maxmemory_policy").is_none_or(|policy| policy == "noeviction") {
         return Ok(None);

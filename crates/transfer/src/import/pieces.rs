@@ -132,7 +132,8 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
     let add = |entry, fields: &Words| [words!["XADD", key, id(entry)], fields.clone()].concat();
     let mut entries: Vec<(EntryId, Words)> =
         stream.entries.iter().map(|(entry, fields)| (*entry, add(*entry, fields))).collect();
-    // Only an entry that exists can be made pending: the deleted ones stand in until their groups are built.
+    // Only an existing entry can be made pending, so placeholders stand in for deleted entries until the groups are
+    // built.
     let pending = stream.groups.iter().flat_map(|group| {
         group.pending.iter().map(|one| one.id).chain(group.released.iter().map(|one| one.0))
     });
@@ -204,7 +205,7 @@ fn group(key: &[u8], group: &PlainGroup) -> Vec<Words> {
     commands
 }
 
-/// A command that reads a part of a key, and the texts of its right reply.
+/// A command that reads a part of a key, and the expected elements of its reply.
 pub(super) struct ReadCheck {
     pub(super) command: Words,
     wanted: Words,
@@ -303,7 +304,7 @@ pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<ReadCheck> 
         }
     };
     checks.extend(length_check(key, value));
-    // A larger index is no RESP integer.
+    // A larger index does not fit in a RESP integer.
     if let Plain::Array(array) = value
         && i64::try_from(array.next).is_ok()
     {

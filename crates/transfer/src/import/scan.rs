@@ -10,12 +10,12 @@ use super::{
 };
 use crate::{DumpedKey, Inventory, TransferError};
 
-/// Keys that are asked for at once.
+/// The COUNT of each SCAN.
 const SCAN_COUNT: &[u8] = b"200";
 /// How often the scan of one node may begin again.
 const RESTARTS_MAX: u32 = 10;
 
-/// A key whose value the server does not give.
+/// A key whose value the server refuses to return.
 pub(super) struct RefusedKey {
     pub(super) db: u64,
     pub(super) name: Vec<u8>,
@@ -88,11 +88,11 @@ pub(super) fn libraries(
     Ok(all.ok_or_else(|| reply.as_str().unwrap_or("the reply to FUNCTION LIST is not understood").to_owned()))
 }
 
-/// Calls `each` for the keys of a numbered database on every master; for some of them twice. Expiry times are shifted by
-/// `clock_offset_ms` from this machine's clock.
+/// Calls `each` for the keys of a numbered database on every master, possibly twice for some. Expiry times are shifted
+/// by `clock_offset_ms` from this machine's clock.
 ///
 /// # Errors
-/// If a master refuses SCAN or stays away; or the error of `each`.
+/// If a master refuses SCAN or stays unavailable; or the error of `each`.
 pub(super) fn each_key(
     server: &mut ServerClient,
     db: u64,
@@ -164,7 +164,7 @@ pub(super) fn fetch(
     }
     let is_absolute = server.has_pexpiretime == Some(true);
     let expiry: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
-    // The times come first: behind large values they would be read late.
+    // The expiry times are requested first, because their replies would be read late behind large values.
     let requests = [expiry, b"DUMP"]
         .into_iter()
         .flat_map(|command| names.iter().map(move |name| RoutedRequest::keyed(&[command, name])));

@@ -22,13 +22,13 @@ use crate::{TransferError, TransferEvent, TransferReporter};
 
 /// How long requests are retried while none succeeds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
-/// After so long without progress the user is told, and a sentinel is asked for the master again.
+/// After this long without progress, the user is notified, and a sentinel is queried for the current master.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Requests in one pipeline.
 const WINDOW_MAX: usize = 1000;
-/// A request after which the connection breaks so often in a row is taken for the cause.
+/// A request is no longer retried after this many broken connections, because it is probably their cause.
 const BREAKS_MAX: u32 = 4;
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
@@ -43,7 +43,7 @@ pub(super) struct ServerClient {
     pub(super) entry: ServerAddress,
     /// The text of INFO, or the refusal.
     pub(super) info: Result<String, String>,
-    /// When that was read, in milliseconds since 1970.
+    /// When `info` was read, in milliseconds since 1970.
     pub(super) info_at_ms: u64,
     /// Empty unless it is a cluster.
     pub(super) slots: MastersBySlots,
@@ -52,7 +52,7 @@ pub(super) struct ServerClient {
     pub(super) breaks: u64,
     /// Whether it answers PEXPIRETIME, once that was tried.
     pub(super) has_pexpiretime: Option<bool>,
-    /// It shrinks while the server refuses requests.
+    /// The current pipeline length. It shrinks while the server refuses requests.
     window: usize,
 }
 
@@ -85,6 +85,8 @@ impl PendingRequest {
 }
 
 impl ServerClient {
+    /// Connects to the first usable address of the URL, and reads its INFO and slot map.
+    ///
     /// # Errors
     /// If no address of the URL answers, or it refuses the login.
     pub(super) fn connect(
@@ -199,10 +201,10 @@ impl ServerClient {
         TransferError::server(&self.entry, error)
     }
 
-    /// The present masters of a cluster.
+    /// The current masters of a cluster.
     ///
     /// # Errors
-    /// If the server refuses to tell them, or a slot has none.
+    /// If the server refuses CLUSTER SLOTS, or a slot has no master.
     pub(super) fn read_slots(&mut self) -> Result<MastersBySlots, TransferError> {
         let reply = self.call(0, RoutedRequest::at(&self.entry, &[b"CLUSTER", b"SLOTS"]))?;
         let slots = slot_map(&reply, &self.entry);
@@ -294,7 +296,7 @@ impl ServerClient {
     fn node(&self, route: &RequestRoute) -> ServerAddress {
         match route {
             RequestRoute::Node(node) if !self.slots.is_empty() => node,
-            // The entry changes at a failover that a sentinel tells of.
+            // The entry changes when a sentinel reports a failover.
             RequestRoute::Node(_) => &self.entry,
             RequestRoute::Slot(slot) => self
                 .slots
@@ -375,7 +377,7 @@ impl ServerClient {
         let parts = sent
             .iter()
             .flat_map(|one| [if one.ask.is_some() { ASKING } else { &[] }, &requests[one.index].bytes]);
-        // After an error of the write, the replies up to the cause may still be there.
+        // After a failed write, the replies up to the failing request may still be readable.
         let mut is_sound = connection.write(&parts.collect::<Vec<_>>().concat()).is_ok();
         let mut read = |one: &PendingRequest| -> io::Result<TimedReply> {
             if one.ask.is_some() {

@@ -13,7 +13,7 @@ use crate::{
     DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter, VerifiedSnapshot,
 };
 
-/// A batch ends with the key that reaches so many keys or bytes.
+/// A batch ends with the key that reaches this many keys or bytes.
 const BATCH_KEYS: usize = 500;
 const BATCH_BYTES: usize = 1 << 20;
 

@@ -38,7 +38,7 @@ pub struct ImportTls {
 }
 
 impl ImportTls {
-    /// For the server of a URL with this host, and the other nodes of its cluster.
+    /// The TLS configuration for the server at `host`, and for the other nodes of its cluster.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -94,9 +94,9 @@ fn certificates(flag: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>,
 #[derive(Debug)]
 struct ServerVerifier {
     chains: Option<Arc<WebPkiServerVerifier>>,
-    /// A server may show one of these itself.
+    /// Certificates that are accepted without a chain, if a server presents one as its own.
     pinned: Vec<CertificateDer<'static>>,
-    /// The nodes of a managed cluster announce IP addresses, and show a certificate for this name.
+    /// The nodes of a managed cluster announce IP addresses, but present a certificate for this name.
     name_in_url: ServerName<'static>,
     insecure: bool,
     algorithms: WebPkiSupportedAlgorithms,

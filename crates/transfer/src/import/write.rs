@@ -15,14 +15,14 @@ use crate::{DumpedKey, TransferError, name_in_slot};
 
 /// The longest payload that is tried with RESTORE, which occupies the target while it runs.
 const RESTORE_BYTES_MAX: usize = 8 << 20;
-/// Pieces begin at the first size, in bytes, and shrink to the second while the target refuses them.
+/// The initial and the minimum size of pieces, in bytes. Pieces shrink while the target refuses them as too large.
 const PIECE_BYTES_MAX: usize = 512 << 10;
 const PIECE_BYTES_MIN: usize = 128;
 const TRANSACTION_COMMANDS_MAX: usize = 1000;
-/// An interrupted import leaves its staging key for so long. The expiry is renewed every minute.
+/// The expiry of a staging key, which cleans up after an interrupted import. It is renewed every minute.
 const STAGING_TTL: Duration = Duration::from_secs(15 * 60);
 const STAGING_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
-/// How often a key in pieces begins again because the outcome of a piece is unknown.
+/// How often the write of a key in pieces is restarted after a piece with an unknown outcome.
 const ATTEMPTS_MAX: u32 = 10;
 
 /// The outcome for one key.
@@ -132,7 +132,7 @@ impl ImportWriter {
                 Value::Integer(0) => WriteOutcome::Exists,
                 _ => return Ok(WriteOutcome::Written),
             };
-            // If this is refused too, the key has never been made or expires.
+            // If this is refused too, the staging key was never created or will expire.
             target.call(db, RoutedRequest::keyed(&[b"UNLINK", &staging]))?;
             return Ok(outcome);
         }
@@ -191,7 +191,7 @@ impl ImportWriter {
             Value::Error(error) => Value::Error(error),
             _ => target.call(db, RoutedRequest::atomic(staging, &[rename]))?,
         };
-        // The key has expired meanwhile, unless the comparison finds it missing.
+        // Assumes that the key has expired meanwhile. Otherwise the comparison reports it as missing.
         Ok(if reply.as_str() == Some("ERR no such key") { Value::Integer(1) } else { reply })
     }
 }

@@ -103,7 +103,7 @@ fn administration_and_failed_logins_are_written_down() {
         ensure!(found == wanted, "{found:#?}");
         wait_for_results(&log)?;
         let text = fs::read_to_string(&log)?;
-        let whole = format!("records 1 to {} are whole\n", text.lines().count());
+        let whole = format!("verified records 1 to {}: the hash chain is intact\n", text.lines().count());
         ensure!(verify(cluster, &data)? == (Some(0), whole));
         let copy = data.with_file_name("copy");
         fs::write(&copy, text.replacen("\"names\":[\"bob\"]", "\"names\":[\"eve\"]", 1))?;

@@ -121,10 +121,10 @@ fn a_cluster_comes_back_with_its_databases_and_users() -> Result<()> {
     shop.call(&["SET", "order:0", "changed"])?;
     shop.call(&["SET", "mine", "stays"])?;
     let said = backup(&other, &["restore", place, "--db", "shop", "--as", "copy"])?;
-    ensure!(said.contains("copy: created, 700 keys") && !said.contains("which stay"), "{said}");
+    ensure!(said.contains("copy: created, 700 keys") && !said.contains("were kept"), "{said}");
     shop.call(&["ACL", "SETUSER", &user, "-flushall"])?;
     let said = backup(&other, &["restore", place, "--db", "shop", "--replace", "--unchecked"])?;
-    ensure!(said.ends_with(&format!("which stay: {user}\n")), "{said}");
+    ensure!(said.ends_with(&format!("were kept: {user}\n")), "{said}");
     read_back(&mut shop, "order", 700)?;
     ensure!(shop.call(&["GET", "mine"])?.as_str() == Some("stays"));
     for (arguments, complaint) in [

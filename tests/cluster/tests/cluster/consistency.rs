@@ -121,7 +121,7 @@ fn a_difference_of_unknown_origin_is_fenced_until_an_administrator_chooses() {
             third,
             &["check", "--keys"],
             1,
-            "database default, db 0, key key: not as at the leader",
+            "database default, db 0, key key: differs from the leader",
         )?;
         until(WITHIN, "the fence", || {
             follower_read(cluster, follower, "key").is_ok_and(|value| value.as_str() == Some("corrupt-me"))

@@ -117,7 +117,7 @@ fn a_cluster_is_made_only_once() {
         let address = cluster.node(0).listen().to_string();
         let again = cluster.command(&["init", "--address", &address, "--shards", "2"])?;
         let said = String::from_utf8(again.stdout)?;
-        let expected = format!("cluster {}: exists already, with --shards 1", cluster.status(0)?.cluster());
+        let expected = format!("cluster {}: already exists, with --shards 1", cluster.status(0)?.cluster());
         ensure!(again.status.success() && said.starts_with(&expected), "{said}");
         write(&mut cluster.client(0)?, "a", 1)
     });

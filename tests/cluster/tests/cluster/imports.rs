@@ -153,7 +153,7 @@ fn everything_comes_along_from_a_redis() -> Result<()> {
     client.call(&["SET", "number", "mine"])?;
     let server = format!("redis://{}", redis.address());
     let said = import(&server, &dev, &[]).map_err(|error| error.to_string());
-    let named = "1 keys are not taken. The first is \"number\": the target has another value";
+    let named = "1 keys were left out. The first is \"number\": the target has another value";
     ensure!(said.as_ref().is_err_and(|said| said.contains(named)), "{said:?}");
     ensure!(client.call(&["GET", "number"])?.as_str() == Some("mine"));
     import(&server, &dev, &["--replace"])?;
@@ -175,7 +175,7 @@ fn a_value_that_is_not_known_keeps_no_other_from_coming() -> Result<()> {
     std::fs::write(&file, bytes)?;
     let dev = Dev::start(&["--nodes", "1"])?;
     let said = import(file.to_str().context("a path")?, &dev, &[]).map_err(|error| error.to_string());
-    let wanted = "1 keys are not taken. The first is \"other\": ERR Bad data format";
+    let wanted = "1 keys were left out. The first is \"other\": ERR Bad data format";
     ensure!(said.as_ref().is_err_and(|said| said.contains(wanted)), "{said:?}");
     let mut client = dev.client()?;
     ensure!(client.call(&["MGET", "one", "two"])? == client.call(&["EVAL", "return {'1', '2'}", "0"])?);
@@ -231,7 +231,7 @@ fn a_target_without_dump_is_compared_as_thoroughly() -> Result<()> {
         ("array", "ARSEEK array 9"),
     ] {
         change(&mut at_target, line)?;
-        let named = format!("1 keys are not taken. The first is \"{key}\": the target has another value");
+        let named = format!("1 keys were left out. The first is \"{key}\": the target has another value");
         expect(&["import", &from, "--to", &to], 1, &named).context(line)?;
         replace()?;
     }

@@ -107,7 +107,7 @@ fn classify(error: HttpError) -> HttpError {
             "the certificate of the endpoint is not accepted ({why}): if it is of a private authority, set AWS_CA_BUNDLE"
         ),
         Some(rustls::Error::InvalidMessage(_)) if error.kind() == HttpErrorKind::Connect => {
-            "the endpoint speaks no TLS: write its URL with http://".to_owned()
+            "the endpoint does not speak TLS: write its URL with http://".to_owned()
         }
         _ if causes(&error).any(|cause| cause.downcast_ref().is_some_and(reqwest::Error::is_builder)) => {
             return error;

@@ -1,4 +1,4 @@
-//! The result of the check of one shard, as text and as JSON.
+//! Renders the consistency check of one shard as text or JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +7,9 @@ use meridian_proto::consistency::{CheckResponse, Difference, part::Kind};
 use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 use serde::Serialize;
 
-/// The slots of one run of a digest.
+/// The number of consecutive slots that one digest covers.
 const RUN_SLOTS: u32 = 64;
-/// The text names no more differences.
+/// The maximum number of differences listed in the text output.
 const LINES_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -23,33 +23,33 @@ pub(super) enum CheckOutcome {
 #[derive(Debug, Serialize)]
 pub(super) struct ShardReport {
     id: u32,
-    /// `meta` for the group that holds the map.
+    /// The shard's number, or `meta` for the meta group.
     pub(super) name: String,
     pub(super) outcome: CheckOutcome,
-    /// The log entry as of which the replicas were compared.
+    /// The log index at which the replicas were compared.
     index: Option<u64>,
-    /// The nodes whose replicas were compared; those in one group have the same data.
+    /// The nodes whose replicas were compared, grouped by identical data.
     groups: Vec<Vec<u64>>,
     /// Why the shard, or some of its replicas, were not compared.
     reasons: Vec<String>,
     differences: Vec<DifferenceReport>,
-    /// There are more differences.
+    /// Whether there are more differences than `differences` lists.
     incomplete: bool,
     repairing: bool,
 }
 
 #[derive(Debug, Default, Serialize)]
 struct DifferenceReport {
-    /// The replicas that differ here from the leader.
+    /// The nodes whose replicas differ from the leader in this part.
     nodes: Vec<u64>,
-    /// The name of state besides keys.
+    /// The name of the differing state, if the difference is not in keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     database: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     slots: Option<(u32, u32)>,
-    /// The number for `SELECT`.
+    /// The key's database index, as in `SELECT`.
     #[serde(skip_serializing_if = "Option::is_none")]
     db: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -107,7 +107,7 @@ impl ShardReport {
         };
         let mut line = |line: &str| text += &format!("  {}\n", printable(line.as_bytes()));
         self.reasons.iter().for_each(|reason| line(reason));
-        // Keys say more than the slots that hold them.
+        // Keys are more specific than slot ranges, so ranges are hidden when keys are known.
         let has_keys = self.differences.iter().any(|difference| difference.key.is_some());
         let shown: Vec<_> =
             self.differences.iter().filter(|difference| !has_keys || difference.slots.is_none()).collect();
@@ -130,7 +130,7 @@ impl DifferenceReport {
             (None, Some((first, last))) => format!("database {database}, slots {first}-{last}"),
             (None, None) => self.state.clone().unwrap_or_default(),
         };
-        format!("{part}: not as at the leader on {}", nodes(&self.nodes))
+        format!("{part}: differs from the leader on {}", nodes(&self.nodes))
     }
 }
 

@@ -1,9 +1,10 @@
-//! The warnings of `meridian status` about certificates that expire.
+//! Formats the warnings of `meridian status` about expiring certificates.
 
 use meridian_admin::status::CertificateExpiry;
 use meridian_rt::net::tls::WARNING_DAYS;
 
-/// The suffix of a node's state. One of an earlier version reports only `own_days`, of its `node_cert`.
+/// Returns the expiry warning to append to a node's state, if one is due. Nodes of older versions report only
+/// `own_days`, the days until their `node_cert` expires.
 pub(super) fn warning(expiring: &[CertificateExpiry], own_days: Option<i64>) -> Option<String> {
     let days = expiring.first().map(|first| first.days).or(own_days.filter(|days| *days < WARNING_DAYS))?;
     let when = match days {

@@ -1,4 +1,4 @@
-//! The status as tables.
+//! Renders the output of `meridian status` as text: tables of nodes and shards, followed by warnings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,13 +13,13 @@ use meridian_topology::ShardId;
 use tabled::builder::Builder;
 
 use super::certificates;
-use crate::output::{columns, some_of};
+use crate::output::{abbreviate_list, columns};
 
-/// What is not known.
+/// The placeholder for an unknown value.
 const UNKNOWN: &str = "-";
-/// A clock that differs from most others by more is shown to be off, in milliseconds.
+/// A node's clock offset from most other nodes is shown if it exceeds this many milliseconds.
 const CLOCK_OFF_MS: u64 = 1000;
-/// Blockers that are shown for one remedy.
+/// The maximum number of blockers shown per remedy.
 const BLOCKERS_SHOWN: usize = 4;
 
 pub(super) fn render(view: &ClusterStatus) -> String {
@@ -47,8 +47,8 @@ pub(super) fn render(view: &ClusterStatus) -> String {
         );
     }
     if view.open_processes > 0 {
-        text += "\nclients of other machines need no password: set one with CONFIG SET requirepass, or the setting \
-                 protected_mode if this is how it should be\n";
+        text += "\nremote clients need no password: set one with CONFIG SET requirepass, or set \
+                 protected_mode if this is intended\n";
     }
     let unprotected = view.nodes.iter().filter(|node| node.unprotected).map(|node| node.id.to_string());
     let unprotected = unprotected.collect::<Vec<_>>().join(" ");
@@ -68,19 +68,19 @@ pub(super) fn render(view: &ClusterStatus) -> String {
     text
 }
 
-/// Which databases are on which shard, unless the cluster has only one.
+/// Lists the databases on each shard. Empty if the cluster has only one database.
 fn databases(view: &ClusterStatus) -> String {
     let all: BTreeSet<&String> = view.shards.iter().flat_map(|shard| &shard.databases).collect();
     if all.len() < 2 {
         return String::new();
     }
     let used = view.shards.iter().filter(|shard| !shard.databases.is_empty());
-    let lines =
-        used.map(|shard| format!("databases on shard {}: {}\n", shard.name, some_of(&shard.databases)));
+    let lines = used
+        .map(|shard| format!("databases on shard {}: {}\n", shard.name, abbreviate_list(&shard.databases)));
     format!("\n{}", lines.collect::<String>())
 }
 
-/// The blockers. Of those with the same remedy only the first few are shown: one node affects many shards.
+/// Lists the blockers, grouped by remedy. Each group is truncated, because one failed node blocks many shards.
 fn blockers(view: &ClusterStatus) -> String {
     let Some(blockers) = &view.blockers else {
         return match view.leader(ShardId::META) {
@@ -103,7 +103,7 @@ fn blockers(view: &ClusterStatus) -> String {
     text
 }
 
-/// The lines about replicas that differ or were not compared, and about saved keys.
+/// Lists the shards whose replicas have diverged or were not compared, and the nodes' files of salvaged keys.
 fn consistency(view: &ClusterStatus) -> String {
     let mut text = String::new();
     for shard in view.shards.iter().filter(|shard| shard.consistency == ShardConsistency::Diverged) {
@@ -119,7 +119,7 @@ fn consistency(view: &ClusterStatus) -> String {
             "\nshard {name}: the replicas on these nodes differ from the others: {nodes}. {remedy}\n"
         );
     }
-    // A shard that is down or has one replica says so already.
+    // Skip shards that are down or have a single replica: the table already shows that.
     let is_open = |shard: &&ShardSummary| {
         shard.consistency == ShardConsistency::NotCompared
             && shard.leader.is_some()
@@ -132,7 +132,7 @@ fn consistency(view: &ClusterStatus) -> String {
     for node in view.nodes.iter().filter(|node| !node.salvage.is_empty()) {
         let files = printable(node.salvage.join(" ").as_bytes());
         text += &format!(
-            "\nnode {} has saved stray or differing keys; delete the files once they are looked at: {files}\n",
+            "\nnode {} has saved stray or differing keys; review these files, then delete them: {files}\n",
             node.id
         );
     }
@@ -170,14 +170,14 @@ fn node(node: &NodeSummary) -> [String; 8] {
     ]
 }
 
-/// How far a clock is off.
+/// Formats a clock offset as a suffix of the node's state.
 fn clock(offset_ms: i64) -> String {
     let side = if offset_ms > 0 { "ahead" } else { "behind" };
     format!(", clock {} {side}", age(Duration::from_millis(offset_ms.unsigned_abs())))
 }
 
 fn shard(shard: &ShardSummary) -> [String; 8] {
-    // Databases that share the shard have the same runs.
+    // Deduplicate, because databases that share the shard have the same slot ranges.
     let runs: BTreeSet<_> = shard.slots.iter().collect();
     let slots: Vec<String> = runs.iter().map(|(first, last)| format!("{first}-{last}")).collect();
     let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
@@ -211,7 +211,7 @@ fn replica(replica: &ReplicaSummary) -> String {
     if replica.leader { replica.node.to_string() } else { format!("{}({learner}{lag})", replica.node) }
 }
 
-/// The two largest units.
+/// Formats a duration with its two largest units.
 fn age(age: Duration) -> String {
     let seconds = age.as_secs();
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);

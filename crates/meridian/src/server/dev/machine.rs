@@ -1,6 +1,7 @@
-//! A machine of the cluster: a node and a proxy, which serves clients that know the cluster and, at the first machine of each
-//! region, all others. A drill can end it and have it start again, as if
-//! it were a process of its own.
+//! Emulates one machine of the `meridian dev` cluster: a node and a proxy.
+//!
+//! The proxy serves Redis Cluster clients and, on the first machine of each region, all other clients. A drill can
+//! stop and restart a machine as if it were a separate process.
 
 use std::{
     collections::BTreeSet,
@@ -38,52 +39,52 @@ use crate::{
 
 /// How long a command may wait for its shard.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a machine that starts again looks whether its port is free.
+/// How often a restarting machine retries binding its port.
 const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What does not change from one start of a machine to the next.
+/// The configuration of a machine, which stays the same across restarts.
 pub(super) struct MachineSetup {
-    /// Its node's directory.
+    /// The node's data directory.
     pub(super) data: PathBuf,
-    /// `host:port` of its node.
+    /// The node's `host:port`.
     pub(super) address: String,
     pub(super) region: String,
     pub(super) zone: String,
-    /// The other nodes; empty for the one that makes the cluster.
+    /// The addresses of the other nodes; empty for the node that bootstraps the cluster.
     pub(super) join: Vec<String>,
     pub(super) timing: Timing,
-    /// The way to the others, with its length.
+    /// Connects to the other machines, with the emulated latency of `--wan`.
     pub(super) dialer: Dialer,
     pub(super) audit: Audit,
     pub(super) telemetry: Arc<Telemetry>,
 }
 
-/// How a machine serves clients.
+/// The configuration of a machine's proxy.
 pub(super) struct MachineClients {
-    /// Once it does: the addresses that it has got, and has again after a restart.
+    /// The addresses to listen on. Once the proxy runs, these are the bound addresses, so a restart reuses the ports.
     pub(super) listen: ListenAddresses,
-    /// What passwords for HTTP are made of.
+    /// The secret from which the passwords of the HTTP users are derived.
     pub(super) secret: Arc<str>,
-    /// Its proxy is the one that metrics and health checks are about.
+    /// Whether metrics and health checks report on this machine's proxy.
     pub(super) is_observed: bool,
-    /// For HTTP, as [`rest::let_in`] answers them.
+    /// The HTTP tokens, as returned by [`rest::let_in`].
     pub(super) tokens: [Option<String>; 2],
 }
 
-/// See the module.
+/// A node and its proxy, which stop and restart together.
 pub(super) struct Machine {
     pub(super) place: MachineSetup,
     pub(super) clients: Option<MachineClients>,
     node: Option<Node>,
     proxy: Option<Proxy>,
-    /// The way to the others, which drills may cut. Another one after every start.
+    /// Connects to the other machines, unless a drill partitions them. Replaced on every start.
     dialer: Dialer,
-    /// What a drill wants.
+    /// The pending stop order of a drill.
     ordered: watch::Sender<Option<StopOrder>>,
 }
 
 impl Machine {
-    /// One that does not run yet.
+    /// Creates a machine without starting it.
     pub(super) fn new(place: MachineSetup) -> Machine {
         let dialer = place.dialer.clone();
         Machine { place, clients: None, node: None, proxy: None, dialer, ordered: watch::Sender::new(None) }
@@ -128,12 +129,12 @@ impl Machine {
         Ok(())
     }
 
-    /// The node, which runs except while a drill has ended it.
+    /// The running node. Panics if the machine is stopped, as it is during a drill's restart.
     pub(super) fn node(&self) -> &Node {
         self.node.as_ref().expect("only `live` ends the node, and starts it again")
     }
 
-    /// Starts the proxy, if there is to be one.
+    /// Starts the proxy, if the machine is configured to serve clients.
     pub(super) async fn serve(&mut self) -> Result<(), Failure> {
         let member = self.node().member().await;
         let Some(clients) = &mut self.clients else { return Ok(()) };
@@ -141,7 +142,7 @@ impl Machine {
         let proxy = Proxy::start(ProxyOptions {
             listen: clients.listen.clone(),
             tls: None,
-            // Whoever says --bind wants to be reached.
+            // A user who passes --bind wants remote clients to connect.
             settings: ClientSettings { protected_mode: Some(false), ..ClientSettings::default() },
             map: member.map(),
             local: Some((member.id, shards)),
@@ -170,7 +171,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Runs until `stop`, or until its disk needs it to begin anew. Whatever a drill ends in between starts again.
+    /// Runs until `stop` is cancelled, or until a disk problem requires a process restart. If a drill stops the
+    /// machine meanwhile, restarts it after the drill's pause.
     pub(super) async fn live(&mut self, stop: &CancellationToken) -> Result<ServerExit, Failure> {
         let mut ordered = self.ordered.subscribe();
         loop {
@@ -195,13 +197,13 @@ impl Machine {
         }
     }
 
-    /// Ends what a process of its own would take along.
+    /// Stops the proxy and the node and closes their connections, as the exit of a separate process would.
     async fn end(&mut self, member: Arc<Member>, graceful: bool) {
         if graceful {
             self.proxy.iter().for_each(Proxy::begin_departure);
             member.hand_over().await;
         }
-        // Nothing of the node stays in memory.
+        // Release the node's state, so that none of it survives the restart in memory.
         drop(member);
         match self.proxy.take() {
             Some(proxy) if graceful => proxy.leave().await,
@@ -209,52 +211,53 @@ impl Machine {
             None => {}
         }
         self.halt().await;
-        // The end of a process closes its connections. Others would go on to send to the node that was.
+        // A process exit would close its connections. Without this, peers would keep sending to the stopped node.
         if let Some(cuts) = self.dialer.cuts() {
             cuts.sever();
         }
     }
 
-    /// Lets clients finish.
+    /// Stops the proxy once its clients have finished their commands in flight.
     pub(super) async fn drain(&mut self) {
         if let Some(proxy) = self.proxy.take() {
             proxy.drain().await;
         }
     }
 
-    /// Stops the node without handing anything over.
+    /// Stops the node without leadership transfers.
     pub(super) async fn halt(&mut self) {
         if let Some(node) = self.node.take() {
             node.halt().await;
         }
     }
 
-    /// Where clients are served that know the cluster.
+    /// The address of the listener for Redis Cluster clients.
     pub(super) fn cluster_address(&self) -> Option<SocketAddr> {
         self.clients.as_ref()?.listen.named.first()?.addresses.first().copied()
     }
 
-    /// Where Redis clients are served, and HTTP clients.
+    /// The addresses for Redis clients, and the address for HTTP clients.
     pub(super) fn client_addresses(&self) -> Option<(&[SocketAddr], SocketAddr)> {
         let listen = &self.clients.as_ref()?.listen;
         Some((&listen.redis, *listen.http.first().or(listen.redis.first())?))
     }
 }
 
-/// Waits for what a drill wants.
+/// Waits for a drill's next stop order.
 async fn next(ordered: &mut watch::Receiver<Option<StopOrder>>) -> StopOrder {
     let order = ordered.wait_for(Option::is_some).await.map(|order| *order);
     order.ok().flatten().expect("the sender lives as long as the machine")
 }
 
-/// Listens where the machine has listened before, once nobody else does: for a moment that may be a connection of this process.
+/// Binds the machine's previous address, retrying while it is in use: a connection of this process may hold the port
+/// briefly.
 async fn listen_again(address: &str) -> TcpListener {
     let mut is_told = false;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
             Err(error) if !is_told => {
-                tracing::info!(address, %error, "a node cannot start again yet");
+                tracing::info!(address, %error, "cannot bind the address of a restarting node; retrying");
                 is_told = true;
             }
             Err(_) => {}

@@ -1,5 +1,7 @@
-//! Where the clients of each region are served: those of the first where the arguments say, those of the others at the ports that
-//! follow, or at any free ones. In the same way the machines get ports for clients that know the cluster.
+//! Allocates the client ports of `meridian dev`.
+//!
+//! The first region gets the ports from the arguments. The other regions get the following ports, or free ones if
+//! those are in use. The machines get their Redis Cluster ports in the same way.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -16,22 +18,23 @@ use crate::{
     server::serve::{ListenAddresses, NamedAddresses},
 };
 
-/// Hands out addresses, one region after the other.
+/// Allocates listen addresses, for one region or machine at a time.
 pub(super) struct PortAllocator {
-    /// Those of the first region for Redis clients.
+    /// The first region's addresses for Redis clients.
     redis: Vec<SocketAddr>,
-    /// The port for HTTP clients, if one was asked for.
+    /// The value of `--http-port`.
     http: Option<u16>,
-    /// How many regions have theirs.
+    /// The number of regions that have addresses.
     given: u16,
-    /// The port for clients that know the cluster, if one was asked for.
+    /// The value of `--cluster-port`.
     cluster: Option<u16>,
     /// The number of machines that have a cluster listener.
     cluster_listeners: u16,
 }
 
 impl PortAllocator {
-    /// `redis` is where clients of the first region are served, which was found to be free.
+    /// Creates an allocator. `redis` holds the first region's Redis addresses, which the caller has checked to be
+    /// free.
     pub(super) fn new(arguments: &DevArguments, redis: Vec<SocketAddr>) -> PortAllocator {
         PortAllocator {
             redis,
@@ -42,10 +45,10 @@ impl PortAllocator {
         }
     }
 
-    /// The listener of the next machine for clients that know the cluster.
+    /// Allocates the next machine's listener for Redis Cluster clients.
     ///
     /// # Errors
-    /// If a port was asked for and is in use.
+    /// Fails if the port given with `--cluster-port` is in use.
     pub(super) async fn cluster(&mut self) -> Result<NamedAddresses, Failure> {
         let (asked, number) = (self.cluster, self.cluster_listeners);
         self.cluster_listeners += 1;
@@ -56,7 +59,7 @@ impl PortAllocator {
         let addresses = match process::available(&at(port)).await {
             Ok(addresses) => addresses,
             Err(failure) if number == 0 && asked.is_some() => {
-                return Err(failure.with_advice("--cluster-port takes another port"));
+                return Err(failure.with_advice("choose another port with --cluster-port"));
             }
             Err(_) => at(0),
         };
@@ -64,17 +67,17 @@ impl PortAllocator {
         Ok(NamedAddresses { listener: Arc::new(listener), addresses, tls: false })
     }
 
-    /// The replica listener of a machine, on any free port: clients learn it from the cluster.
+    /// A machine's replica listener. Any free port will do, because clients discover it from the cluster.
     pub(super) fn replica(&self) -> NamedAddresses {
         let listener = Listener { name: CLUSTER.to_owned(), kind: ListenerKind::Replica };
         let addresses = self.redis.iter().map(|address| SocketAddr::new(address.ip(), 0)).collect();
         NamedAddresses { listener: Arc::new(listener), addresses, tls: false }
     }
 
-    /// Those of the next region.
+    /// Allocates the next region's Redis and HTTP addresses.
     ///
     /// # Errors
-    /// If a port was asked for and is in use.
+    /// Fails if the port given with `--http-port` is in use.
     pub(super) async fn next(&mut self) -> Result<ListenAddresses, Failure> {
         let ip = self.redis[0].ip();
         let number = self.given;
@@ -84,7 +87,7 @@ impl PortAllocator {
         if number == 0 {
             let http = match is_free(ip, http).await {
                 Err(_) if self.http.is_none() => 0,
-                Err(failure) => return Err(failure.with_advice("--http-port takes another port")),
+                Err(failure) => return Err(failure.with_advice("choose another port with --http-port")),
                 Ok(()) => http,
             };
             let http = vec![SocketAddr::new(ip, http)];
@@ -104,7 +107,7 @@ impl PortAllocator {
     }
 }
 
-/// The port so many behind the first. 0, which is any free one, if that is 0 or there is none.
+/// The port `first + number`. Returns 0, meaning any free port, if `first` is 0 or the sum overflows.
 fn following(first: u16, number: u16) -> u16 {
     if first == 0 { 0 } else { first.checked_add(number).unwrap_or(0) }
 }

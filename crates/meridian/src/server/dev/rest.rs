@@ -1,8 +1,9 @@
-//! What an application needs to find the cluster: the variables that client libraries read.
+//! Creates the HTTP tokens of `meridian dev`, and the environment variables with which client libraries find the
+//! cluster.
 //!
-//! HTTP asks for a token where Redis clients are let in without a password ([`meridian_proxy::Caller::authenticate`]). So there
-//! are two users for it that only this process knows, one of which only reads. Their passwords come of a random secret that is
-//! kept in a file ([`super::secret()`]): a token that was copied once is good the next time too, and no web page can guess it.
+//! HTTP requires a token even where Redis clients need no password ([`meridian_proxy::Caller::authenticate`]). This
+//! process therefore has two local users, one of them read-only. Their passwords are derived from a random secret that
+//! is stored in a file ([`super::secret()`]), so a copied token stays valid across runs and no web page can guess it.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -13,12 +14,12 @@ use sha2::{Digest, Sha256};
 
 use crate::failure::Failure;
 
-/// The users of tokens, and what each may do.
+/// The users behind the HTTP tokens, and their access.
 const USERS: [(&str, TokenAccess); 2] =
     [("rest", TokenAccess::Full), ("rest-readonly", TokenAccess::ReadOnly)];
 
-/// Lets the users in at a proxy. Answers their tokens, but for those whose password is not known here, because the data has a
-/// user of that name.
+/// Adds the HTTP users to a proxy and returns their tokens. A token is `None` if the database already has a user of
+/// that name, whose password is unknown here.
 pub(super) fn let_in(db: &DatabaseState, secret: &str) -> Result<[Option<String>; 2], Failure> {
     let mut tokens = [None, None];
     for ((user, access), shown) in USERS.into_iter().zip(&mut tokens) {
@@ -31,7 +32,8 @@ pub(super) fn let_in(db: &DatabaseState, secret: &str) -> Result<[Option<String>
     Ok(tokens)
 }
 
-/// The variables for clients of this cluster, one a line. `clients` and `http` are where it listens to them.
+/// Formats the environment variables for clients, one per line. `clients` and `http` are the Redis and HTTP listen
+/// addresses.
 pub(super) fn environment(tokens: &[Option<String>; 2], clients: SocketAddr, http: SocketAddr) -> String {
     let [all, reads] = tokens;
     let (redis, rest) = (format!("redis://{}", reachable(clients)), format!("http://{}", reachable(http)));
@@ -44,7 +46,7 @@ pub(super) fn environment(tokens: &[Option<String>; 2], clients: SocketAddr, htt
     .to_dotenv()
 }
 
-/// An address that a client on this machine can use.
+/// Replaces a wildcard address with loopback, so that a local client can connect to it.
 fn reachable(mut listened: SocketAddr) -> SocketAddr {
     if listened.ip().is_unspecified() {
         listened.set_ip(if listened.is_ipv4() {

@@ -1,4 +1,5 @@
-//! A random number that a user of this machine keeps, so that what is made of it stays the same and nobody else knows it.
+//! Stores the random secret behind the HTTP tokens of `meridian dev`, which keeps them stable across runs and private
+//! to the user.
 
 use std::{
     env, fs,
@@ -12,29 +13,29 @@ use tempfile::NamedTempFile;
 
 const FILE: &str = "rest-secret";
 
-/// The secret in this directory, or in the user's own if there is none given. It is made at the first start. Where it
-/// cannot be kept it is another one every time.
+/// Loads the secret from `data`, or without `data` from the user's state directory, creating it on the first start. If
+/// it cannot be stored, every run gets a new one.
 pub(super) fn secret(data: Option<&Path>) -> String {
     let directory = data.map(Path::to_owned).or_else(of_user);
     match directory.map(|directory| kept(&directory).map_err(|error| (directory, error))) {
         Some(Ok(secret)) => return secret,
         Some(Err((directory, error))) => {
             let directory = directory.display();
-            tracing::info!(%directory, %error, "the tokens for HTTP are good for this run only");
+            tracing::info!(%directory, %error, "the HTTP tokens are valid for this run only");
         }
-        None => tracing::info!("the tokens for HTTP are good for this run only: HOME is not set"),
+        None => tracing::info!("the HTTP tokens are valid for this run only: HOME is not set"),
     }
     drawn()
 }
 
-/// Where programs keep what a user does not edit.
+/// meridian's directory in the user's XDG state directory.
 fn of_user() -> Option<PathBuf> {
     let absolute = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))?;
     Some(state.join("meridian"))
 }
 
-/// The secret in a directory, which is made if need be.
+/// Reads the secret in `directory`, creating the directory and the secret if necessary.
 fn kept(directory: &Path) -> io::Result<String> {
     let path = directory.join(FILE);
     match fs::read_to_string(&path) {
@@ -42,7 +43,8 @@ fn kept(directory: &Path) -> io::Result<String> {
         read => return checked(read?),
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    // Only its owner may read such a file. It gets its name once it is whole: another process may start at the same time.
+    // Only the owner can read a temporary file. It is renamed once complete, because another process may be starting
+    // concurrently.
     let mut file = NamedTempFile::new_in(directory)?;
     let secret = drawn();
     writeln!(file, "{secret}")?;
@@ -55,7 +57,7 @@ fn kept(directory: &Path) -> io::Result<String> {
     }
 }
 
-/// What was read, unless somebody could guess it.
+/// Trims a stored secret, and rejects one that is short enough to be guessed.
 fn checked(text: String) -> io::Result<String> {
     match text.trim() {
         secret if secret.len() >= 32 => Ok(secret.to_owned()),

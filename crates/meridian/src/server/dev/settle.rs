@@ -1,4 +1,4 @@
-//! When a new cluster is complete.
+//! Waits until the cluster of `meridian dev` has converged.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,7 +7,7 @@ use meridian_meta::plan;
 use meridian_node::Member;
 use meridian_topology::{ClusterMap, NodeId, ShardId, ShardInfo};
 
-/// Returns when every shard has its voters, and a leader that is ready and to stay.
+/// Returns when every shard has all its voters, and a ready leader that the planner will not move.
 pub(super) async fn settle(members: &[Arc<Member>]) {
     let mut map = members[0].map();
     let mut leading: Vec<_> = members.iter().map(|member| (member.id, member.leading())).collect();

@@ -1,4 +1,4 @@
-//! The addresses at which others reach a process.
+//! Determines the listen addresses of a process, and the addresses that it advertises to nodes and clients.
 
 use std::{
     collections::BTreeMap,
@@ -17,16 +17,16 @@ use crate::{
     server::serve::{ListenAddresses, NamedAddresses},
 };
 
-/// Where clients are served, and how they get there.
+/// The listen addresses for clients, and the addresses advertised to them.
 pub(crate) struct ClientAddresses {
     pub(crate) listen: ListenAddresses,
     pub(crate) advertised: ClientListeners,
 }
 
-/// The address at which other nodes reach the one that listens there.
+/// The address to advertise to other nodes, for a node that listens on `listen`.
 ///
 /// # Errors
-/// If it is not in the settings and cannot be told from them.
+/// Fails if `advertise` is invalid, or is unset and cannot be derived from `listen` or `join`.
 pub(super) async fn of_node(config: &Config, listen: SocketAddr) -> Result<String, Failure> {
     if !config.advertise.is_empty() {
         return complete(&config.advertise, listen.port()).map_err(Failure::usage);
@@ -44,10 +44,10 @@ pub(super) async fn of_node(config: &Config, listen: SocketAddr) -> Result<Strin
     }
 }
 
-/// Where clients are served. `node` is the address of the node in the same process.
+/// The listen and advertised addresses for clients. `node` is the advertised address of the node in this process.
 ///
 /// # Errors
-/// If an address is in use, or if the one for clients cannot be told from the settings.
+/// Fails if an address is in use, or if an advertised address cannot be derived from the settings.
 pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ClientAddresses, Failure> {
     let listen = listen(config).await?;
     let first = listen.first();
@@ -70,8 +70,8 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ClientAdd
     Ok(ClientAddresses { listen, advertised: ClientListeners { usual, named } })
 }
 
-/// The address at which clients reach what listens there: the one that is `given` by that setting, otherwise its own, or that of
-/// the node with its port.
+/// The address to advertise for a client listener: `given` (the value of `setting`), otherwise `listen`, or for a
+/// wildcard address the node's host with the listener's port.
 fn advertised(
     setting: &str,
     given: Option<String>,
@@ -94,11 +94,11 @@ fn advertised(
     }
 }
 
-/// Where the settings say that clients are served. They are let in once the process belongs to a cluster; that a port is taken
-/// is better said at the start.
+/// Resolves the configured client addresses and checks that they are free. They are bound only once the process has
+/// joined a cluster, but a port conflict should be reported at startup.
 ///
 /// # Errors
-/// If an address is in use, or not one of this machine.
+/// Fails if an address is in use or does not belong to this machine.
 pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> {
     let at = async |setting: &str, address: &String| match address.is_empty() {
         true => Ok(Vec::new()),
@@ -127,10 +127,10 @@ pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> 
     })
 }
 
-/// The address in the list that leads to this machine and has this port.
+/// Finds the entry of `join` that resolves to this machine and has this port.
 async fn own_address(join: &[String], port: u16) -> Option<String> {
     for address in join {
-        // A name that is not known yet is that of another machine.
+        // A name that does not resolve yet is taken to be another machine's.
         let Ok(found) = tokio::net::lookup_host(address.as_str()).await else { continue };
         let mut found = found.filter(|found| found.port() == port);
         if found.any(|found| is_own(found).unwrap_or(false)) {
@@ -140,7 +140,8 @@ async fn own_address(join: &[String], port: u16) -> Option<String> {
     None
 }
 
-/// Whether the address is one of this machine: the way there begins at the address itself. Nothing is sent.
+/// Whether the address belongs to this machine, in which case the route to it has the same source address. No packet
+/// is sent.
 fn is_own(address: SocketAddr) -> io::Result<bool> {
     if address.ip().is_loopback() {
         return Ok(true);

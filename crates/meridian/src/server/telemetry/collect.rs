@@ -1,5 +1,5 @@
-//! Reads the values of all metrics where they are counted: those of clients as `INFO` shows them, those of nodes and replicas as
-//! `meridian status` does.
+//! Collects the values of all metrics. Client metrics come from the same counters as `INFO`, and node and replica
+//! metrics from the same as `meridian status`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use meridian_topology::{ClusterMap, DatabaseId, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, Value};
 
-/// The process itself, which has started then, in seconds since 1970.
+/// Adds the metrics of the process itself. `started` is its start time in seconds since 1970.
 pub(super) fn process(samples: &mut Samples, started: f64) {
     let process = ProcessMetrics::read();
     samples.add(Metric::Build, &[&env!("CARGO_PKG_VERSION")], 1);
@@ -24,14 +24,14 @@ pub(super) fn process(samples: &mut Samples, started: f64) {
     samples.add(Metric::Resident, &[], process.resident_bytes);
 }
 
-/// The certificates that the connections of the process depend on.
+/// Adds the expiry times of the certificates that the process's connections depend on.
 pub(super) fn certificates(samples: &mut Samples, expiries: &[Expiry]) {
     for Expiry { role, file, subject, at } in expiries {
         samples.add(Metric::Certificate, &[&role.as_str(), file, subject], *at as f64);
     }
 }
 
-/// Metrics from the cluster map, which every process knows.
+/// Adds the metrics from the cluster map, which every process has.
 pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
     let others = map.shards.keys().filter(|shard| **shard != ShardId::META);
     for shard in others.chain([&ShardId::META]) {
@@ -44,7 +44,7 @@ pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
     }
 }
 
-/// What clients have done here.
+/// Adds the metrics of this process's clients.
 pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     samples.add(Metric::ClientsLimit, &[], db.process().settings().max_clients);
     let databases = db.process().metrics();
@@ -91,13 +91,14 @@ fn follower_read_staleness(samples: &mut Samples, databases: &[DatabaseMetrics])
     }
 }
 
-/// Of times in microseconds: their sum, and how many there were between each of [`LATENCY_LIMITS`].
+/// Builds a histogram in seconds from a sum in microseconds and the counts of the buckets that [`LATENCY_LIMITS`]
+/// bounds.
 fn histogram(micros: u64, counts: Vec<u64>) -> Value {
     let limits = LATENCY_LIMITS.iter().map(|limit| seconds(*limit)).chain([f64::INFINITY]);
     Value::Histogram { sum: seconds(micros), buckets: limits.zip(counts).collect() }
 }
 
-/// By command alone: with the databases there would be very many series.
+/// Adds the command latencies, summed over all databases: a label for the database would create too many series.
 fn latency(samples: &mut Samples, databases: &[DatabaseMetrics]) {
     let mut commands: BTreeMap<&str, (u64, Vec<u64>)> = BTreeMap::new();
     let all = databases.iter().flat_map(|database| &database.commands);
@@ -116,7 +117,7 @@ fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
-/// A node and its replicas. Nothing while it belongs to no cluster.
+/// Adds the metrics of a node and its replicas. There are none until the node has joined a cluster.
 pub(super) fn node(samples: &mut Samples, observer: &Observer) {
     let (Some(member), Some(status)) = (observer.member(), observer.status()) else { return };
     let node = status.node;
@@ -156,7 +157,7 @@ pub(super) fn node(samples: &mut Samples, observer: &Observer) {
     let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
     member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
     for (database, in_flight) in map.databases.values().filter_map(|one| Some((one, one.moving.as_ref()?))) {
-        // One node tells it.
+        // Only the leader of the target shard reports a migration, so that it is counted once.
         if member.shards.get(in_flight.to).is_some_and(|shard| shard.leads().is_ok()) {
             let slots = slot_count(&in_flight.runs) as u64;
             samples.add(Metric::Moving, &[&database.name, &in_flight.to], slots);
@@ -218,7 +219,7 @@ fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStat
     }
 }
 
-/// A shard that the node leads.
+/// Adds the metrics of a shard that this node leads.
 fn shard(samples: &mut Samples, map: &ClusterMap, led: &ShardStatistics) {
     let shard = led.shard;
     let is_up =

@@ -1,4 +1,4 @@
-//! All metrics, each declared once. `/metrics` and `docs/reference/metrics.md` are made of this table.
+//! Declares all metrics in one table, from which `/metrics` and `docs/reference/metrics.md` are generated.
 
 use std::{
     collections::BTreeMap,
@@ -12,10 +12,10 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// What is known of a metric before it has values.
+/// The static description of a metric.
 #[derive(Debug)]
 pub(super) struct Description {
-    /// As Prometheus knows it. That of a counter ends in `_total`.
+    /// The Prometheus name. A counter's name ends in `_total`.
     pub(super) name: &'static str,
     pub(super) kind: MetricType,
     pub(super) labels: &'static [&'static str],
@@ -23,7 +23,7 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// A sentence or two.
+    /// The help text, from the metric's doc comment.
     pub(super) fn help(&self) -> &'static str {
         self.help.trim_ascii_start()
     }
@@ -31,14 +31,14 @@ impl Description {
 
 macro_rules! metrics {
     ($($(#[doc = $help:literal])+ $metric:ident: $kind:ident $name:literal [$($label:literal),*];)+) => {
-        /// All series of one name.
+        /// A metric family: all series with the same name.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(super) enum Metric {
             $($(#[doc = $help])+ $metric,)+
         }
 
         impl Metric {
-            /// In the order in which they are shown.
+            /// All metrics, in output order.
             #[cfg(test)]
             pub(super) const ALL: &[Metric] = &[$(Metric::$metric),+];
 
@@ -57,121 +57,128 @@ macro_rules! metrics {
 }
 
 metrics! {
-    /// Always 1; the label has the version of the program.
+    /// Always 1. The label holds the program's version.
     Build: Gauge "meridian_build_info" ["version"];
-    /// When the process has started, in seconds since 1970.
+    /// Start time of the process, in seconds since 1970.
     Started: Gauge "process_start_time_seconds" [];
-    /// Processor time of the process.
+    /// CPU time used by the process.
     Cpu: Counter "process_cpu_seconds_total" [];
-    /// Memory of the process, `used_memory_rss` in `INFO`.
+    /// Resident memory of the process, `used_memory_rss` in `INFO`.
     Resident: Gauge "process_resident_memory_bytes" [];
-    /// When a certificate expires, in seconds since 1970. `role` is `own` for that of a listener, `chain` for those behind it in its file,
-    /// `authority`, or `client` for one that a client or an administrator has shown in the last 25 hours and that expires within 14 days.
+    /// Expiry time of a certificate, in seconds since 1970. `role` is `own` for a listener's certificate, `chain` for
+    /// the certificates after it in its file, `authority` for a CA, or `client` for one that a client or an
+    /// administrator presented in the last 25 hours and that expires within 14 days.
     Certificate: Gauge "meridian_certificate_expiry_timestamp_seconds" ["role", "file", "subject"];
-    /// Always 1, for each shard in the cluster map. Every process has it, so a shard is seen even if none of its replicas runs.
+    /// Always 1, for each shard in the cluster map. Every process reports it, so a shard is visible even if none of
+    /// its replicas is running.
     Shard: Gauge "meridian_shard_info" ["shard"];
-    /// The memory limit of the database, for the sum of its `meridian_memory_bytes`. Every process has it; missing if there is no limit.
+    /// Memory limit of the database, which applies to the sum of its `meridian_memory_bytes`. Every process reports
+    /// it. Absent if there is no limit.
     MemoryLimit: Gauge "meridian_memory_limit_bytes" ["database", "eviction"];
 
     /// Connected clients.
     Clients: Gauge "meridian_clients" ["database"];
-    /// Clients that wait for a key, as with `BLPOP`.
+    /// Clients blocked in a command such as `BLPOP`.
     BlockedClients: Gauge "meridian_blocked_clients" ["database"];
-    /// How many clients may be connected: `maxclients`.
+    /// Maximum number of connected clients, `maxclients`.
     ClientsLimit: Gauge "meridian_clients_limit" [];
-    /// Accepted connections. One belongs to `default` until it logs in elsewhere.
+    /// Accepted connections. A connection belongs to `default` until it authenticates to another database.
     Connections: Counter "meridian_connections_total" ["database"];
-    /// Refused connections.
+    /// Rejected connections.
     RejectedConnections: Counter "meridian_rejected_connections_total" ["database"];
-    /// Bytes that clients have sent.
+    /// Bytes received from clients.
     Input: Counter "meridian_input_bytes_total" ["database"];
-    /// Bytes that clients were sent.
+    /// Bytes sent to clients.
     Output: Counter "meridian_output_bytes_total" ["database"];
-    /// Executed calls, without those of scripts.
+    /// Executed commands, excluding those called by scripts.
     Commands: Counter "meridian_commands_total" ["database", "command"];
-    /// Executed calls that were answered by an error.
+    /// Executed commands that returned an error.
     FailedCommands: Counter "meridian_failed_commands_total" ["database", "command"];
-    /// Calls that were refused before they were executed.
+    /// Commands rejected before execution.
     RejectedCommands: Counter "meridian_rejected_commands_total" ["database", "command"];
-    /// How long calls took, over all databases, without the waiting of `BLPOP`, `WAIT` and the like. Buckets are exact to a sixteenth of their bound.
+    /// Command latency over all databases, excluding the time blocked in `BLPOP`, `WAIT` and similar commands. Buckets
+    /// are accurate to a sixteenth of their bound.
     Latency: Histogram "meridian_command_duration_seconds" ["command"];
-    /// Reads that a replica may answer, by their level (`session`, `bounded` or `eventual`) and by who answered: `near` is a replica near this
-    /// process, `leader` the leader, because no replica was new enough.
+    /// Follower reads by level (`session`, `bounded` or `eventual`). `answered_by` is `near` for a replica near this
+    /// process, or `leader` for a fallback to the leader because no replica was fresh enough.
     NearReads: Counter "meridian_near_reads_total" ["database", "level", "answered_by"];
-    /// How old the answers of replicas near this process were, over all databases.
+    /// Staleness of the follower reads that nearby replicas answered, over all databases.
     NearAge: Histogram "meridian_near_read_age_seconds" [];
-    /// Errors by their first word, such as `WRONGTYPE`. `CLUSTERDOWN`, `MISCONF`, `OOM` and `TIMEOUT` are there from 0.
+    /// Error replies by error code, such as `WRONGTYPE`. `CLUSTERDOWN`, `MISCONF`, `OOM` and `TIMEOUT` are reported as
+    /// 0 before they first occur.
     Errors: Counter "meridian_errors_total" ["database", "code"];
 
-    /// Data of all replicas on the node, which is compared with `maxmemory`.
+    /// Size of the data of all replicas on the node, to which `maxmemory` applies.
     Data: Gauge "meridian_node_data_bytes" ["node"];
-    /// `maxmemory`. Missing if there is no limit.
+    /// The value of `maxmemory`. Absent if there is no limit.
     DataLimit: Gauge "meridian_node_data_limit_bytes" ["node"];
-    /// How far the clock of the node is ahead of most others.
+    /// How far the node's clock is ahead of the clocks of most other nodes.
     ClockOffset: Gauge "meridian_node_clock_offset_seconds" ["node"];
-    /// How long the parts of writes took on the node: `queue` until their log entry was proposed, `log` to write it to the file, `sync`
-    /// until it was on disk, `majority` from the proposal until most voters had it on disk, `apply` to execute it then.
+    /// Duration of each phase of a write on the node: `queue` until its log entry is proposed, `log` to write the
+    /// entry to the file, `sync` until it is on disk, `majority` from the proposal until a quorum has it on disk, and
+    /// `apply` to execute it.
     WriteParts: Histogram "meridian_write_duration_seconds" ["node", "part"];
     /// 1 for each blocker: a difference from the desired state that needs an operator. It has a `shard` or a `database`, and
     /// `meridian status` names the remedy. Only the leader of the meta group reports it.
     Blocked: Gauge "meridian_blocked" ["shard", "database", "why"];
-    /// 1 while the disk of the node is full.
+    /// 1 while the node's disk is full.
     DiskFull: Gauge "meridian_node_disk_full" ["node"];
-    /// 1 while the node gives its leaderships away, because it stops or should not lead.
+    /// 1 while the node transfers its leaderships away, because it is stopping or should not lead.
     Draining: Gauge "meridian_node_draining" ["node"];
-    /// When the certificate of the node expires, in seconds since 1970. Missing without TLS between nodes.
+    /// Expiry time of the node's certificate, in seconds since 1970. Absent without TLS between nodes.
     CertificateExpiry: Gauge "meridian_node_certificate_expiry_timestamp_seconds" ["node"];
 
-    /// 1 if the node leads the shard and a majority follows it. The sum over all nodes is 1.
+    /// 1 if the node leads the shard and a quorum follows it. The sum over all nodes is 1.
     Leads: Gauge "meridian_replica_leads" ["node", "shard"];
-    /// 1 if the replica knows who leads the shard.
+    /// 1 if the replica knows the shard's leader.
     KnowsLeader: Gauge "meridian_replica_knows_leader" ["node", "shard"];
-    /// 1 if the replica has stopped or cannot be opened because of an error, which the log of the node names.
+    /// 1 if an error has stopped the replica or keeps it from opening. The node's log has the error.
     Stopped: Gauge "meridian_replica_stopped" ["node", "shard"];
     /// Raft term of the replica. It grows with every election.
     Term: Gauge "meridian_replica_term" ["node", "shard"];
-    /// The last entry in the log of the replica.
+    /// Index of the last entry in the replica's log.
     LastIndex: Gauge "meridian_replica_last_index" ["node", "shard"];
-    /// Size of the newest snapshot of the replica on disk.
+    /// Size of the replica's latest snapshot on disk.
     SnapshotBytes: Gauge "meridian_replica_snapshot_bytes" ["node", "shard"];
-    /// How old the data of the replica is at most. Only while it follows and clients read it.
+    /// Upper bound on the replica's staleness. Present only while it is a follower that serves reads.
     Age: Gauge "meridian_replica_age_seconds" ["node", "shard"];
-    /// The last entry that the replica has applied.
+    /// Index of the last entry that the replica has applied.
     AppliedIndex: Gauge "meridian_replica_applied_index" ["node", "shard"];
 
-    /// Log entries that a follower lacks. The label has the node of the follower.
+    /// Number of log entries by which a follower lags behind the leader. `node` is the follower's node.
     Lag: Gauge "meridian_follower_lag_entries" ["node", "shard"];
-    /// Replicas that vote.
+    /// Voting replicas of the shard.
     Replicas: Gauge "meridian_shard_replicas" ["shard"];
-    /// Of these, the leader and those that it has heard of in the last two seconds.
+    /// Voting replicas that are up: the leader, and the followers that it has heard from in the last two seconds.
     ReplicasUp: Gauge "meridian_shard_replicas_up" ["shard"];
     /// Size of the log on the leader.
     LogBytes: Gauge "meridian_shard_log_bytes" ["shard"];
-    /// Replicas whose data differs, or is suspected to.
+    /// Replicas whose data has diverged or is suspected to have diverged.
     Diverged: Gauge "meridian_shard_diverged" ["shard"];
-    /// Differences between replicas that this node has found as the leader.
+    /// Mismatches between replicas that this node has detected as the leader.
     Mismatches: Counter "meridian_shard_mismatches_total" ["shard"];
-    /// The log entry up to which the rolling hashes of all replicas are equal; 0 if they were not compared.
+    /// Log index up to which the rolling hashes of all replicas match; 0 if they have not been compared.
     ComparedIndex: Gauge "meridian_shard_compared_index" ["shard"];
-    /// How long ago all replicas were equal in a full check; infinite if they never were. Only with several replicas.
+    /// Time since a full check last found all replicas equal; infinite if none has. Present only for shards with
+    /// several replicas.
     CheckAge: Gauge "meridian_shard_full_check_age_seconds" ["shard"];
-    /// Data of the database in memory, counted once and not for every replica.
+    /// Size of the database's data in memory, counted once rather than per replica.
     Memory: Gauge "meridian_memory_bytes" ["database", "shard"];
-    /// What one copy of the database takes on disk: its keys in the last snapshot, and its commands in the log since then.
+    /// Disk usage of one copy of the database: its keys in the last snapshot, plus its commands in the log since then.
     Storage: Gauge "meridian_storage_bytes" ["database", "shard"];
-    /// Slots of the database that are on their way to the shard. Only while they move.
+    /// Slots of the database that are migrating to the shard. Present only during a migration.
     Moving: Gauge "meridian_moving_slots" ["database", "shard"];
-    /// Keys.
+    /// Number of keys.
     Keys: Gauge "meridian_keys" ["database", "shard"];
     /// Keys with a time to live.
     ExpiringKeys: Gauge "meridian_expiring_keys" ["database", "shard"];
-    /// Keys that were looked for and found.
+    /// Key lookups that found the key.
     Hits: Counter "meridian_key_hits_total" ["database", "shard"];
-    /// Keys that were looked for and not found.
+    /// Key lookups that did not find the key.
     Misses: Counter "meridian_key_misses_total" ["database", "shard"];
     /// Keys that have expired.
     ExpiredKeys: Counter "meridian_expired_keys_total" ["database", "shard"];
-    /// Keys that were evicted for want of memory.
+    /// Keys evicted because of a memory limit.
     EvictedKeys: Counter "meridian_evicted_keys_total" ["database", "shard"];
 }
 
@@ -180,8 +187,8 @@ metrics! {
 pub(super) enum Value {
     Integer(u64),
     Number(f64),
-    /// The sum of what was observed, and how much of it was in each bucket: above the bound of the one before it, and at most
-    /// its own. The last has no bound.
+    /// The sum of all observations, and each bucket's upper bound and count. Counts are not cumulative: a bucket holds
+    /// the observations above the previous bound, up to and including its own. The last bound is infinite.
     Histogram {
         sum: f64,
         buckets: Vec<(f64, u64)>,
@@ -226,7 +233,7 @@ impl Samples {
         self.0.entry(metric).or_default().push(series);
     }
 
-    /// The text that Prometheus reads, and its type.
+    /// Encodes the samples in the Prometheus text format. Returns the content type and the text.
     pub(super) fn text(self) -> (&'static str, String) {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
@@ -241,7 +248,7 @@ impl Collector for Samples {
         for (metric, all) in &self.0 {
             let description = metric.description();
             let (name, kind) = (description.name, description.kind);
-            // The library adds the ending of counters.
+            // The library appends `_total` to the names of counters.
             let stem = if kind == MetricType::Counter { name.trim_end_matches("_total") } else { name };
             let mut described = encoder.encode_descriptor(stem, description.help(), None, kind)?;
             for Series { labels, value } in all {

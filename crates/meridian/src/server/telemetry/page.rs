@@ -1,4 +1,5 @@
-//! The metrics as a page for people, and what operators are given that names them.
+//! Generates `docs/reference/metrics.md`, and checks that alerts, dashboards and the manual name only existing
+//! metrics.
 
 use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 
@@ -9,16 +10,16 @@ const HEADER: &str = "\
 
 <!-- Generated from the table of metrics; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian page -->
 
-`/metrics` has these ([how to turn it on](../operate/monitoring.md)). Series with the label `database` and without \
-`shard` are of the process (but for the limit): they count what clients have done there, since its start or since `CONFIG RESETSTAT`. Those with the label \
-`node` are of the node in the process. Those with `shard` and without `node` come from the leader of the shard alone (but for `meridian_shard_info`), as does \
+`/metrics` serves these metrics ([how to enable it](../operate/monitoring.md)). Series with the label `database` and without \
+`shard` are per process, except for the memory limit: they count client activity since the process started or since `CONFIG RESETSTAT`. Series with the label \
+`node` describe the node in that process. Series with `shard` and without `node` come only from the shard's leader (except for `meridian_shard_info`), as does \
 `meridian_follower_lag_entries`, so a sum over all processes counts everything once. The meta group is the shard `meta`.
 
-| metric | type | labels | what it is |
+| metric | type | labels | description |
 |---|---|---|---|
 ";
 
-/// The whole page.
+/// Renders the reference page.
 fn page() -> String {
     let mut page = String::from(HEADER);
     for metric in Metric::ALL {
@@ -66,7 +67,7 @@ fn alerts_boards_and_the_manual_name_metrics_that_there_are() {
         assert!(named.len() >= at_least, "{file} names {named:?}");
         for name in named {
             let of_histogram = ["_bucket", "_sum", "_count"].iter().find_map(|part| name.strip_suffix(part));
-            // A target of the log, as in `info,meridian_raft=debug`.
+            // Not a metric but a log target, as in `info,meridian_raft=debug`.
             let is_crate = text.contains(&format!("{name}=debug"));
             assert!(is_crate || known.contains(of_histogram.unwrap_or(name)), "{file}: there is no {name}");
         }

@@ -18,50 +18,51 @@ use super::{
 };
 use crate::{config::Config, failure::Failure};
 
-/// Spans that wait to be sent; more are dropped.
+/// The capacity of the export queue. Further spans are dropped.
 const EXPORT_QUEUE_SPANS: usize = 4096;
-/// Spans in one message.
+/// The maximum number of spans in one export request.
 const BATCH_SPANS: usize = 512;
-/// How long they gather.
+/// How long spans are batched before they are sent.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// How long the collector may take.
+/// The timeout of an export request.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a process that stops waits for its last spans to be taken.
+/// How long a stopping process waits for its last spans to be exported.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The task that sends spans.
+/// A handle to the task that exports spans.
 pub(crate) struct Exporter {
     task: JoinHandle<()>,
     closing: CancellationToken,
 }
 
 impl Exporter {
-    /// Sends the spans that are waiting, and ends.
+    /// Exports the queued spans and stops the task.
     pub(crate) async fn flush(self) {
         self.closing.cancel();
         if !matches!(timeout(FLUSH_TIMEOUT, self.task).await, Ok(Ok(()))) {
-            tracing::warn!("the collector has not taken the last traces in time");
+            tracing::warn!("timed out exporting the last traces to the collector");
         }
     }
 }
 
-/// From now on one in `trace_one_in` writes is told to the collector of the setting `traces`, if that is set.
+/// Starts exporting traces of one in `trace_one_in` writes to the collector in the setting `traces`. Returns `None` if
+/// that setting is empty.
 ///
 /// # Errors
-/// If it is no address.
+/// Fails if `traces` is not an `http://` URL with a port.
 pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Option<Exporter>, Failure> {
     let collector = &config.traces;
     if collector.is_empty() {
         return Ok(None);
     }
-    let wrong = || Failure::usage(format!("traces: {collector:?} is no URL like http://localhost:4317"));
+    let wrong = || Failure::usage(format!("traces: {collector:?} is not a URL like http://localhost:4317"));
     let endpoint = Endpoint::from_shared(collector.to_owned()).map_err(|_| wrong())?;
     if endpoint.uri().scheme_str() != Some("http") || endpoint.uri().port_u16().is_none() {
         return Err(wrong());
     }
     let (sender, spans) = mpsc::channel(EXPORT_QUEUE_SPANS);
     span_layer::enable(config.trace_one_in, sender);
-    let (process, telemetry) = (of_process(config), Arc::clone(telemetry));
+    let (process, telemetry) = (resource_attributes(config), Arc::clone(telemetry));
     let resource = move || {
         let node = telemetry.node.get().and_then(|node| i64::try_from(node.0).ok());
         let node = node.map(|node| attribute("meridian.node", Value::IntValue(node)));
@@ -73,9 +74,9 @@ pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Opti
     Ok(Some(Exporter { task, closing }))
 }
 
-/// Which process this is, by OpenTelemetry's semantic conventions.
-fn of_process(config: &Config) -> Vec<KeyValue> {
-    // A system that does not tell its name leaves the attribute out.
+/// The resource attributes that identify this process, following OpenTelemetry's semantic conventions.
+fn resource_attributes(config: &Config) -> Vec<KeyValue> {
+    // If the host name is unavailable, the attribute is omitted.
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let attributes = [
         ("service.name", "meridian"),
@@ -110,12 +111,12 @@ async fn run(
             return;
         }
         let sent = client.export(request(resource(), std::mem::take(&mut taken))).await;
-        // Said once, and once more when it is over.
+        // Log only when exports start to fail, and when they recover.
         match (&sent, is_heard) {
             (Err(status), true) => {
-                tracing::warn!(reason = status.message(), "the collector does not take traces");
+                tracing::warn!(reason = status.message(), "cannot export traces to the collector");
             }
-            (Ok(_), false) => tracing::info!("the collector takes traces again"),
+            (Ok(_), false) => tracing::info!("exporting traces to the collector works again"),
             _ => {}
         }
         is_heard = sent.is_ok();

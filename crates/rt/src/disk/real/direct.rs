@@ -1,9 +1,9 @@
-//! Writes that go past the page cache and are durable when they return.
+//! Direct I/O for the log: writes that bypass the page cache and are durable when they return.
 //!
-//! A log is written once, in order, and synced all the time. Through the page cache every sync marks pages, looks for
-//! them, writes them and clears the marks; straight from an aligned buffer the same takes half the CPU and three
-//! quarters of the time (measured with 400-byte records on ext4: 64 → 36 µs, 167 → 121 µs; where three logs share a disk
-//! the time may be the same).
+//! A log is written once, sequentially, and synced constantly. With the page cache, every sync has to find the dirty
+//! pages, write them and mark them clean. Writing from an aligned buffer takes half the CPU and three quarters of the
+//! time (measured with 400-byte records on ext4: 64 → 36 µs, 167 → 121 µs; if three logs share a disk, the time may be
+//! the same).
 
 use std::{
     fs,
@@ -18,35 +18,36 @@ use parking_lot::Mutex;
 use super::RealFile;
 use crate::disk::File;
 
-/// What a device writes at least, and where it begins: the largest that is common.
+/// The size and alignment of direct writes: the largest common block size of devices.
 const BLOCK: usize = 4096;
-/// To copy more than this into a buffer costs more than the page cache does.
+/// Larger writes use the page cache, which is cheaper than copying them into the aligned buffer.
 const COPIED_BYTES: usize = 1 << 20;
 
-/// A file that is written from front to back; see [`crate::disk::Disk::open_sequential`].
+/// A file that is written sequentially with direct I/O; see [`crate::disk::Disk::open_sequential`].
 pub(super) struct DirectFile {
-    /// Reads, and does what is not writing.
+    /// The same file through the page cache, for all operations except direct writes.
     buffered: RealFile,
     direct: fs::File,
     staged: Mutex<Staged>,
 }
 
-/// What is written next: all that came since the last sync, behind what its first block held before.
+/// The buffer of the next direct write: the existing start of its first block, followed by the bytes written since the
+/// last sync.
 #[derive(Default)]
 struct Staged {
     blocks: Blocks,
-    /// Where in the file the first block is.
+    /// The file offset of the first block.
     offset: u64,
-    /// Something came since the last sync.
+    /// The buffer has bytes that are not on disk yet.
     dirty: bool,
-    /// Something was written through the page cache since the last sync.
+    /// A write has gone through the page cache since the last sync.
     cached: bool,
-    /// The file system does not take direct writes after all.
+    /// The file system has rejected a direct write, so all writes use the page cache.
     refused: bool,
 }
 
 impl DirectFile {
-    /// `None` where the file system has no direct writes.
+    /// Opens the file for direct I/O. Returns `buffered` as the inner error if the file system does not support that.
     pub(super) fn open(path: &Path, buffered: fs::File) -> io::Result<Result<DirectFile, fs::File>> {
         match fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path) {
             Ok(direct) => {
@@ -105,7 +106,7 @@ impl File for DirectFile {
 }
 
 impl Staged {
-    /// Starts anew at `offset`, with what its block holds before it.
+    /// Restarts the buffer at `offset`, and loads the bytes that precede it in its block.
     fn begin(&mut self, file: &RealFile, offset: u64) -> io::Result<()> {
         let before = (offset % BLOCK as u64) as usize;
         self.offset = offset - before as u64;
@@ -115,14 +116,14 @@ impl Staged {
         Ok(())
     }
 
-    /// Writes what is staged, durably, and keeps the block that is not full.
+    /// Durably writes the buffer, and keeps its last block if that is partial.
     fn flush(&mut self, direct: &fs::File, buffered: &RealFile) -> io::Result<()> {
         if !self.dirty {
             return Ok(());
         }
         if !self.refused {
             match direct.write_all_at(self.blocks.whole(), self.offset) {
-                // Some file systems open the file and refuse the write.
+                // Some file systems accept `O_DIRECT` when opening, but reject the write.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => self.refused = true,
                 written => written?,
             }
@@ -137,7 +138,7 @@ impl Staged {
     }
 }
 
-/// Bytes that begin at an address which devices can write from.
+/// A block-aligned buffer, as direct I/O requires.
 #[derive(Default)]
 struct Blocks {
     memory: Vec<u8>,
@@ -153,7 +154,7 @@ impl Blocks {
         &mut self.memory[self.used.clone()]
     }
 
-    /// All bytes, and zeroes up to the end of the last block.
+    /// The contents, padded with zeroes to a block boundary.
     fn whole(&mut self) -> &[u8] {
         let end = self.used.start + self.used.len().next_multiple_of(BLOCK);
         self.memory[self.used.end..end].fill(0);
@@ -183,7 +184,7 @@ impl Blocks {
         (self.memory, self.used) = (memory, used);
     }
 
-    /// Keeps only the last block, if that is not full, and says how many bytes went.
+    /// Discards all full blocks, and returns the number of bytes discarded.
     fn forget_full(&mut self) -> usize {
         let full = self.used.len() / BLOCK * BLOCK;
         let rest = self.used.start + full..self.used.end;

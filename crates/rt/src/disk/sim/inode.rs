@@ -1,13 +1,14 @@
-//! Files and directories of a simulated disk: what is seen now, what is durable, and the changes between the two.
+//! The files and directories of a simulated disk. Each has a visible state, a durable state, and the pending changes
+//! between them.
 
 use std::{collections::BTreeMap, io, mem, sync::Arc};
 
 use parking_lot::Mutex;
 
-/// A write may be torn between units of this size in any order.
+/// The sector size. Any subset of a write's sectors may survive a crash.
 const SECTOR_BYTES: usize = 512;
 
-/// A sequence of numbers that its seed fixes (splitmix64).
+/// A seeded pseudo-random number generator (splitmix64).
 pub(super) struct Draw(pub(super) u64);
 
 impl Draw {
@@ -56,7 +57,7 @@ pub(super) struct Inode {
     current: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Change>,
-    /// Changes that a failed sync has covered: no later sync makes them durable.
+    /// Changes whose sync has failed. No later sync makes them durable.
     doomed: Vec<Change>,
 }
 
@@ -99,7 +100,7 @@ impl Inode {
         self.doomed.append(&mut self.pending);
     }
 
-    /// What a failed sync has covered is seen from here on as far as it got to the device.
+    /// Drops the page cache: changes whose sync has failed stay visible only as far as they reached the device.
     pub(super) fn drop_cached(&mut self, draw: &mut Draw) {
         let doomed = mem::take(&mut self.doomed);
         self.leave(doomed, draw);
@@ -116,7 +117,7 @@ impl Inode {
         self.current.clone_from(&self.durable);
     }
 
-    /// Makes of changes that were not synced durable what the seed says.
+    /// Makes a random part of these unsynced changes durable.
     fn leave(&mut self, changes: Vec<Change>, draw: &mut Draw) {
         for change in changes {
             match (draw.up_to(3), change) {

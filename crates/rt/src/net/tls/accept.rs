@@ -1,4 +1,4 @@
-//! Listeners for clients, with TLS or without.
+//! Accepts client connections, with or without TLS.
 
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -12,24 +12,24 @@ use tokio_rustls::TlsAcceptor;
 use super::{Credentials, MaybeTls, peers};
 use crate::net::{TcpListener, TcpStream};
 
-/// How long a client may take to begin with TLS.
+/// The timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long somebody who speaks no TLS may take to receive the reason.
+/// How long a plaintext client may take to receive the reason for its rejection.
 const REFUSAL_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The first byte of a TLS connection: a record of the handshake.
+/// The first byte of a TLS connection: the type of a handshake record.
 const HANDSHAKE: u8 = 22;
 
-/// Where clients are served, and how.
+/// The address and TLS settings of a client listener.
 #[derive(Clone, Debug)]
 pub struct ListenEndpoint {
-    /// Port 0 is any free one.
+    /// The address to bind. Port 0 selects any free port.
     pub address: SocketAddr,
-    /// With them, clients are served by TLS only.
+    /// If set, the listener accepts only TLS.
     pub tls: Option<Arc<Credentials>>,
 }
 
 impl From<SocketAddr> for ListenEndpoint {
-    /// Without TLS.
+    /// An endpoint without TLS.
     fn from(address: SocketAddr) -> ListenEndpoint {
         ListenEndpoint { address, tls: None }
     }
@@ -43,29 +43,29 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens there.
+    /// Binds a listener to the endpoint.
     ///
     /// # Errors
-    /// If that is not possible.
+    /// If the address cannot be bound.
     pub async fn bind(place: ListenEndpoint) -> io::Result<Listener> {
         let socket = TcpListener::bind(place.address).await?;
         Ok(Listener { address: socket.local_addr()?, socket, tls: place.tls })
     }
 
-    /// The address that is listened on.
+    /// The bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What clients are served with, if that is by TLS.
+    /// The listener's credentials, if it uses TLS.
     pub fn tls(&self) -> Option<&Credentials> {
         self.tls.as_deref()
     }
 
-    /// The next connection. Nothing is lost if this is dropped before it is done.
+    /// Accepts the next connection. This method is cancel safe.
     ///
     /// # Errors
-    /// If the system has none to give, as without free descriptors.
+    /// If the operating system fails to accept one, as when file descriptors are exhausted.
     pub async fn accept(&self) -> io::Result<(Accepted, SocketAddr)> {
         let (stream, address) = self.socket.accept().await?;
         Ok((Accepted { stream, tls: self.tls.clone() }, address))
@@ -81,42 +81,42 @@ impl fmt::Debug for Listener {
     }
 }
 
-/// A connection that has just come. If it is to have TLS, that has not begun.
+/// An accepted connection, before any TLS handshake.
 #[derive(Debug)]
 pub struct Accepted {
     stream: TcpStream,
     tls: Option<Arc<Credentials>>,
 }
 
-/// What the clients of a listener speak.
+/// The application protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// RESP
     Redis,
     /// HTTP/1.1 or HTTP/2, as the client chooses.
     Http,
-    /// HTTP/1.1 alone.
+    /// HTTP/1.1 only.
     Http1,
 }
 
 impl Accepted {
-    /// The socket, to set it up.
+    /// The socket, for setting its options.
     pub fn socket(&self) -> &TcpStream {
         &self.stream
     }
 
-    /// Whether it is to have TLS.
+    /// Whether the listener requires TLS.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// The connection, once it can be used: at once without TLS. `None` if the client does not begin with TLS as it should,
-    /// which the log tells. A client that speaks no TLS gets `advice`.
+    /// Performs the TLS handshake, if the listener requires one, and returns the usable connection. Logs a failed
+    /// handshake and returns `None`. A plaintext client is sent `advice` first.
     pub async fn open(self, protocol: Protocol, advice: &[u8]) -> Option<MaybeTls<TcpStream>> {
         let Some(credentials) = self.tls else { return Some(MaybeTls::Plain(self.stream)) };
         let current = credentials.current();
         let config = match protocol {
-            // Where no protocol is offered, clients speak HTTP/1.1.
+            // Without ALPN, HTTP clients use HTTP/1.1.
             Protocol::Redis | Protocol::Http1 => &current.server,
             Protocol::Http => &current.http_server,
         };
@@ -128,7 +128,7 @@ impl Accepted {
                 return Some(stream);
             }
             Ok(Err(error)) if peers::has_left(&error) => {
-                tracing::debug!(?peer, "a client has left before TLS was there");
+                tracing::debug!(?peer, "a client disconnected during the TLS handshake");
                 return None;
             }
             Ok(Err(error)) => peers::what_is_wrong(&error),
@@ -149,13 +149,13 @@ async fn begin(
         return Ok(MaybeTls::Tls(Box::new(stream.into())));
     }
     tell(&mut stream, advice).await;
-    Err(io::Error::new(io::ErrorKind::InvalidData, "it speaks no TLS, and this port nothing else"))
+    Err(io::Error::new(io::ErrorKind::InvalidData, "it speaks no TLS, which this port requires"))
 }
 
-/// Whether the other side speaks TLS; waits until it has said something.
+/// Waits for the peer's first byte, and returns whether it starts a TLS handshake. The byte is not consumed.
 ///
 /// # Errors
-/// If it goes away before.
+/// If the peer disconnects first.
 pub(super) async fn begins_with_tls(stream: &mut TcpStream) -> io::Result<bool> {
     let mut first = [0];
     match stream.peek(&mut first).await? {
@@ -164,17 +164,17 @@ pub(super) async fn begins_with_tls(stream: &mut TcpStream) -> io::Result<bool> 
     }
 }
 
-/// Sends the last words to somebody who may be gone, or not listen.
+/// Sends a final message and shuts the connection down. Best effort, because the peer may be gone or not reading.
 pub(super) async fn tell(stream: &mut TcpStream, words: &[u8]) {
     let reported = async {
         stream.write_all(words).await?;
         stream.shutdown().await?;
-        // With something unread the system would reset the connection, and the words might not arrive.
+        // Closing with unread input would reset the connection, and the message might be lost.
         let mut rest = [0; 1024];
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
     if !matches!(timeout(REFUSAL_WRITE_TIMEOUT, reported).await, Ok(Ok(()))) {
-        tracing::debug!("a connection without TLS did not take the reason");
+        tracing::debug!("the reason for the rejection was not delivered to a plaintext connection");
     }
 }

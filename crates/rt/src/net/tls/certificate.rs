@@ -1,4 +1,4 @@
-//! The identity in the certificate of a process or an administrator.
+//! Extracts the identity of a process or an administrator from its certificate.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -11,29 +11,29 @@ pub struct Certificate {
     pub name: String,
     /// The SHA-256 of its public key, in hexadecimal digits.
     pub key: String,
-    /// It is good for a server, as those of nodes are and those of administrators are not.
+    /// The certificate is valid for server authentication. Those of nodes are, and those of administrators are not.
     pub is_for_servers: bool,
 }
 
 impl Certificate {
-    /// Reads a certificate in DER; `None` if it is none.
+    /// Parses a DER certificate; `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Certificate> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         Some(Certificate {
             name: name.unwrap_or_default().to_owned(),
             key: sha256(parsed.public_key().raw),
-            // One that names no purpose is good for all.
+            // A certificate without an extended key usage is valid for all purposes.
             is_for_servers: parsed.extended_key_usage().ok()?.is_none_or(|uses| uses.value.server_auth),
         })
     }
 }
 
-/// The other side of a connection, among the extensions of every gRPC request.
+/// The peer of a connection, available in the extensions of every gRPC request.
 #[derive(Clone, Debug, Default)]
 pub struct Remote {
-    /// Where it is.
+    /// The peer's address.
     pub address: Option<SocketAddr>,
-    /// The certificate that it has shown, which is of the cluster's authority.
+    /// The certificate that the peer presented, verified against the cluster's authority.
     pub certificate: Option<Arc<Certificate>>,
 }

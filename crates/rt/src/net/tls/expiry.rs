@@ -1,4 +1,4 @@
-//! When the certificates expire that connections depend on: a process's own, its chain, its authorities, and those of clients.
+//! Tracks the expiry of certificates: a process's own, its chain, its authorities, and those of its clients.
 
 use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
@@ -10,23 +10,23 @@ use super::pem;
 use crate::clock::{self, Instant};
 
 const DAY_SECONDS: i64 = 24 * 3600;
-/// A certificate is warned of when it is valid for fewer days.
+/// A certificate with fewer days left causes a warning.
 pub const WARNING_DAYS: i64 = 14;
-/// How many expiring certificates of clients are remembered.
+/// The maximum number of expiring client certificates that are tracked.
 const CLIENTS_MAX: usize = 100;
-/// For how long after its last connection: a job that runs each night stays known.
+/// How long a client certificate is tracked after its last connection. Long enough to cover a nightly job.
 const CLIENT_RETENTION: Duration = Duration::from_secs(25 * 3600);
 
 /// The role of a certificate in a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// The process shows it.
+    /// The certificate that the process presents.
     Own,
-    /// It follows the process's own in the same file.
+    /// An intermediate certificate, which follows the process's own in the same file.
     Chain,
-    /// The process accepts what it has signed.
+    /// An authority that the process trusts.
     Authority,
-    /// A client or an administrator has shown it.
+    /// A certificate that a client or an administrator has presented.
     Client,
 }
 
@@ -47,11 +47,11 @@ impl Role {
 pub struct Expiry {
     /// Its role in the process.
     pub role: Role,
-    /// Where it is; empty for that of a client.
+    /// The path of its file; empty for a client's certificate.
     pub file: String,
     /// Its common name, or its whole subject if it has none.
     pub subject: String,
-    /// In seconds since 1970.
+    /// The expiry, as a Unix time in seconds.
     pub at: i64,
 }
 
@@ -66,10 +66,10 @@ impl Expiry {
         }
     }
 
-    /// Of all certificates of a file. If the first is the process's `Own`, the others are its `Chain`.
+    /// The expiries of the certificates in a file. With the role `Own`, all but the first get the role `Chain`.
     pub(super) fn in_file(role: Role, file: &Path, all: &[CertificateDer<'_>]) -> io::Result<Vec<Expiry>> {
         let parsed = all.iter().map(|der| pem::parse(file, der)).collect::<io::Result<Vec<_>>>()?;
-        // An authority that was issued again, with the same name and key, lasts as long as its newest certificate.
+        // An authority that was reissued with the same name and key lasts as long as its newest certificate.
         let is_superseded = |one: &X509Certificate<'_>| {
             parsed.iter().any(|other| {
                 (other.subject(), other.public_key()) == (one.subject(), one.public_key())
@@ -84,24 +84,25 @@ impl Expiry {
         Ok(expiries.collect())
     }
 
-    /// Whole days that are left; negative once it has expired.
+    /// Whole days until the expiry; negative once it has passed.
     pub fn days_left(&self) -> i64 {
         let now = i64::try_from(clock::wall_ms() / 1000).unwrap_or(i64::MAX);
         self.at.saturating_sub(now).div_euclid(DAY_SECONDS)
     }
 
-    /// Whether it is time to warn of it.
+    /// Whether the expiry is close enough for a warning.
     pub fn is_near(&self) -> bool {
         self.days_left() < WARNING_DAYS
     }
 }
 
-/// The certificates that clients have shown lately and that expire soon, by subject.
+/// Recently presented client certificates that expire soon, by subject.
 #[derive(Debug, Default)]
 pub(super) struct Clients(Mutex<BTreeMap<String, (Expiry, Instant)>>);
 
 impl Clients {
-    /// Notes the verified certificate of a new connection. A renewed one takes the place of the one with its subject.
+    /// Records the verified certificate of a new connection. A renewed certificate supersedes the entry with its
+    /// subject.
     pub(super) fn note(&self, der: &[u8]) {
         let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return };
         let expiry = Expiry::of(Role::Client, Path::new(""), &certificate);

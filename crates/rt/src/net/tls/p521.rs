@@ -18,7 +18,7 @@ const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 pub(super) struct Key(SigningKey);
 
 impl Key {
-    /// `None` if it is no key on this curve.
+    /// Parses a key; `None` if it is not a P-521 key.
     pub(super) fn parse(der: &PrivateKeyDer<'_>) -> Option<Key> {
         let secret = match der {
             PrivateKeyDer::Pkcs8(der) => SecretKey::from_pkcs8_der(der.secret_pkcs8_der()).ok(),

@@ -1,4 +1,4 @@
-//! TLS between the processes of a cluster, and for those who administer it: each side shows the other a certificate.
+//! Mutual TLS between the processes of a cluster, and for its administrators.
 
 use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -17,53 +17,54 @@ use crate::{
     net::{KEEPALIVE_TIMEOUT, KeepaliveStream, TcpStream, partition::PartitionGuard},
 };
 
-/// How long another process may take to begin with TLS, besides the time for the way.
+/// The timeout for a TLS handshake with another process, not counting the TCP connect.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// What is wrong with a connection is logged once in this time.
+/// Each cause of failed handshakes is logged once per peer in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Causes that are remembered for that.
+/// The maximum number of causes that are remembered for this rate limit.
 const CAUSES: usize = 1000;
-/// How the error begins that a connection fails with if there is no TLS with the other side.
+/// The prefix of the error message of a failed TLS handshake with another process.
 pub const NO_TLS: &str = "no TLS with it";
-/// HTTP/2 for "use TLS": a frame SETTINGS, and GOAWAY with the error INADEQUATE_SECURITY.
+/// Tells a plaintext HTTP/2 client to use TLS: a SETTINGS frame, then GOAWAY with the error INADEQUATE_SECURITY.
 const WITHOUT_TLS: &[u8] = &[
     0, 0, 0, 4, 0, 0, 0, 0, 0, //
     0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12,
 ];
 
-/// How the processes of a cluster encrypt what they say to each other.
+/// The TLS settings for connections between the processes of a cluster.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
     credentials: Arc<Credentials>,
     required: bool,
     logged: Arc<LoggedCauses>,
-    /// No connection is made to a process with one of these keys.
+    /// The hashes of revoked public keys. Outgoing connections to a process with such a key fail.
     revoked: Arc<Mutex<Vec<String>>>,
 }
 
 impl PeerTls {
-    /// Both sides need a certificate of the authority. Unless TLS is `required`, others may do without: they are let in, and
-    /// where TLS fails the connection is made without it.
+    /// Sets up mutual TLS, in which both sides need a certificate signed by the authority. Unless TLS is `required`,
+    /// plaintext connections are accepted too, and an outgoing connection falls back to plaintext if its handshake
+    /// fails.
     pub fn new(credentials: Arc<Credentials>, required: bool) -> PeerTls {
         PeerTls { credentials, required, logged: Arc::default(), revoked: Arc::default() }
     }
 
-    /// What this process shows to others.
+    /// The credentials that this process presents.
     pub fn credentials(&self) -> &Arc<Credentials> {
         &self.credentials
     }
 
-    /// Says which keys of certificates are revoked.
+    /// Replaces the list of revoked public keys, given as their SHA-256 hashes.
     pub fn set_revoked(&self, keys: Vec<String>) {
         *self.revoked.lock() = keys;
     }
 
-    /// Whether there is no connection without TLS.
+    /// Whether plaintext connections are refused.
     pub fn is_required(&self) -> bool {
         self.required
     }
 
-    /// Makes a connection that has just come usable. `None` if it cannot be, which the log tells.
+    /// Performs the server side of the handshake on an accepted connection. Logs a failure and returns `None`.
     pub(in crate::net) async fn accept(
         &self,
         stream: TcpStream,
@@ -72,7 +73,7 @@ impl PeerTls {
         let peer = stream.peer_addr().ok()?.ip();
         let why = match timeout(HANDSHAKE_TIMEOUT, self.try_accept(stream, hold)).await {
             Ok(Ok(stream)) => return Some(stream),
-            // Somebody has looked whether the port is open, or has ended meanwhile.
+            // A port probe, or a peer that has just exited, is not worth a warning.
             Ok(Err(error)) if has_left(&error) => return None,
             Ok(Err(error)) => what_is_wrong(&error),
             Err(_) => "it took too long".to_owned(),
@@ -99,17 +100,18 @@ impl PeerTls {
         }
         let acceptor = TlsAcceptor::from(Arc::clone(&self.credentials.current().http_server));
         let stream = MaybeTls::Tls(Box::new(acceptor.accept(stream).await?.into()));
-        // Nodes warn of their certificates themselves.
+        // Tracks only administrators' certificates, because nodes warn about their own expiry.
         if stream.certificate().is_some_and(|shown| !shown.is_for_servers) {
             stream.peer_der().into_iter().for_each(|der| self.credentials.clients.note(der));
         }
         Ok(stream)
     }
 
-    /// Makes a connection to the process at `host:port` usable, on which that speaks first, as HTTP/2 does.
+    /// Performs the client side of the handshake with the process at `host:port`. The server must send first, as in
+    /// HTTP/2.
     ///
     /// # Errors
-    /// If there is no TLS with it. The text says why.
+    /// If the handshake fails. The message gives the cause.
     pub(in crate::net) async fn connect(
         &self,
         address: &str,
@@ -136,12 +138,15 @@ impl PeerTls {
         hold: Option<PartitionGuard>,
     ) -> io::Result<MaybeTls<KeepaliveStream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid("its address is no name"))?;
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| invalid("its host is not a valid TLS server name"))?;
         let config = self.credentials.current().client.clone();
-        let config = config.ok_or_else(|| invalid("there is no authority that others could be known by"))?;
+        let config =
+            config.ok_or_else(|| invalid("there is no authority (CA) to verify other processes with"))?;
         let stream = KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
         let mut stream = TlsConnector::from(config).connect(name, stream).await?;
-        // With TLS 1.3, the other side looks at our certificate only now.
+        // In TLS 1.3, the server verifies our certificate after our side of the handshake is done, so a rejection
+        // shows only on the first read.
         if stream.fill_buf().await?.is_empty() {
             return Err(invalid("it has closed the connection"));
         }
@@ -153,12 +158,12 @@ impl PeerTls {
     }
 }
 
-/// What is wrong with others, so that the log does not repeat it with every attempt.
+/// Rate-limits warnings about failed handshakes, so that retries do not flood the log.
 #[derive(Debug, Default)]
 struct LoggedCauses(Mutex<BTreeMap<(IpAddr, String), Instant>>);
 
 impl LoggedCauses {
-    /// Whether that was not said lately.
+    /// Whether this cause should be logged, because it was not logged for this peer recently. If so, records the time.
     fn is_news(&self, peer: IpAddr, why: &str) -> bool {
         let mut logged = self.0.lock();
         if logged.len() >= CAUSES {
@@ -173,7 +178,7 @@ impl LoggedCauses {
     }
 }
 
-/// Whether the other side has gone away.
+/// Whether the error means that the peer has disconnected.
 pub(super) fn has_left(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
 }
@@ -205,7 +210,7 @@ fn refusal(error: &CertificateError) -> String {
     }
 }
 
-/// Why there is no TLS, in words for whoever runs the process.
+/// Describes a handshake failure for the operator.
 pub(super) fn what_is_wrong(error: &io::Error) -> String {
     use rustls::Error as Tls;
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>());

@@ -1,4 +1,4 @@
-//! Certificates and keys from PEM files. Every error names the file, the cause and the remedy.
+//! Loads certificates and keys from PEM files. Every error names the file, the cause and the remedy.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -11,13 +11,13 @@ use x509_parser::{certificate::X509Certificate, x509::X509Version};
 
 use super::{Files, about};
 
-/// The keys that `ring` signs and verifies with.
+/// The key types that `ring` supports, for error messages.
 pub(super) const USUAL_KEYS: &str = "RSA of 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519";
 /// The remedy for a certificate of X.509 version 1.
 pub(super) const MAKE_VERSION_3: &str =
     "make it with `meridian cert`, or give `openssl x509 -req` an -extfile with a subjectAltName";
 
-/// The text without the byte order marks that editors on Windows put before it. Joined files have several.
+/// Removes the byte order marks that Windows editors prepend. Concatenated files may have several.
 pub fn without_byte_order_marks(text: &[u8]) -> String {
     String::from_utf8_lossy(text).replace('\u{feff}', "")
 }
@@ -51,8 +51,8 @@ pub(super) fn damaged(path: &Path) -> io::Error {
     about(path, "a certificate in it is damaged or cut short: copy the file again")
 }
 
-/// A chain with its private key. Those `for_peers` are verified by other processes of the cluster, which accept fewer kinds
-/// than clients with OpenSSL do.
+/// Pairs a certificate chain with its private key, and checks that they match. `for_peers` allows only the kinds that
+/// other processes of the cluster accept, which are fewer than OpenSSL clients do.
 pub(super) fn certified(
     files: &Files,
     chain: Vec<CertificateDer<'static>>,

@@ -1,4 +1,4 @@
-//! Connections of which nobody needs to know whether they are encrypted.
+//! Streams that hide from their users whether a connection is encrypted.
 
 use std::{
     io,
@@ -17,13 +17,13 @@ use crate::net::{KeepaliveStream, ReadHalf, TcpStream, WriteHalf};
 /// A connection with TLS or without.
 #[derive(Debug)]
 pub enum MaybeTls<S> {
-    /// As it came.
+    /// Unencrypted.
     Plain(S),
     /// Encrypted.
     Tls(Box<TlsStream<S>>),
 }
 
-/// Calls the same of either stream.
+/// Evaluates the same expression on either variant's stream.
 macro_rules! either {
     ($stream:expr, $inner:ident => $call:expr) => {
         match $stream {
@@ -81,7 +81,7 @@ impl MaybeTls<KeepaliveStream> {
     /// The certificate of the other side.
     pub(super) fn certificate(&self) -> Option<Certificate> {
         let der = self.peer_der()?;
-        // It was verified, so it is one; but nobody gets the rights of a node by a certificate that cannot be read.
+        // A verified certificate should always parse. If it does not, it must not grant the rights of a node.
         let unknown = || Certificate { name: String::new(), key: String::new(), is_for_servers: false };
         Some(Certificate::parse(der).unwrap_or_else(unknown))
     }
@@ -100,7 +100,7 @@ impl Connected for MaybeTls<KeepaliveStream> {
 }
 
 impl MaybeTls<TcpStream> {
-    /// Lets one task read while others write.
+    /// Splits the stream, so that one task can read while others write.
     pub fn into_split(self) -> (Reader, Writer) {
         match self {
             MaybeTls::Plain(stream) => {
@@ -115,12 +115,12 @@ impl MaybeTls<TcpStream> {
     }
 }
 
-/// What a client sends.
+/// The read half of a client connection.
 #[derive(Debug)]
 pub enum Reader {
-    /// As it comes.
+    /// Unencrypted.
     Plain(ReadHalf),
-    /// Decrypted.
+    /// Encrypted.
     Tls(tokio::io::ReadHalf<Box<TlsStream<TcpStream>>>),
 }
 
@@ -138,23 +138,23 @@ impl AsyncRead for Reader {
     }
 }
 
-/// The way to a client.
+/// The write half of a client connection.
 #[derive(Debug)]
 pub enum Writer {
-    /// As it is.
+    /// Unencrypted.
     Plain(WriteHalf),
     /// Encrypted.
     Tls {
         /// The connection.
         writer: tokio::io::WriteHalf<Box<TlsStream<TcpStream>>>,
-        /// How many bytes of the last call are encrypted, and not yet on the socket.
+        /// The number of bytes from the last call that are encrypted, but not yet flushed to the socket.
         unsent: usize,
     },
 }
 
 impl Writer {
-    /// Writes some of the bytes and answers how many, once the socket has them. As long as it has not, the next call must
-    /// begin with the same bytes; more may follow them.
+    /// Writes a prefix of `bytes`, and returns its length once it is flushed to the socket. After `Pending`, the next
+    /// call must begin with the same bytes; more may follow them.
     ///
     /// # Errors
     /// If the connection is broken.
@@ -172,7 +172,7 @@ impl Writer {
         }
     }
 
-    /// Tells the client that nothing more comes.
+    /// Shuts down the write half of the connection.
     ///
     /// # Errors
     /// If the connection is broken.

@@ -18,7 +18,7 @@ use crate::{
     net::{KeepaliveStream, TcpListener, TcpStream},
 };
 
-/// Somebody who signs certificates.
+/// A certificate authority for tests.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -30,7 +30,7 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// Writes a new key and its certificate for this host, which is valid for so many seconds yet.
+    /// Writes a new key, and a certificate for `host` that expires in `seconds`.
     fn sign(&self, folder: &TempDir, host: &str, seconds: i64) -> Files {
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         params.extended_key_usages =
@@ -46,13 +46,13 @@ impl Authority {
         Files { certificate: file("a.crt"), key: file("a.key"), authority: Some(file("ca.crt")) }
     }
 
-    /// Credentials of somebody at this host.
+    /// New credentials for `host`, signed by this authority.
     fn credentials(&self, host: &str) -> Arc<Credentials> {
         Credentials::load(self.sign(&tempfile::tempdir().unwrap(), host, 1000)).unwrap()
     }
 }
 
-/// What both sides have of a connection: who accepts, then who connects.
+/// Connects `client` to `server`, and returns the server's result, then the client's.
 async fn meet(
     server: &PeerTls,
     client: &PeerTls,
@@ -61,7 +61,7 @@ async fn meet(
     let address = listener.local_addr().unwrap();
     let accept = async {
         let mut accepted = server.accept(listener.accept().await.unwrap().0, None).await;
-        // A server of HTTP/2 speaks first.
+        // An HTTP/2 server sends first.
         if let Some(stream) = &mut accepted {
             stream.write_all(b"!").await.unwrap();
             stream.flush().await.unwrap();
@@ -89,7 +89,8 @@ async fn both_sides_need_a_certificate_of_the_same_authority() {
         "no TLS with it: its certificate is of another authority (CA)"
     );
 
-    // The server finds out after the client has found everything right.
+    // The client trusts the server, which rejects the client's certificate only after the client's handshake has
+    // completed.
     let folder = tempfile::tempdir().unwrap();
     let files = theirs.sign(&folder, "127.0.0.1", 1000);
     fs::write(folder.path().join("ca.crt"), ours.0.pem()).unwrap();
@@ -122,7 +123,7 @@ async fn a_changed_certificate_is_used_and_a_broken_one_is_not() {
     assert!(why.ends_with("a.crt: there is no certificate in PEM format in it"), "{why}");
     assert!(meet(&server, &client).await.1.is_ok());
 
-    // A certificate whose key is still on its way.
+    // A new certificate whose key file has not been replaced yet.
     let key = fs::read(folder.path().join("a.key")).unwrap();
     authority.sign(&folder, "127.0.0.2", 2000);
     let new_key = fs::read(folder.path().join("a.key")).unwrap();
@@ -138,7 +139,7 @@ async fn a_changed_certificate_is_used_and_a_broken_one_is_not() {
     let why = meet(&server, &client).await.1.unwrap_err().to_string();
     assert!(why.contains("127.0.0.2"), "the new certificate is for another host: {why}");
 
-    // Who was there before stays.
+    // The established connection survives the reload.
     accepted.write_all(b"?").await.unwrap();
     accepted.flush().await.unwrap();
     let mut said = [0; 2];
@@ -168,7 +169,7 @@ async fn without_tls_others_are_let_in_as_long_as_it_is_not_required() {
     }
 }
 
-/// A listener for clients, and what they need to connect with TLS.
+/// A TLS listener for clients, its address, and a connector that it accepts.
 async fn for_clients() -> (Listener, SocketAddr, TlsConnector) {
     let authority = Authority::new("ours");
     let credentials = authority.credentials("127.0.0.1");
@@ -209,7 +210,7 @@ async fn bytes_count_as_written_once_the_socket_has_them() {
     let (_reader, mut writer) = server.into_split();
     let sent: Vec<u8> = (0..BYTES).map(|at| (at % 251) as u8).collect();
     let mut written = 0;
-    // As replies are written: by anybody, as far as the socket takes them.
+    // Writes as replies are written: polled from any task, until the socket is full.
     let mut cx = Context::from_waker(std::task::Waker::noop());
     while let Poll::Ready(count) = writer.poll_write(&mut cx, &sent[written..]) {
         written += count.unwrap();

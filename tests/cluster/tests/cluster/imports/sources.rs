@@ -135,9 +135,11 @@ fn no_refusal_is_taken_for_none_and_only_the_named_target_is_written() -> Result
             == Some("02")
     );
 
-    for (from, variable, code, text) in
-        [(&to, &old, 2, "no meridian"), (&to, &to, 2, "the same database"), (&old, &to, 0, "2 keys imported")]
-    {
+    for (from, variable, code, text) in [
+        (&to, &old, 2, "not a meridian server"),
+        (&to, &to, 2, "the same database"),
+        (&old, &to, 0, "2 keys imported"),
+    ] {
         let (came, said) = run(&["import", from], |command| command.env("REDIS_URL", variable))?;
         ensure!(came == code && said.contains(text), "{said}");
     }

@@ -96,7 +96,7 @@ fn real_servers_take_what_they_can_and_the_other_keys_are_named() -> Result<()> 
             () if info.contains("redis_version:7.0") => ("redis-7.0", &[]),
             () => continue,
         };
-        let named = format!("{} keys are not taken", 4 - taken.len());
+        let named = format!("{} keys were left out", 4 - taken.len());
         let check = |other: &mut Client| {
             for key in taken {
                 ensure!(
