@@ -199,7 +199,7 @@ impl Transaction {
         mut self,
         watched: &[WatchedKey],
         table: &Table,
-        mut setting: TransactionContext,
+        setting: TransactionContext,
         account: &Account,
         db: &DatabaseState,
     ) -> Result<PreparedTransaction, ReplyError> {
@@ -342,7 +342,7 @@ impl Transaction {
         mut self,
         watched: &[WatchedKey],
         table: &Table,
-        setting: TransactionContext,
+        mut setting: TransactionContext,
         account: &Account,
     ) -> Result<PreparedTransaction, ReplyError> {
         if let Some(refusal) = self.refusal {
