@@ -40,14 +40,18 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let StoreArguments { destination, retry_timeout } = &arguments.store;
     let store = BackupStore::open_or_create(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?;
-    let (connection, databases) = interruptible(stop, async {
-        let connection = Box::pin(ClusterConnection::open(&arguments.target, AdminRole::Backup)).await?;
-        let databases = connection.databases().await?;
-        let databases = select_databases(databases, &arguments.databases, |listed| &listed.database.name)?;
-        let names: Vec<&str> = databases.iter().map(|listed| listed.database.name.as_str()).collect();
-        Box::pin(connection.wait_serving(&names, false)).await?;
-        Ok((connection, databases))
-    })
+    let (connection, databases) = interruptible(
+        stop,
+        Box::pin(async {
+            let connection = ClusterConnection::open(&arguments.target, AdminRole::Backup).await?;
+            let databases = connection.databases().await?;
+            let databases =
+                select_databases(databases, &arguments.databases, |listed| &listed.database.name)?;
+            let names: Vec<&str> = databases.iter().map(|listed| listed.database.name.as_str()).collect();
+            Box::pin(connection.wait_serving(&names, false)).await?;
+            Ok((connection, databases))
+        }),
+    )
     .await?;
     let (router, throttle) = (&connection.cluster.router, throttle(arguments.rate));
     let backup = Box::pin(meridian_backup::create(&store, router, &databases, throttle, stop)).await?;
