@@ -24,7 +24,7 @@ use crate::{
     budget::Budget,
     float, order, raise,
     reply::{self, Scalar},
-    stage::{fetch_script, push_text},
+    stage::{string_at, push_text},
     work,
 };
 
@@ -267,7 +267,7 @@ unsafe fn word_at<'a>(state: *mut ffi::lua_State, index: c_int) -> Option<Cow<'a
     // SAFETY: of a text, none of these needs memory, so none can fail.
     unsafe {
         match ffi::lua_type(state, index) {
-            ffi::LUA_TSTRING => Some(Cow::Borrowed(fetch_script(state, index))),
+            ffi::LUA_TSTRING => Some(Cow::Borrowed(string_at(state, index))),
             ffi::LUA_TNUMBER => Some(Cow::Owned(number(ffi::lua_tonumber(state, index)))),
             _ => None,
         }

@@ -118,12 +118,12 @@ impl Stage {
 /// # Safety
 /// There must be something.
 unsafe fn plain(state: *mut ffi::lua_State) -> Option<Returned> {
-    // SAFETY: `fetch_script` is asked for a text.
+    // SAFETY: `string_at` is asked for a text.
     unsafe {
         match ffi::lua_type(state, -1) {
             ffi::LUA_TNUMBER => Some(Returned::Number(ffi::lua_tonumber(state, -1))),
             ffi::LUA_TSTRING => {
-                let text = fetch_script(state, -1);
+                let text = string_at(state, -1);
                 (text.len() <= TEXT_COPIED).then(|| Returned::Text(text.to_vec()))
             }
             _ => None,
@@ -205,7 +205,7 @@ pub(crate) unsafe fn push_text(state: *mut ffi::lua_State, text: &[u8]) {
 ///
 /// # Safety
 /// There must be one, and it must stay there while the answer is used.
-pub(crate) unsafe fn fetch_script<'a>(state: *mut ffi::lua_State, index: c_int) -> &'a [u8] {
+pub(crate) unsafe fn string_at<'a>(state: *mut ffi::lua_State, index: c_int) -> &'a [u8] {
     let mut length = 0;
     // SAFETY: as above. Of a text this needs no memory, so it cannot fail.
     unsafe {
